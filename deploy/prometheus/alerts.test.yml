@@ -56,6 +56,22 @@ tests:
               summary: "Workflows set aside because the server keeps failing to process them: 1"
               description: "`mainstay cluster check` lists them. Terminate them, or upgrade and run `mainstay workflow resume`."
 
+  - name: an alarm fires until it is cleared
+    interval: 15s
+    input_series:
+      - series: mainstay_alarms{job="mainstay", instance="a:9233"}
+        values: 0x8 1x16 0x16
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MainstayAlarmRaised
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mainstay, instance: "a:9233" }
+            exp_annotations:
+              summary: a:9233 has an alarm that nobody has cleared
+              description: Replicas have diverged, or a verdict waits for a dead node. `mainstay cluster check` says what to do, and how to clear the alarm.
+      - eval_time: 9m
+        alertname: MainstayAlarmRaised
+
   - name: leaders that correct their caches
     interval: 15s
     input_series:

@@ -57,6 +57,13 @@ groups:
           summary: "{{ $labels.instance }} has found that acknowledged writes were lost"
           description: A node was started from an old copy of its data directory. Keep the directory of the node that has exited, since it has the lost writes. Its log says what to do.
 
+      - alert: MainstayAlarmRaised
+        expr: mainstay_alarms{job=~".*"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has an alarm that nobody has cleared"
+          description: Replicas have diverged, or a verdict waits for a dead node. `mainstay cluster check` says what to do, and how to clear the alarm.
+
       - alert: MainstayWorkflowsSetAside
         expr: sum by (job) (mainstay_workflows_set_aside{job=~".*"}) > 0
         for: 1m

@@ -255,7 +255,7 @@ async def test_health_is_not_reported_while_a_shard_has_no_usable_replica(tmp_pa
 
         def unready(port: int) -> str:
             with pytest.raises(urllib.error.HTTPError) as answer:
-                get(port, "/readyz")
+                get(port, "/readyz/shards")
             return answer.value.read().decode()
 
         async def all_know() -> bool:

@@ -257,6 +257,7 @@ pub const ADMIN_SERVICE: Table = &[
         Needs::Cluster(Rights::ADMIN),
         &[
             "ChangeMember",
+            "ClearAlarm",
             "CreateBackup",
             "EndSessions",
             "EnforceAccess",

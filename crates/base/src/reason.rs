@@ -23,6 +23,10 @@ pub enum Reason {
     AboutCluster,
     /// Releases up to 0.1.1 quarantined every replica that met a deeply nested entry, which can be applied now.
     DeepEntry,
+    /// A greeting was refused, since the two nodes belong to different clusters.
+    OtherCluster,
+    /// A replica is quarantined because its rows differ from those of other replicas, and not because they are unreadable.
+    ReplicaDiverged,
 }
 
 impl Reason {
@@ -47,6 +51,8 @@ impl Reason {
             Self::ClusterHeld => "this cluster was restored from a backup and is held:",
             Self::AboutCluster => "this cluster ",
             Self::DeepEntry => "recursion limit reached",
+            Self::OtherCluster => "these nodes are of different clusters",
+            Self::ReplicaDiverged => "its rows at entry ",
         }
     }
 
@@ -64,6 +70,8 @@ impl Reason {
             Self::WritesLost,
             Self::ClusterHeld,
             Self::AboutCluster,
+            Self::OtherCluster,
+            Self::ReplicaDiverged,
         ];
         let found = refusals
             .into_iter()
@@ -91,6 +99,8 @@ mod tests {
             "this cluster was restored from a backup and is held: the advice of another release",
             "this cluster was restored from an archive",
             "an entry: recursion limit reached",
+            "these nodes are of different clusters (a and b); the advice of another release",
+            "its rows at entry 7 are not those of the other replicas",
         ];
         for (number, text) in released.into_iter().enumerate() {
             assert_eq!(

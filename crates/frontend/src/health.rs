@@ -1,4 +1,5 @@
-//! grpc.health.v1: the services are up as long as this process serves and its node can reach the leaders.
+//! grpc.health.v1: the services are up as long as this node can route and serve calls. A name of our own stands for the
+//! stricter check that every shard is available.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,6 +20,9 @@ use crate::closing::ShutdownSignal;
 use crate::exchange::EncodedRequest;
 use crate::workflow_service::Frontend;
 
+/// The name under which the health service tells whether the node is ready and every shard is available.
+pub const ALL_SHARDS_SERVICE: &str = "mainstay.shards";
+
 /// Names that clients ask for; the empty one means the server as a whole.
 const KNOWN: [&str; 4] = [
     "",
@@ -29,6 +33,23 @@ const KNOWN: [&str; 4] = [
 /// How often a watcher's answer is looked at again.
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("frontend health: look every", Duration::from_millis(500));
+
+/// What a health check is about.
+#[derive(Clone, Copy)]
+enum Scope {
+    Node,
+    AllShards,
+}
+
+impl Scope {
+    fn of(service: &str) -> Option<Self> {
+        if service == ALL_SHARDS_SERVICE {
+            Some(Self::AllShards)
+        } else {
+            KNOWN.contains(&service).then_some(Self::Node)
+        }
+    }
+}
 
 /// The health service.
 pub(crate) struct Health<R, S> {
@@ -43,33 +64,27 @@ impl<R: Runtime, S: Service> Health<R, S> {
 
     pub(crate) fn check(&self, request: EncodedRequest) -> Result<Frame, Status> {
         let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
-        if !KNOWN.contains(&service.as_str()) {
-            return Err(Status::not_found("unknown service"));
-        }
-        Ok(answer(status_now(&self.frontend)))
+        let scope = Scope::of(&service).ok_or_else(|| Status::not_found("unknown service"))?;
+        Ok(answer(status_now(&self.frontend, Some(scope))))
     }
 
     pub(crate) fn watch(&self, request: EncodedRequest) -> Result<BoxStream<Frame>, Status> {
         let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
-        let known = KNOWN.contains(&service.as_str());
+        let scope = Scope::of(&service);
         let (frontend, closing) = (Arc::clone(&self.frontend), self.closing.clone());
         let next = Box::new(
             move |last: Option<ServingStatus>| -> Pin<Box<dyn Future<Output = Next> + Send>> {
                 let (frontend, closing) = (Arc::clone(&frontend), closing.clone());
                 Box::pin(async move {
                     let Some(last) = last else {
-                        return Next::Changed(if known {
-                            status_now(&frontend)
-                        } else {
-                            ServingStatus::ServiceUnknown
-                        });
+                        return Next::Changed(status_now(&frontend, scope));
                     };
                     loop {
                         if closing.unless(R::sleep(LOOK_EVERY.get())).await.is_none() {
                             return Next::Closing;
                         }
-                        let now = status_now(&frontend);
-                        if known && now != last {
+                        let now = status_now(&frontend, scope);
+                        if now != last {
                             return Next::Changed(now);
                         }
                     }
@@ -84,8 +99,18 @@ impl<R: Runtime, S: Service> Health<R, S> {
     }
 }
 
-fn status_now<R: Runtime, S: Service>(frontend: &Frontend<R, S>) -> ServingStatus {
-    if frontend.service.is_ready() {
+fn status_now<R: Runtime, S: Service>(
+    frontend: &Frontend<R, S>,
+    scope: Option<Scope>,
+) -> ServingStatus {
+    let service = &frontend.service;
+    let is_serving = match scope {
+        None => return ServingStatus::ServiceUnknown,
+        Some(Scope::Node) => service.is_ready(),
+        Some(Scope::AllShards) => service.is_ready() && service.are_shards_available(),
+    };
+
+    if is_serving {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing

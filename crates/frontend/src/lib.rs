@@ -43,6 +43,7 @@ mod unimplemented;
 mod validate;
 mod workflow_service;
 
+pub use health::ALL_SHARDS_SERVICE;
 pub use nexus_http::LazyBody;
 pub use overrides::{NamespaceOverrides, NamespaceSettings};
 pub use router::Router;

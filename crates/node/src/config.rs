@@ -18,6 +18,7 @@ use mainstay_storage::{Budget, LogStore, StateStore, StorageError};
 
 use crate::clock::jumps::{ClockHistory, ClockHistoryStore};
 use crate::discard_log::DiscardLog;
+use crate::evidence::{EvidenceStore, NoEvidenceStore};
 use crate::feature_level::FeatureLevel;
 use crate::resources::Resources;
 
@@ -116,6 +117,8 @@ pub struct Config {
     pub level: Arc<FeatureLevel>,
     /// Where the node keeps what it needs to detect a jump of its clock across a restart.
     pub clock_history: Arc<dyn ClockHistoryStore>,
+    /// Where the node keeps its alarms, and checkpoints of replicas that are rebuilt.
+    pub evidence: Arc<dyn EvidenceStore>,
     /// What operators should know of this node.
     pub remarks: Arc<Mutex<Remarks>>,
     /// The status that the archiver on this node reports.
@@ -156,6 +159,8 @@ pub struct Config {
     pub resources: Resources,
     /// Fault injection for tests.
     pub failpoint: Failpoint,
+    /// Fault injection for tests: is called inside apply with the workflow id of each new task, and may panic or block.
+    pub apply_failpoint: Option<fn(&str)>,
 }
 
 impl Default for Config {
@@ -168,6 +173,7 @@ impl Default for Config {
             scaling: Live::default(),
             level: Arc::default(),
             clock_history: Arc::new(Mutex::new(ClockHistory::default())),
+            evidence: Arc::new(NoEvidenceStore),
             remarks: Arc::default(),
             archive: Arc::default(),
             awaits_promotion_check: false,
@@ -188,6 +194,7 @@ impl Default for Config {
             on_removal: None,
             resources: Resources::default(),
             failpoint: Failpoint::default(),
+            apply_failpoint: None,
         }
     }
 }

@@ -16,6 +16,7 @@ use mainstay_storage::{LogStore, StorageError};
 use crate::clock::Now;
 use crate::config::Stores;
 use crate::discard_log::DiscardLog;
+use crate::evidence::Evidence;
 use crate::state::NodeState;
 use crate::state_machine::ShardMachine;
 
@@ -41,6 +42,8 @@ pub(crate) struct GroupOpener<R: Runtime> {
     /// Whether another release may have written the end of the logs.
     pub(crate) is_inherited: bool,
     pub(crate) failpoint: Failpoint,
+    pub(crate) apply_failpoint: Option<fn(&str)>,
+    pub(crate) evidence: Arc<Evidence>,
     pub(crate) discards: DiscardLog,
     /// The newest feature level that this node knows.
     pub(crate) newest_level: u32,
@@ -87,6 +90,8 @@ impl<R: Runtime> GroupOpener<R> {
             state,
             clock,
             discards,
+            evidence: Arc::clone(&self.evidence),
+            failpoint: self.apply_failpoint,
         });
         // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
         let ignores_disk_reserve = group == METADATA_GROUP;

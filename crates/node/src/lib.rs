@@ -26,6 +26,7 @@ mod config;
 mod damage;
 mod discard_log;
 mod entities;
+mod evidence;
 mod feature_level;
 mod group_opener;
 mod groups;
@@ -63,7 +64,7 @@ pub use backup::surviving_replicas::{
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::forming::Bootstrap;
 pub use cluster::joining::{JoinConfig, JoinError};
-pub use cluster::readiness::lost_majority;
+pub use cluster::readiness::{NodeReadiness, lost_majority};
 pub use cluster::upgrade::LEVEL_RISES_AFTER;
 pub use cluster::usable::without_usable_replica;
 pub use config::{
@@ -71,6 +72,7 @@ pub use config::{
     Stores,
 };
 pub use discard_log::DiscardLog;
+pub use evidence::{Checkpoint, EvidenceStore};
 pub use feature_level::{FeatureLevel, ReleaseRecord};
 pub use leader::test_clock::TestClock;
 pub use lists::info as execution_info;

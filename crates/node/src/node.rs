@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use crate::clock::retention::RetentionClock;
 use crate::clock::{Clock, Now};
 use crate::config::{ClusterContext, Config, Stores};
+use crate::evidence::Evidence;
 use crate::feature_level::FeatureLevel;
 use crate::group_opener::{GroupOpener, voters_max};
 use crate::resources::Resources;
@@ -240,6 +241,10 @@ impl<R: Runtime> Node<R> {
     /// The feature level in force.
     pub(crate) fn level(&self) -> &FeatureLevel {
         &self.config().level
+    }
+
+    pub(crate) fn evidence(&self) -> &Arc<Evidence> {
+        &self.0.opening.evidence
     }
 
     pub(crate) fn state(&self) -> &NodeState {

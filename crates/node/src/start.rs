@@ -21,12 +21,13 @@ use crate::clock::Clock;
 use crate::clock::retention::RetentionClock;
 use crate::cluster::splits::{self, IDLE_FOR};
 use crate::cluster::{
-    autoscaler, clock_check, local_replicas, members, replica_check, replica_planner,
-    replica_reconciler, upgrade, usable, watchdog,
+    alarms, autoscaler, catch_up, clock_check, hung_applies, local_replicas, members,
+    replica_check, replica_planner, replica_reconciler, upgrade, usable, watchdog,
 };
 use crate::config::{ClusterContext, Config, StartError, Stores};
 use crate::damage::Guard;
 use crate::entities::speculative_tasks;
+use crate::evidence::Evidence;
 use crate::group_opener::GroupOpener;
 use crate::groups;
 use crate::jobs::{batches, delete_namespace, drainage, namespace_holds};
@@ -96,6 +97,9 @@ impl<R: Runtime> Node<R> {
         R::spawn_supervised("replica reconciler", replica_reconciler::run(node.clone()));
         R::spawn_supervised("replica planner", replica_planner::run(node.clone()));
         R::spawn_supervised("local replicas", local_replicas::run(node.clone()));
+        R::spawn_supervised("hung applies", hung_applies::run(node.clone()));
+        R::spawn_supervised("catch-up", catch_up::run(node.clone()));
+        R::spawn_supervised("alarms", alarms::run(node.clone()));
         found(&node).await?;
         R::spawn_supervised("registration", members::register(node.clone()));
         let meeting = node.clone();
@@ -256,6 +260,12 @@ async fn open<R: Runtime>(
         stores: stores.clone(),
         is_inherited: config.level.record().is_inherited(),
         failpoint: config.failpoint.clone(),
+        apply_failpoint: config.apply_failpoint,
+        evidence: Arc::new(Evidence::load(
+            id,
+            Arc::clone(&config.evidence),
+            config.budget,
+        )),
         discards: config.discards.clone(),
         newest_level: config.level.newest(),
         state: Arc::clone(&state),

@@ -9,13 +9,14 @@ use mainstay_api::log::Reply;
 use mainstay_api::record::RunDetails;
 use mainstay_base::mark::{self, Fact};
 use mainstay_base::{Knob, RunId};
-use mainstay_consensus::{Entry, Machine, StateRange};
+use mainstay_consensus::{Entry, Machine, StateRange, applied_index};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_shard::{Effect, METADATA_GROUP, Shard};
 use mainstay_storage::StorageError;
 
 use crate::clock::Now;
 use crate::discard_log::DiscardLog;
+use crate::evidence::{Evidence, QuarantinedReplica};
 use crate::resources::APPLY_BATCH_BYTES;
 use crate::state::NodeState;
 
@@ -33,6 +34,9 @@ pub(crate) struct ShardMachine {
     pub(crate) state: Arc<NodeState>,
     pub(crate) clock: Now,
     pub(crate) discards: DiscardLog,
+    pub(crate) evidence: Arc<Evidence>,
+    /// See [`crate::Config::apply_failpoint`].
+    pub(crate) failpoint: Option<fn(&str)>,
 }
 
 impl ShardMachine {
@@ -59,6 +63,17 @@ impl ShardMachine {
         );
         self.state.meter.shards.apply_failures.increment(1);
         self.discards.add(reason);
+    }
+
+    fn pass_failpoint(&self, effects: &[Effect]) {
+        let Some(failpoint) = self.failpoint else {
+            return;
+        };
+        for effect in effects {
+            if let Effect::TaskAdded(row) = effect {
+                failpoint(&row.workflow_id);
+            }
+        }
     }
 
     /// An update that came with the start of its run is admitted before the run's first task is offered, so that the
@@ -144,6 +159,7 @@ impl Machine for ShardMachine {
             });
         }
         let mut replies = applied.into_iter().map(|one| {
+            self.pass_failpoint(&one.effects);
             self.report_discard(&one.effects);
             self.admit_started(&one.effects);
             self.state.carry_out(self.group, one.effects, now);
@@ -199,6 +215,21 @@ impl Machine for ShardMachine {
         let view = store.view();
         taken();
         self.shard.digest_of(&*view)
+    }
+
+    fn keep_evidence(&self, reason: &str) {
+        let (store, ..) = self.shard.range();
+        // The position only names the checkpoint, and its row may be what is damaged.
+        let position = self.shard.applied().ok().flatten();
+        let applied = position.and_then(|position| applied_index(position).ok().flatten());
+
+        let replica = QuarantinedReplica {
+            group: self.group,
+            applied: applied.unwrap_or_default(),
+            reason,
+        };
+        self.evidence
+            .keep_replica(&replica, &*store, (self.clock)());
     }
 
     /// The rows were replaced by the leader's. What every replica remembers is read again. If this node still takes itself

@@ -44,7 +44,8 @@ The metrics port also serves these paths, which need no credentials:
 | path | response |
 |---|---|
 | `/livez` | liveness: 200 as long as the process responds |
-| `/readyz`, `/healthz` | readiness: 200 if the node can serve requests, otherwise 503 with the reasons. `?verbose` lists every check |
+| `/readyz`, `/healthz` | [readiness](failures.md#readiness), for load balancers: 200 if the node can route and serve requests, otherwise 503 with the reasons. `?verbose` lists every check, and marks an unavailable shard with `[!]` |
+| `/readyz/shards` | the same, and 503 also if any shard is unavailable. For monitoring and scripts |
 | `/version` | the versions of Mainstay and of the Temporal API, as JSON |
 
 ## Label cardinality

@@ -565,7 +565,7 @@ pub const METRICS: &[Metric] = &[
         Kind::Gauge,
         GROUP,
         When::Always,
-        "1 if the group can commit and be read through this node, as /readyz judges it.",
+        "1 if the group can commit and be read through this node, as /readyz/shards judges it.",
     ),
     metric(
         "mainstay_raft_last_log_index",
@@ -853,6 +853,13 @@ pub const METRICS: &[Metric] = &[
         &[],
         When::Always,
         "Unix time up to which the archive (continuous backup) is complete; 0 if there is none or another node writes it.",
+    ),
+    metric(
+        "mainstay_alarms",
+        Kind::Gauge,
+        &[],
+        When::Always,
+        "Alarms of this node that no operator has cleared yet. `mainstay cluster check` lists them.",
     ),
     metric(
         "mainstay_cluster_fenced",

@@ -1,6 +1,7 @@
-//! The routes: `/metrics`, `/livez`, `/readyz`, `/healthz`, `/version`.
+//! The routes: `/metrics`, `/livez`, `/readyz`, `/readyz/shards`, `/healthz`, `/version`.
 //!
 //! `/livez` says ok as long as the process answers; `/readyz` says whether the node can do its work. `/healthz` is an older name of it.
+//! `/readyz/shards` also demands that every shard is available.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -30,6 +31,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Whether the server can do its work now.
     fn readiness(&self) -> Pin<Box<dyn Future<Output = Readiness> + Send + '_>>;
+
+    /// Whether each Raft group can be used through this server. That has no part in its readiness.
+    fn groups(&self) -> Vec<Check> {
+        Vec::new()
+    }
 
     /// What runs.
     fn version(&self) -> Version;
@@ -101,11 +107,12 @@ where
     }
 }
 
-fn routes() -> [(&'static str, MethodRouter<Ops>); 5] {
+fn routes() -> [(&'static str, MethodRouter<Ops>); 6] {
     [
         ("/metrics", get(metrics)),
         ("/livez", get(|| async { text(StatusCode::OK, "ok\n") })),
         ("/readyz", get(ready)),
+        ("/readyz/shards", get(shards_available)),
         ("/healthz", get(ready)),
         ("/version", get(version_of)),
     ]
@@ -151,31 +158,62 @@ pub async fn scrape(recorder: Recorder, host: Arc<dyn Host>) -> Option<String> {
 }
 
 async fn ready(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {
-    let readiness = ops.host.readiness().await;
-    let is_ready = readiness.checks.iter().all(|check| check.problem.is_none());
-    let status = if is_ready {
-        StatusCode::OK
+    let required = ops.host.readiness().await.checks;
+    let is_verbose = is_verbose(query);
+
+    // Whoever asks for the details is also told of the shards.
+    let mut informative = if is_verbose {
+        ops.host.groups()
     } else {
-        StatusCode::SERVICE_UNAVAILABLE
+        Vec::new()
     };
-    let verbose = query.is_some_and(|query| {
+    informative.retain(|group| required.iter().all(|check| check.name != group.name));
+    verdict(&required, &informative, is_verbose)
+}
+
+async fn shards_available(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {
+    let mut required = ops.host.readiness().await.checks;
+    for group in ops.host.groups() {
+        match required.iter_mut().find(|check| check.name == group.name) {
+            Some(check) => check.problem = check.problem.take().or(group.problem),
+            None => required.push(group),
+        }
+    }
+    verdict(&required, &[], is_verbose(query))
+}
+
+fn is_verbose(query: Option<String>) -> bool {
+    query.is_some_and(|query| {
         query
             .split('&')
             .any(|part| part.split('=').next() == Some("verbose"))
-    });
-    text(status, &told(&readiness, is_ready, verbose))
+    })
 }
 
-fn told(readiness: &Readiness, is_ready: bool, verbose: bool) -> String {
+/// The response of a probe. Only the `required` checks decide its status.
+fn verdict(required: &[Check], informative: &[Check], is_verbose: bool) -> Response {
+    let is_ready = required.iter().all(|check| check.problem.is_none());
+    let (status, summary) = if is_ready {
+        (StatusCode::OK, "ready\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+    };
+
+    let body = lines(required, '-', is_verbose) + &lines(informative, '!', is_verbose) + summary;
+    text(status, &body)
+}
+
+/// A line for each check that has failed, with this sign. If `is_verbose`, also one for each that has passed.
+fn lines(checks: &[Check], sign: char, is_verbose: bool) -> String {
     let mut lines = String::new();
-    for check in &readiness.checks {
+    for check in checks {
         match &check.problem {
-            None if verbose => lines += &format!("[+] {} ok\n", check.name),
+            None if is_verbose => lines += &format!("[+] {} ok\n", check.name),
             None => {}
-            Some(problem) => lines += &format!("[-] {}: {problem}\n", check.name),
+            Some(problem) => lines += &format!("[{sign}] {}: {problem}\n", check.name),
         }
     }
-    lines + if is_ready { "ready\n" } else { "not ready\n" }
+    lines
 }
 
 async fn version_of(State(ops): State<Ops>) -> Response {
@@ -218,17 +256,13 @@ mod tests {
             name: name.into(),
             problem: problem.map(Into::into),
         };
-        let readiness = Readiness {
-            checks: vec![check("a", None), check("b", Some("no leader"))],
-        };
-        assert_eq!(
-            told(&readiness, false, false),
-            "[-] b: no leader\nnot ready\n"
-        );
-        assert_eq!(
-            told(&readiness, false, true),
-            "[+] a ok\n[-] b: no leader\nnot ready\n"
-        );
-        assert_eq!(told(&Readiness::default(), true, true), "ready\n");
+        let checks = [check("a", None), check("b", Some("no leader"))];
+
+        assert_eq!(lines(&checks, '-', false), "[-] b: no leader\n");
+        assert_eq!(lines(&checks, '-', true), "[+] a ok\n[-] b: no leader\n");
+
+        let status = |required, informative| verdict(required, informative, true).status();
+        assert_eq!(status(&checks, &[]), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status(&[], &checks), StatusCode::OK);
     }
 }

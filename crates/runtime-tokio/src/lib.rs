@@ -25,7 +25,7 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime, panic_message};
 use openraft_rt_tokio::TokioRuntime as Inner;
 use tokio::task::{JoinError, JoinHandle};
 
-pub use net::{Listener, Stream};
+pub use net::{BoundSocket, Listener, Stream};
 pub use peers::{PeerIdentity, set_peer_identity};
 pub use sleeps::enable_sleeps_from_environment;
 

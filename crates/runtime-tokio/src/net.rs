@@ -35,8 +35,11 @@ pub struct Stream {
     _place: Option<OwnedSemaphorePermit>,
 }
 
-impl Listener {
-    /// Listens at once; connections queue up until they are accepted. Must run inside the runtime.
+/// An address that is bound and does not listen yet. Clients are refused, and so try another server.
+pub struct BoundSocket(TcpSocket);
+
+impl BoundSocket {
+    /// Binds an address.
     ///
     /// # Errors
     /// If the address cannot be used, above all because another process listens there.
@@ -48,11 +51,37 @@ impl Listener {
         }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
-        Ok(Self {
-            socket: socket.listen(BACKLOG)?,
+        Ok(Self(socket))
+    }
+
+    /// Where it is bound.
+    ///
+    /// # Errors
+    /// If the system does not answer.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    /// Begins to listen. Connections queue up until they are accepted. Must run inside the runtime.
+    ///
+    /// # Errors
+    /// If another process has begun to listen at the address meanwhile.
+    pub fn listen(self) -> io::Result<Listener> {
+        Ok(Listener {
+            socket: self.0.listen(BACKLOG)?,
             port: Port::Plain,
             room: None,
         })
+    }
+}
+
+impl Listener {
+    /// Listens at once; connections queue up until they are accepted. Must run inside the runtime.
+    ///
+    /// # Errors
+    /// If the address cannot be used, above all because another process listens there.
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        BoundSocket::bind(address)?.listen()
     }
 
     /// From now on at most so many connections are open at a time. Further ones are closed at once, so that their

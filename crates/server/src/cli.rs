@@ -2,7 +2,6 @@
 
 use clap::{Parser, Subcommand};
 
-use crate::client::ClientFlags;
 use crate::commands::archival::ArchivalCommand;
 use crate::commands::auth::AuthCommand;
 use crate::commands::auth::link::UiCommand;
@@ -12,6 +11,7 @@ use crate::commands::certs::CertsCommand;
 use crate::commands::cluster::flags::ClusterCommand;
 use crate::commands::data::DataCommand;
 use crate::commands::doctor::DoctorFlags;
+use crate::commands::health::HealthFlags;
 use crate::commands::migrate::MigrateFlags;
 use crate::commands::namespace::NamespaceCommand;
 use crate::commands::nexus::NexusCommand;
@@ -118,7 +118,7 @@ pub enum Command {
         command: TaskQueueCommand,
     },
     /// Checks whether a server is serving. Exits with 1 if it is not.
-    Health(ClientFlags),
+    Health(HealthFlags),
     /// Lists, counts, groups or exports the workflows of a running server that match a filter. Exits with 2 for an
     /// invalid filter, 3 if no server responds, 4 if not authorized, 5 for an unknown namespace, and 124 on a timeout.
     Query(QueryFlags),

@@ -92,6 +92,17 @@ impl RocksState {
         self.db.set_options(&ZSTD).map_err(failed)
     }
 
+    /// Links the current files into a new directory, which then is a state of its own. It must be on the same file system,
+    /// or the files are copied.
+    ///
+    /// # Errors
+    /// If the directory exists, or cannot be written.
+    pub fn checkpoint(&self, directory: &Path) -> Result<(), StorageError> {
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(directory))
+            .map_err(failed)
+    }
+
     /// Whether a process has met corruption in the state in this directory.
     #[must_use]
     pub fn was_found_damaged(directory: &Path) -> bool {
@@ -322,9 +333,7 @@ impl StateStore for RocksState {
         let parent = self.directory.join(EXPORTS);
         fs::create_dir_all(&parent).map_err(|error| StorageError::Io(error.to_string()))?;
         let directory = parent.join(self.exports.fetch_add(1, Ordering::Relaxed).to_string());
-        Checkpoint::new(&self.db)
-            .and_then(|checkpoint| checkpoint.create_checkpoint(&directory))
-            .map_err(failed)?;
+        self.checkpoint(&directory)?;
         let mut export = Export {
             db: None,
             temporary: Some(directory.clone()),

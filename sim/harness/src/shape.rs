@@ -55,6 +55,8 @@ pub struct Shape {
     pub chosen_knobs: BTreeMap<String, usize>,
     /// Whether a probe at each node measures availability.
     pub probes: bool,
+    /// Whether clients and workers connect through a load balancer while the faults strike.
+    pub has_balancer: bool,
     /// Most latency of a packet.
     pub latency: Duration,
     /// How workers behave.
@@ -127,6 +129,7 @@ impl Default for Shape {
             knobs: (0, 0),
             chosen_knobs: BTreeMap::new(),
             probes: false,
+            has_balancer: false,
             latency: Duration::from_millis(3),
             habits: Habits {
                 pollers: 1,

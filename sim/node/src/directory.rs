@@ -6,7 +6,9 @@ use mainstay_api::peer::Founding;
 use mainstay_api::record::MemberRecord;
 use mainstay_base::sync::lock;
 use mainstay_node::ClockHistory;
+use mainstay_sim_runtime::Disk;
 
+use crate::evidence::EvidenceFiles;
 use crate::release::{Release, ReleaseFiles};
 
 /// The file `identity`, without the level lock, which [`Release`] has.
@@ -30,10 +32,11 @@ pub(crate) struct Directory {
     identity: Mutex<Identity>,
     pub(crate) release: Arc<Release>,
     pub(crate) clock_history: Arc<Mutex<ClockHistory>>,
+    pub(crate) evidence: Arc<EvidenceFiles>,
 }
 
 impl Directory {
-    pub(crate) fn new(node_id: u64, release: Arc<Release>) -> Self {
+    pub(crate) fn new(node_id: u64, release: Arc<Release>, disk: Arc<Disk>) -> Self {
         Self {
             identity: Mutex::new(Identity {
                 node_id,
@@ -41,6 +44,7 @@ impl Directory {
             }),
             release,
             clock_history: Arc::default(),
+            evidence: Arc::new(EvidenceFiles::new(disk)),
         }
     }
 
@@ -88,5 +92,6 @@ impl Directory {
         lock(&self.identity).clone_from(&saved.identity);
         self.release.restore(saved.release);
         lock(&self.clock_history).clone_from(&saved.clock_history);
+        self.evidence.erase();
     }
 }

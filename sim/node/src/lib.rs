@@ -7,6 +7,7 @@
 mod archiver;
 mod cluster;
 mod directory;
+mod evidence;
 mod http;
 mod node;
 mod outbox_mistakes;
@@ -16,6 +17,7 @@ mod release;
 pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster, Preparation};
 pub use directory::SavedDirectory;
+pub use evidence::EvidenceFiles;
 pub use http::{Client as NexusClient, RECEIVER, http_origin};
 /// How a node is set up.
 pub use mainstay_node::Config;

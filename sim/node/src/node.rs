@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::cluster::{Cluster, PORT, address};
 use crate::directory::{Directory, SavedDirectory};
+use crate::evidence::EvidenceFiles;
 use crate::outbox_mistakes::OutboxMistake;
 use crate::process::{self, Machine, Termination};
 use crate::release::Release;
@@ -81,8 +82,10 @@ impl SimNode {
             directory: Directory::new(
                 number.into(),
                 Release::new(cluster.level, cluster.forgets_locks),
+                disk.clone(),
             ),
             has_moved: AtomicBool::new(false),
+            joins_only: AtomicBool::new(false),
             has_started: false.into(),
             auditor: Mutex::default(),
             audit_asked: Notify::new(),
@@ -142,6 +145,17 @@ impl SimNode {
         self.machine
             .directory
             .replace(u64::from(self.machine.number) + 100 * self.disks_lost.get());
+    }
+
+    /// Its later processes are started without `--bootstrap-expect`.
+    pub fn omit_bootstrap_expect(&self) {
+        self.machine.joins_only.store(true, Ordering::Relaxed);
+    }
+
+    /// The alarms and checkpoints in its data directory.
+    #[must_use]
+    pub fn evidence(&self) -> &EvidenceFiles {
+        &self.machine.directory.evidence
     }
 
     /// A copy of its data directory, except for the stores, which are in [`Self::disk`].

@@ -50,6 +50,8 @@ pub(crate) struct Machine {
     pub(crate) directory: Directory,
     /// Whether the next process listens on the second of the peer ports.
     pub(crate) has_moved: AtomicBool,
+    /// Whether its processes are started without `--bootstrap-expect`.
+    pub(crate) joins_only: AtomicBool,
     /// Whether the latest process has come as far as to serve.
     pub(crate) has_started: AtomicBool,
     /// Who waits for an audit of the running process's memory.
@@ -201,7 +203,7 @@ impl Machine {
             } else {
                 self.cluster.join()
             },
-            expect: self.cluster.size.into(),
+            expect: (!self.joins_only.load(Ordering::Relaxed)).then_some(self.cluster.size.into()),
             agreed: identity.cluster,
             keep: Box::new(move |founding| {
                 let machine = machine.upgrade().ok_or("the process has exited")?;
@@ -234,6 +236,7 @@ impl Machine {
                 release.clone(),
             )),
             clock_history: self.directory.clock_history.clone(),
+            evidence: self.directory.evidence.clone(),
             archive: Arc::default(),
             awaits_promotion_check: self.cluster.archive.is_some(),
             nexus: self.nexus(),

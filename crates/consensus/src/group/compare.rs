@@ -96,8 +96,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             found.agree.len() + found.differ.len() >= known.len(),
             "who answered is judged, so that no damaged replica goes on"
         );
-        // With a single answer there is nothing to compare.
-        if known.len() <= 1 && most.is_none() {
+        // Too few answers for a majority show no difference if they are all the same.
+        let distinct_digests: BTreeSet<u64> = known.values().copied().collect();
+        if distinct_digests.len() <= 1 && most.is_none() {
             found.silent.append(&mut found.differ);
         }
         if let Some(most) = most {

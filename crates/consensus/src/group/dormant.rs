@@ -7,7 +7,6 @@
 
 use mainstay_runtime::Runtime;
 
-use crate::state::quarantine::{NO_MEMBER, ROWS_DELETED};
 use crate::{Error, Group, Machine};
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -21,6 +20,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             self.0.peers.is_some(),
             "without peers nobody could give the state back"
         );
+        self.0
+            .quarantine
+            .keep_evidence::<R, M>(&self.0.machine)
+            .await;
         self.0.quarantine.make_dormant();
         self.0.changes.notify();
         let emptied = self
@@ -40,8 +43,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Why the replica here is in quarantine, unless it only is dormant, or was so and waits for its state.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        self.quarantined()
-            .filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
+        self.0.quarantine.fault()
     }
 
     /// Whether the replica here is dormant.

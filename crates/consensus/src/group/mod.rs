@@ -512,6 +512,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .map(|applied| applied.index))
     }
 
+    /// Whether the log on this node has the entry at this index durably. Only then may it be applied.
+    #[must_use]
+    pub fn is_in_durable_log(&self, index: u64) -> bool {
+        self.0.log.tail().is_durable(index)
+    }
+
     /// How the group stands.
     #[must_use]
     pub fn metrics(&self) -> Metrics {

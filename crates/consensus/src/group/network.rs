@@ -261,8 +261,8 @@ fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
     let address = peers.address(node).unwrap_or_default();
     peers.note(format!(
         "the node at {address} had lost entries that it acknowledged, and is sent them again. Was it started from an old \
-         copy of its data directory, or does its disk ignore fsync? Either can lose acknowledged writes; replace a \
-         node's disk only with an empty directory"
+         copy of its data directory, or does its disk ignore fsync? Either can lose acknowledged writes; never \
+         put a copy back, since a node whose disk is lost is rebuilt from the others"
     ));
 }
 

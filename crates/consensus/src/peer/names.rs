@@ -52,7 +52,8 @@ impl Names {
             let name = known.map_or_else(|| holder_of(certificate), |(name, _)| name);
             return Err(format!(
                 "the certificate of node {name} is that of a node that was removed from the cluster; to join the machine as a new node, give it \
-                 an empty data directory and another certificate: mainstay certs create-node {name} --renew --host HOST"
+                 an empty data directory and another certificate: mainstay certs create-node {name} --renew --host HOST. Its old directory \
+                 has only stale copies of what the cluster holds"
             ));
         }
         match known {

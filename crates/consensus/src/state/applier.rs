@@ -243,6 +243,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         // openraft may have cut off the end of the log just now. That must be durable before the state is ahead of the
         // log.
         self.node_log.barrier().await?;
+        self.quarantine.keep_evidence::<R, M>(&self.machine).await;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let position =
             install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
@@ -282,6 +283,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.skipped = Some(upto);
         // Skipped entries were not waited for, and after a power loss the state must not be ahead of the log.
         self.log.durable(from).await;
+        self.quarantine.keep_evidence::<R, M>(&self.machine).await;
         // An install that has begun must be finished from these very parts, which the next transfer would replace. So
         // a failure stops the node, and its start installs them again.
         self.changes.installs.fetch_add(1, Ordering::AcqRel);

@@ -74,7 +74,8 @@ pub(crate) fn read_mismatch(body: Bytes) -> Result<(u64, u64), StorageError> {
 
 /// Why a replica that differs is in quarantine.
 pub(crate) fn differs(index: u64) -> String {
-    format!("its rows at entry {index} are not those of the other replicas")
+    let condition = mainstay_base::Reason::ReplicaDiverged.text();
+    format!("{condition}{index} are not those of the other replicas")
 }
 
 /// The answer to a question: empty if the replica has no digest there, or not yet.

@@ -85,6 +85,10 @@ pub trait Machine: Send + Sync + 'static {
     /// If they cannot be read.
     fn digest(&self, taken: &mut dyn FnMut()) -> Result<u64, StorageError>;
 
+    /// The replica is in quarantine for this reason, and its rows are about to be replaced or deleted. This is the last
+    /// chance to keep them for an operator. May block, and may be called again for the same rows.
+    fn keep_evidence(&self, _reason: &str) {}
+
     /// The rows were replaced by those of another replica. Whatever the machine remembers of the old ones is wrong now.
     ///
     /// # Errors

@@ -7,15 +7,18 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use mainstay_base::sync::lock;
+use mainstay_runtime::Runtime;
 use tokio::sync::Notify;
 
+use crate::state::machine::Machine;
+
 /// The reason of a dormant replica.
-pub(crate) const NO_MEMBER: &str = "this node is no member of the group";
+const NO_MEMBER: &str = "this node is no member of the group";
 /// The same once it is needed again.
-pub(crate) const ROWS_DELETED: &str = "its rows were deleted, and it waits for those of the leader";
+const ROWS_DELETED: &str = "its rows were deleted, and it waits for those of the leader";
 
 /// Requests for a state that are remembered. One is repeated twice a second while the leader is still sending an earlier one.
 const REQUESTS_KEPT: usize = 2_048;
@@ -74,6 +77,20 @@ impl Quarantine {
 
     pub fn reason(&self) -> Option<String> {
         self.lock().reason.clone()
+    }
+
+    /// Why the replica is in quarantine, unless it only is dormant, or was so and waits for its state.
+    pub fn fault(&self) -> Option<String> {
+        self.reason()
+            .filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
+    }
+
+    /// Lets the machine keep its rows, if they are in doubt. Whatever replaces or deletes them calls this first.
+    pub async fn keep_evidence<R: Runtime, M: Machine>(&self, machine: &Arc<M>) {
+        if let Some(reason) = self.fault() {
+            let machine = Arc::clone(machine);
+            R::disk(move || machine.keep_evidence(&reason)).await;
+        }
     }
 
     /// Resolves when there is something to rebuild that was not reported by an earlier call.

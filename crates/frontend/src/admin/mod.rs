@@ -189,6 +189,16 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         })
     }
 
+    async fn clear_alarm(
+        &self,
+        _: &Caller,
+        request: ClearAlarmRequest,
+    ) -> CallResult<ClearAlarmResponse> {
+        validate::required("Id", &request.id)?;
+        self.0.service.clear_alarm(request.id).await?;
+        Ok(ClearAlarmResponse {})
+    }
+
     async fn check_cluster(
         &self,
         _: &Caller,
@@ -215,6 +225,7 @@ macro_rules! register {
 register! {
     change_member(ChangeMemberRequest) -> ChangeMemberResponse,
     check_cluster(CheckClusterRequest) -> CheckClusterResponse,
+    clear_alarm(ClearAlarmRequest) -> ClearAlarmResponse,
     create_key(CreateKeyRequest) -> CreateKeyResponse,
     create_login_link(CreateLoginLinkRequest) -> CreateLoginLinkResponse,
     end_sessions(EndSessionsRequest) -> EndSessionsResponse,

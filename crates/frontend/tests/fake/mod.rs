@@ -739,6 +739,14 @@ impl Service for Fake {
         None
     }
 
+    async fn clear_alarm(&self, _: String) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn are_shards_available(&self) -> bool {
+        true
+    }
+
     fn is_ready(&self) -> bool {
         true
     }

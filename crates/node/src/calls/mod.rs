@@ -15,6 +15,7 @@ use crate::backup::archived_log::ReadLog;
 use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
 use crate::backup::write_barrier::BarrierCall;
+use crate::cluster::alarms;
 use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches::operations::FindResetPoint;
@@ -139,6 +140,9 @@ pub(crate) fn answer<R: Runtime>(
         C::DiskFull(said) => {
             node_calls::note_full_disk(&node, said.node_id);
             at_once(Ok(()))
+        }
+        C::ClearAlarm(alarm) => {
+            Box::pin(async move { own(alarms::clear_here(&node, alarm.id).await) })
         }
         C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),

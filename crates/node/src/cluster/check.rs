@@ -11,7 +11,7 @@ use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::archived_log;
 use crate::cluster::member_requests::even;
-use crate::cluster::{clock_check, readiness, set_aside, status, usable};
+use crate::cluster::{alarms, clock_check, readiness, set_aside, status, usable};
 use crate::lock;
 use crate::node::Node;
 use crate::routing::full_disks;
@@ -118,6 +118,12 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     for node in &nodes {
         found.extend(archived_log::problem(node.status.archive.as_ref()));
         let (name, preflight_error) = (&node.member.name, &node.status.archive_hindrance);
+        found.extend(
+            node.status
+                .alarms
+                .iter()
+                .map(|alarm| alarms::problem(name, alarm)),
+        );
         if !preflight_error.is_empty() {
             found.push(format!(
                 "node {name} cannot write the archive: {preflight_error}"

@@ -6,12 +6,17 @@
 //! meanwhile learns the result from the others' greetings. A node agrees to one cluster only, so no node can end up in
 //! two.
 //!
+//! Silence is no reason to found a cluster: the other nodes may have one, and be down. So a node whose `--join` names
+//! other nodes founds one only if it was given `--bootstrap-expect`.
+//!
 //! Nodes greet each other after that, too: so they find each other at new addresses, and a node that does not belong to
-//! the cluster is told why.
+//! the cluster is told why. Members of different clusters ignore each other, since neither can know which is in the
+//! wrong place.
 //!
 //! Nobody knows names before the greetings. So if a node shows a certificate, it must fit the name in its greeting.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -19,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
-use mainstay_base::{Certificate, Knob, RunId, features, sometimes};
+use mainstay_base::{Certificate, Knob, Reason, RunId, features, sometimes};
 use mainstay_consensus::peer::{GREETING_SERVICE, PeerResponse, ResponseFuture, wrong_holder};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
@@ -37,13 +42,17 @@ const GREET_WITHIN: Knob<Duration> =
 const TWIN_PATIENCE: Knob<Duration> =
     Knob::near("cluster forming: twin patience", Duration::from_secs(5));
 
-/// How long a node waits for silent addresses before it founds a cluster alone. They may have a cluster, and be starting.
+/// How long a node with `--bootstrap-expect 1` waits for silent addresses before it founds a cluster alone. They may have a
+/// cluster, and be starting. A node without the flag says after this time why it still waits.
 const ALONE_AFTER: Knob<Duration> =
     Knob::near("cluster forming: alone after", Duration::from_secs(10));
 
 /// Releases 0.1.0 to 0.1.2 refuse a greeting whose version does not begin with `0.1.`, so later versions have this before
 /// them there. Feature levels alone decide which releases work together.
 const VERSION_PREFIX: &str = "0.1.compatible-";
+
+const OTHER_CLUSTER_ADVICE: &str = "check --join. To move a node to another cluster, give it a new data directory and keep the \
+                                    old one, since its workflows do not move with it";
 
 /// Stores durably what a node agreed to. Blocks.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
@@ -52,7 +61,10 @@ pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 pub struct Bootstrap<R: Runtime> {
     peers: Peers<R>,
     me: MemberRecord,
-    expect: u32,
+    /// `--bootstrap-expect`, if it was given.
+    expect: Option<u32>,
+    /// Whether this node has found that it must not found a cluster.
+    joins_only: AtomicBool,
     /// What a new cluster begins with, if this node founds it.
     new: Founding,
     keep: Keep,
@@ -70,7 +82,7 @@ impl<R: Runtime> Bootstrap<R> {
     pub fn open(
         peers: Peers<R>,
         me: MemberRecord,
-        expect: u32,
+        expect: Option<u32>,
         new: Founding,
         agreed: Option<Founding>,
         level: Arc<FeatureLevel>,
@@ -81,6 +93,7 @@ impl<R: Runtime> Bootstrap<R> {
             peers,
             me,
             expect,
+            joins_only: AtomicBool::new(false),
             new,
             keep,
             level,
@@ -101,6 +114,8 @@ impl<R: Runtime> Bootstrap<R> {
     /// If the others refuse this node: a sentence that says why.
     pub async fn form(&self, join: &[String]) -> Result<Founding, String> {
         let begun = R::Instant::now();
+        let mut has_explained = false;
+
         loop {
             match self.round(join, begun).await {
                 Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE.get() => {
@@ -110,6 +125,17 @@ impl<R: Runtime> Bootstrap<R> {
             }
             if let Some(agreed) = self.agreed() {
                 return Ok(agreed);
+            }
+
+            let waits_long = begun.elapsed() > ALONE_AFTER.get();
+            if waits_long && !has_explained && self.joins_only.load(Ordering::Relaxed) {
+                has_explained = true;
+                tracing::warn!(
+                    component = "members",
+                    "no node at {} belongs to a cluster or answers, so this node keeps waiting. If the cluster exists, start its \
+                     nodes. To found a new one, start its first nodes with --bootstrap-expect",
+                    join.join(", ")
+                );
             }
             R::sleep(GREET_EVERY.get()).await;
         }
@@ -149,12 +175,21 @@ impl<R: Runtime> Bootstrap<R> {
         lock(&self.agreed).clone()
     }
 
+    /// How many nodes a cluster is founded with.
+    fn founders(&self) -> u32 {
+        self.expect.unwrap_or(1)
+    }
+
+    /// Greets all addresses once. Joins the first cluster that a node names, or founds one if that is this node's task.
     async fn round(&self, join: &[String], begun: R::Instant) -> Result<(), String> {
         let mut others: BTreeMap<String, (MemberRecord, String)> = BTreeMap::new();
         let mut silent = Vec::new();
+        let mut names_others = false;
+
         for (address, answer) in join.iter().zip(self.greet_each(join).await) {
             let Some(greeting) = answer? else {
                 silent.push(address.as_str());
+                names_others |= *address != self.me.peer_address;
                 continue;
             };
             if let Some(cluster) = greeting.cluster {
@@ -168,45 +203,55 @@ impl<R: Runtime> Bootstrap<R> {
                 );
                 return self.agree(&cluster);
             }
+
             let member = greeting.member.unwrap_or_default();
-            if greeting.expect != self.expect {
+            if greeting.expect != self.founders() {
                 return Err(format!(
                     "node {} expects {} nodes to begin with, and this one {}; give both the same --bootstrap-expect",
-                    member.name, greeting.expect, self.expect
+                    member.name,
+                    greeting.expect,
+                    self.founders()
                 ));
             }
-            if member.node_id != self.me.node_id {
+            if member.node_id == self.me.node_id {
+                continue;
+            }
+            names_others = true;
+            // Nobody would found the cluster if such a node counted as the one with the lowest name.
+            if !greeting.joins_only {
                 others.insert(member.name.clone(), (member, address.clone()));
             }
         }
-        let enough = others.len() + 1 >= self.expect as usize;
-        if enough
-            && others
-                .keys()
-                .next()
-                .is_none_or(|first| self.me.name < *first)
-            && self.agreed().is_none()
-        {
-            if self.expect == 1 && !silent.is_empty() {
-                if begun.elapsed() < ALONE_AFTER.get() {
-                    return Ok(());
-                }
-                tracing::warn!(
-                    component = "members",
-                    "no response from {}, so this node founds a new cluster. To join theirs, start it with an empty data directory \
-                     and --bootstrap-expect 3",
-                    silent.join(", ")
-                );
-            }
-            return self.found(others).await;
+
+        let joins_only = self.expect.is_none() && names_others;
+        self.joins_only.store(joins_only, Ordering::Relaxed);
+        let are_enough = others.len() + 1 >= self.founders() as usize;
+        let has_lowest_name = others
+            .keys()
+            .next()
+            .is_none_or(|first| self.me.name < *first);
+        if joins_only || !are_enough || !has_lowest_name || self.agreed().is_some() {
+            return Ok(());
         }
-        Ok(())
+
+        if self.founders() == 1 && !silent.is_empty() {
+            if begun.elapsed() < ALONE_AFTER.get() {
+                return Ok(());
+            }
+            tracing::warn!(
+                component = "members",
+                "no response from {}, so this node founds a new cluster. A node that is to join theirs needs a new data \
+                 directory and no --bootstrap-expect 1; workflows that are started here stay in this one",
+                silent.join(", ")
+            );
+        }
+        self.found(others).await
     }
 
     async fn found(&self, others: BTreeMap<String, (MemberRecord, String)>) -> Result<(), String> {
         let others: Vec<_> = others
             .into_values()
-            .take(self.expect.saturating_sub(1) as usize)
+            .take(self.founders().saturating_sub(1) as usize)
             .collect();
         let mut members = vec![self.me.clone()];
         members.extend(others.iter().map(|(member, _)| member.clone()));
@@ -251,8 +296,25 @@ impl<R: Runtime> Bootstrap<R> {
         Ok(())
     }
 
-    /// Greets the node at an address. None if nobody answers.
+    /// Greets the node at an address. None if nobody answers, or a node of another cluster.
     async fn greet(
+        &self,
+        address: &str,
+        proposal: Option<Founding>,
+    ) -> Result<Option<Greeting>, String> {
+        match self.exchange_greetings(address, proposal).await {
+            Err(reason) if Reason::of(&reason) == Some(Reason::OtherCluster) => {
+                // Not in the other node's words: release 0.2.0 advises there to empty the directory.
+                self.peers.note(format!(
+                    "the node at {address} belongs to another cluster, and is ignored; {OTHER_CLUSTER_ADVICE}"
+                ));
+                Ok(None)
+            }
+            answer => answer,
+        }
+    }
+
+    async fn exchange_greetings(
         &self,
         address: &str,
         proposal: Option<Founding>,
@@ -304,7 +366,8 @@ impl<R: Runtime> Bootstrap<R> {
             member,
             cluster,
             proposal: None,
-            expect: self.expect,
+            expect: self.founders(),
+            joins_only: self.joins_only.load(Ordering::Relaxed),
             others: Vec::new(),
         }
     }
@@ -503,14 +566,13 @@ pub(super) fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Foun
 }
 
 fn foreign(own: &str, other: &str) -> String {
-    format!(
-        "these nodes are of different clusters ({own} and {other}); start the one that does not belong here with an empty data directory"
-    )
+    let condition = Reason::OtherCluster.text();
+    format!("{condition} ({own} and {other}); {OTHER_CLUSTER_ADVICE}")
 }
 
 fn twin(address: &str) -> String {
     format!(
-        "this node runs already, at {address}; is its data directory a copy? A new node needs an empty one"
+        "this node runs already, at {address}; is its data directory a copy? Keep that one, and give a new node a new directory"
     )
 }
 

@@ -42,6 +42,7 @@ impl<R: Runtime> Node<R> {
                 .count()
                 .max(1) as f64,
         );
+        gauge!("mainstay_alarms").set(self.evidence().alarms().len() as f64);
         gauge!("mainstay_cluster_epoch").set(members.epoch as f64);
         let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
         gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);

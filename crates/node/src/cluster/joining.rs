@@ -37,8 +37,9 @@ pub struct JoinConfig {
     pub address: String,
     /// Where it looks for other nodes: `--join`.
     pub join: Vec<String>,
-    /// How many nodes found a new cluster: `--bootstrap-expect`.
-    pub expect: u32,
+    /// How many nodes found a new cluster: `--bootstrap-expect`. Without it the node founds one only if `join` names no
+    /// other node.
+    pub expect: Option<u32>,
     /// The cluster that the data directory names, if any.
     pub agreed: Option<Founding>,
     /// Stores the cluster that it agrees to.
@@ -126,7 +127,7 @@ impl JoinConfig {
                 tracing::info!(
                     name = member.name,
                     expect,
-                    "waits for the other nodes of a new cluster"
+                    "waits for the other nodes of its cluster"
                 );
                 forming.form(&join).await
             }

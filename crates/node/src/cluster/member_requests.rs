@@ -245,7 +245,7 @@ fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<
     if rest.len() < SAFE && !force {
         return Err(format!(
             "without {} the cluster has only {} ({}), and stops when one of them fails. Start another node first, or one with the \
-             name {} and an empty directory, which takes its place. To remove it anyway: --force-quorum-loss --cluster ID",
+             name {} and an empty directory, which takes its place and is rebuilt from the others. To remove it anyway: --force-quorum-loss --cluster ID",
             member.name,
             if rest.len() == 1 {
                 "one node".into()

@@ -401,8 +401,9 @@ fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<
     let working = mainstay_shard::working(cluster)
         .into_iter()
         .map(|member| member.node_id);
-    let withdrawn = node.state().health.now().withdrawn;
-    let working = working.filter(|id| !withdrawn.contains(id));
+    let findings = node.state().health.now();
+    let working = working
+        .filter(|id| !findings.withdrawn.contains(id) && !findings.applies_slowly(*id, group));
     let spared = node.0.full_disks.spared(R::Instant::now());
     let (full, with_room): (Vec<u64>, Vec<u64>) = working
         .filter(|id| voters.contains(id) && stays(id))

@@ -1,11 +1,14 @@
 //! The cluster: its members, where replicas are, who leads, and what operators see and change.
 
+pub(crate) mod alarms;
 pub(crate) mod autoscaler;
+pub(crate) mod catch_up;
 pub(crate) mod check;
 pub(crate) mod clock_check;
 mod departures;
 pub(crate) mod forming;
 pub(crate) mod gauges;
+pub(crate) mod hung_applies;
 pub(crate) mod joining;
 pub(crate) mod local_replicas;
 pub(crate) mod member_keys;

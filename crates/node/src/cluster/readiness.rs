@@ -1,6 +1,10 @@
-//! Readiness: whether each group can commit and read now, for a client of this node. Health checks, the gauge
-//! `mainstay_raft_has_leader` and the node's status take it from here, and so `cluster status`, `cluster check`,
-//! `doctor` and the Cluster page.
+//! Readiness, which answers two questions.
+//!
+//! - Should a load balancer send clients to this node? That is about the node alone ([`Node::own_readiness`]). A shard
+//!   without a quorum is equally unavailable at every node, so it must not take them all out of the balancer.
+//! - Can each group commit and read now, for a client of this node ([`Node::readiness`])? The check of all shards, the gauge
+//!   `mainstay_raft_has_leader` and the node's status take that from here, and so `cluster status`, `cluster check`,
+//!   `doctor` and the Cluster page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -9,6 +13,7 @@ use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{METADATA_GROUP, replicas_of};
 
+use crate::cluster::catch_up;
 use crate::cluster::members::ONE_WAY_AFTER;
 use crate::metadata::access;
 use crate::node::Node;
@@ -25,7 +30,36 @@ pub struct GroupReadiness {
     pub problem: Option<String>,
 }
 
+/// Why a load balancer should send no clients to this node. Each field is None if that part is in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeReadiness {
+    /// What is wrong with its disk or its peer port.
+    pub machine: Option<String>,
+    /// Why it cannot use the metadata group, without which it knows neither where calls go nor who may make them.
+    pub metadata: Option<String>,
+    /// Which of its replicas have not caught up since it started.
+    pub replicas: Option<String>,
+}
+
+impl NodeReadiness {
+    /// Whether the node can route and serve.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.machine.is_none() && self.metadata.is_none() && self.replicas.is_none()
+    }
+}
+
 impl<R: Runtime> Node<R> {
+    /// Whether this node can route and serve, whatever happens to a shard.
+    #[must_use]
+    pub fn own_readiness(&self) -> NodeReadiness {
+        NodeReadiness {
+            machine: machine_problem(&self.state().health.now()),
+            metadata: metadata_problem(self),
+            replicas: catch_up::problem(self),
+        }
+    }
+
     /// For every group, whether it can be used from here.
     #[must_use]
     pub fn readiness(&self) -> Vec<GroupReadiness> {
@@ -38,6 +72,31 @@ impl<R: Runtime> Node<R> {
         }
         groups
     }
+}
+
+fn machine_problem(findings: &Findings) -> Option<String> {
+    let impairment = findings
+        .impairment
+        .filter(|impairment| impairment.stops_service());
+    match impairment {
+        Some(impairment) => Some(format!("this node cannot serve: {}", impairment.problem())),
+        // A single node never withdraws, and neither does one that the others cannot do without.
+        None => findings
+            .is_disk_stuck
+            .then(|| "this node cannot serve: its disk hangs; check the volume".to_owned()),
+    }
+}
+
+/// An election in the metadata group does not count, since it would make all nodes unready at the same moment.
+fn metadata_problem<R: Runtime>(node: &Node<R>) -> Option<String> {
+    lost_quorum(node, METADATA_GROUP).or_else(|| stale_metadata(node).map(str::to_owned))
+}
+
+/// A sentence for operators if the voters of a group that answer this node are no majority.
+fn lost_quorum<R: Runtime>(node: &Node<R>, group: u32) -> Option<String> {
+    let voters = voters(node, group);
+    let silent = voters.iter().filter(|id| !reaches(node, **id)).count();
+    no_majority(silent, voters.len())
 }
 
 /// What is wrong with each group itself. A node whose metadata is stale may still lead.
@@ -74,11 +133,7 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     {
         return Some(format!("this node cannot serve: {}", impairment.problem()));
     }
-    let voters = voters(node, group);
-    if let Some(problem) = no_majority(
-        voters.iter().filter(|id| !reaches(node, **id)).count(),
-        voters.len(),
-    ) {
+    if let Some(problem) = lost_quorum(node, group) {
         return Some(problem);
     }
     if findings.stalled.contains(&group) {

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use mainstay_api::admin::alarm::Kind;
 use mainstay_base::Knob;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -111,14 +112,13 @@ impl<R: Runtime> Node<R> {
             return found.silent.is_empty().then_some(true);
         }
         if found.agree.is_empty() {
-            let sentence = format!(
-                "the replicas of shard {group} on nodes {:?} differ at entry {}, and none of them has a majority; restore one from a backup",
+            let text = format!(
+                "the replicas of group {group} on the nodes {:?} differ at entry {}, and none of them has a majority, so none is \
+                 rebuilt. Start the nodes that are down. If none is, go back to a backup: mainstay backup restore",
                 found.differ, found.index
             );
-            tracing::error!(component = "shard", "shard-id" = group, "{sentence}");
-            self.peers()
-                .into_iter()
-                .for_each(|peers| peers.note(sentence.clone()));
+            self.evidence()
+                .raise(Kind::Divergence, group, text, self.now());
         }
         Some(false)
     }

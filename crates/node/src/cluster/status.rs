@@ -84,6 +84,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .chain(node.config().discards.remark())
             .chain(node.0.retention_clock.history().remark())
             .collect(),
+        alarms: node.evidence().alarms(),
         load: lock(&node.state().sampled_load).clone(),
         knows_level: node.level().newest(),
         release_ran_s: node.level().record().ran().as_secs(),

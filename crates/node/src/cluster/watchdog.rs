@@ -15,8 +15,10 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::peer::{Contact, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
 use mainstay_runtime::{Instant, Runtime};
+use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 
+use crate::cluster::hung_applies::{ApplyProgress, HUNG_AFTER, SLOW_AFTER};
 use crate::cluster::members::ONE_WAY_AFTER;
 use crate::node::Node;
 use crate::routing::leader_calls;
@@ -88,6 +90,9 @@ struct Vitals {
     /// How many connections were reset lately with the node with which the fewest were.
     #[prost(uint64, tag = "5")]
     fewest_resets: u64,
+    /// The groups whose replicas have applied nothing for [`SLOW_AFTER`]. Releases up to 0.2.0 name none.
+    #[prost(uint32, repeated, tag = "6")]
+    slow_applies: Vec<u32>,
 }
 
 /// Another node, as far as it has answered the last questions.
@@ -237,6 +242,7 @@ struct Watchdog<R: Runtime> {
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
     /// Since when each group has been one of [`Findings::leaderless`], or about to become one.
     unled: BTreeMap<u32, R::Instant>,
+    applies: ApplyProgress<R>,
 }
 
 impl<R: Runtime> Default for Watchdog<R> {
@@ -247,6 +253,7 @@ impl<R: Runtime> Default for Watchdog<R> {
             one_way_since: None,
             waiting: BTreeMap::new(),
             unled: BTreeMap::new(),
+            applies: ApplyProgress::new(),
         }
     }
 }
@@ -265,8 +272,11 @@ impl<R: Runtime> Watchdog<R> {
             .map(|(_, sync)| *sync)
             .max()
             .unwrap_or_default();
+        self.applies.update(node);
         let mut findings = Findings {
             stalled: self.stalled(node),
+            hung_applies: self.applies.stuck_for(HUNG_AFTER.get()).collect(),
+            is_disk_stuck: current_sync > SYNC_STUCK.get(),
             ..Findings::default()
         };
         if let Some(peers) = node.peers() {
@@ -291,6 +301,7 @@ impl<R: Runtime> Watchdog<R> {
                 is_one_way,
                 nearest,
                 fewest_resets,
+                is_metadata_hung: findings.hung_applies.contains(&METADATA_GROUP),
             };
             let voters = || {
                 let held = (0..)
@@ -303,6 +314,10 @@ impl<R: Runtime> Watchdog<R> {
                 .iter()
                 .filter(|(_, other)| other.is_withdrawn)
                 .map(|(id, _)| *id)
+                .collect();
+            findings.slow_applies_elsewhere = vitals
+                .iter()
+                .map(|(id, other)| (*id, other.slow_applies.clone()))
                 .collect();
             let (is_withdrawn, slowest_sync_us) = (
                 findings.impairment.is_some(),
@@ -322,6 +337,7 @@ impl<R: Runtime> Watchdog<R> {
                 nearest_us,
                 leads,
                 fewest_resets,
+                slow_applies: self.applies.stuck_for(SLOW_AFTER.get()).collect(),
             };
             findings.leaderless = self.leaderless(node, exchange);
             peers.set_withdrawn(is_withdrawn);
@@ -476,6 +492,7 @@ struct Symptoms {
     is_one_way: bool,
     nearest: Option<Duration>,
     fewest_resets: u64,
+    is_metadata_hung: bool,
 }
 
 impl Symptoms {
@@ -520,6 +537,10 @@ impl Symptoms {
             });
             !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_better))
         };
+        let applies_metadata = |other: &Vitals| !other.slow_applies.contains(&METADATA_GROUP);
+        if self.is_metadata_hung && is_spare(&applies_metadata) {
+            return Some(Impairment::HungMetadata);
+        }
         let flaps = self.fewest_resets
             >= if before == Some(Impairment::Flapping) {
                 1
@@ -552,6 +573,7 @@ mod tests {
         nearest_us: 500,
         leads: Vec::new(),
         fewest_resets: 0,
+        slow_applies: Vec::new(),
     };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {

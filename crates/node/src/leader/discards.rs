@@ -9,12 +9,13 @@ use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ConfirmDiscards};
 use mainstay_api::peer::{ReadDiscards, ReplicaDiscards, call};
 use mainstay_api::record::DiscardsRecord;
-use mainstay_base::{Backoff, Knob};
+use mainstay_base::{Backoff, Knob, Reason};
 use mainstay_consensus::LogPin;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, select2};
 
 use crate::groups;
+use crate::leader::verdict_alarm::VerdictAlarm;
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
@@ -46,9 +47,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
         return;
     };
     let mut backoff = BACKOFF.get();
+    let mut alarm = VerdictAlarm::new();
     while !node.is_stopped() {
         let changed = state.discards.changed.notified();
-        if settle(&node, group).await == Ok(true) {
+        let is_settled = settle(&node, group).await == Ok(true);
+        alarm.update(&node, group);
+        if is_settled {
             backoff = BACKOFF.get();
             select2(changed, node.stopping()).await;
         } else if node
@@ -94,7 +98,10 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         {
             Some(Opinion::Agrees(count)) => agreed.push(count),
             Some(Opinion::Applied(index)) => {
-                let reason = format!("entry {index} failed here, and node {other} applied it");
+                let condition = Reason::ReplicaDiverged.text();
+                let reason = format!(
+                    "{condition}{index} differ: that entry failed here, and node {other} applied it"
+                );
                 return Ok(groups::quarantine(node, group, &reason));
             }
             None => {}

@@ -9,3 +9,4 @@ mod row_scan;
 pub(crate) mod takeover;
 pub(crate) mod test_clock;
 pub(crate) mod timers;
+mod verdict_alarm;

@@ -132,7 +132,8 @@ pub(crate) async fn await_applied<R: Runtime>(
 /// Otherwise the group's leader must be asked.
 pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     // A follower on a full disk may take no entries.
-    let stands_still = full_disks::is_full(node) && !node.state().leads(group);
+    let lacks_room = full_disks::is_full(node) && !node.state().leads(group);
+    let stands_still = lacks_room || node.state().health.is_apply_hung(group);
     if !node.has_replica(group) || node.group(group).is_err() || stands_still {
         return Ok(false);
     }

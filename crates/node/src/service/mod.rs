@@ -577,8 +577,14 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// The problems of the cluster, one sentence each.
     fn check_cluster(&self) -> impl Future<Output = Vec<String>> + Send;
 
-    /// Whether every shard has a leader that this node can reach.
+    /// Clears the alarm with this id, on whichever node it was raised.
+    fn clear_alarm(&self, id: String) -> impl Future<Output = Result<(), Error>> + Send;
+
+    /// Whether this node can route and serve calls, whatever happens to a shard.
     fn is_ready(&self) -> bool;
+
+    /// Whether every shard has a leader that this node can reach.
+    fn are_shards_available(&self) -> bool;
 
     /// The cluster as this node sees it.
     fn cluster_status(

@@ -633,7 +633,15 @@ impl<R: Runtime> Service for Node<R> {
         check::check(self).await
     }
 
+    async fn clear_alarm(&self, id: String) -> Result<(), Error> {
+        crate::cluster::alarms::clear(self, id).await
+    }
+
     fn is_ready(&self) -> bool {
+        self.own_readiness().is_ready()
+    }
+
+    fn are_shards_available(&self) -> bool {
         self.readiness().iter().all(|group| group.problem.is_none())
     }
 

@@ -1,6 +1,7 @@
-//! What the node's watchdog has found: whether the node itself is impaired, and which groups make no progress.
+//! What the node's watchdog has found: whether the node itself is impaired, and which groups make no progress. And
+//! which replicas have yet to catch up after the node's start.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use tokio::sync::Notify;
@@ -18,6 +19,8 @@ pub(crate) enum Impairment {
     Distant,
     /// Its connections with all other nodes are reset again and again, and those among them are not.
     Flapping,
+    /// Its replica of the metadata group applies nothing, so it does not learn of new namespaces, members or owners of queues.
+    HungMetadata,
 }
 
 impl Impairment {
@@ -41,6 +44,9 @@ impl Impairment {
             Self::Flapping => {
                 "its connections with the other nodes are reset again and again, so it leads nothing; check the network and the firewall"
             }
+            Self::HungMetadata => {
+                "it does not apply the entries of the metadata group, so it leads nothing; check the volume, and restart the node"
+            }
         }
     }
 }
@@ -56,11 +62,28 @@ pub(crate) struct Findings {
     pub(crate) stalled: BTreeSet<u32>,
     /// Groups whose known leader says that it does not lead them with progress. Without a replica here: no other node says so.
     pub(crate) leaderless: BTreeSet<u32>,
+    /// Groups whose replica here has committed entries in its own log, and has applied none of them for seconds.
+    pub(crate) hung_applies: BTreeSet<u32>,
+    /// For each other node that answers, the groups of which it says that its apply is slow.
+    pub(crate) slow_applies_elsewhere: BTreeMap<u64, Vec<u32>>,
+    /// Whether a sync of the log has been under way for seconds.
+    pub(crate) is_disk_stuck: bool,
+}
+
+impl Findings {
+    /// Whether another node would be no better as the leader of a group, since it does not apply its entries either.
+    pub(crate) fn applies_slowly(&self, node: u64, group: u32) -> bool {
+        self.slow_applies_elsewhere
+            .get(&node)
+            .is_some_and(|groups| groups.contains(&group))
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Health {
     findings: Mutex<Findings>,
+    /// The shards whose replicas have yet to catch up after the start. None until the node knows its shards.
+    lagging_shards: Mutex<Option<BTreeSet<u32>>>,
     /// Notified at each look while some group cannot be used from here. Waiting calls have no timer of their own.
     pub(crate) cut_off: Notify,
 }
@@ -72,6 +95,24 @@ impl Health {
 
     pub(crate) fn impairment(&self) -> Option<Impairment> {
         lock(&self.findings).impairment
+    }
+
+    pub(crate) fn is_apply_hung(&self, group: u32) -> bool {
+        lock(&self.findings).hung_applies.contains(&group)
+    }
+
+    pub(crate) fn lagging_shards(&self) -> Option<BTreeSet<u32>> {
+        lock(&self.lagging_shards).clone()
+    }
+
+    pub(crate) fn begin_catch_up(&self, shards: BTreeSet<u32>) {
+        *lock(&self.lagging_shards) = Some(shards);
+    }
+
+    pub(crate) fn end_catch_up(&self, shard: u32) {
+        if let Some(shards) = lock(&self.lagging_shards).as_mut() {
+            shards.remove(&shard);
+        }
     }
 
     pub(crate) fn set(&self, findings: Findings) {

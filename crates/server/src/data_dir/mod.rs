@@ -8,6 +8,8 @@
 //! stores     which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`
 //! given-up   there if the cluster was recovered without this node: then no server starts here
 //! admin.sock where operators on this machine are answered while a server runs: see `serve::admin_socket`
+//! alarms     what an operator has yet to clear: see `evidence`
+//! checkpoints/  the state as it was before a replica was rebuilt: see `evidence`
 //! log/       the log store
 //! state/     the state store
 //! ```
@@ -16,6 +18,7 @@
 
 pub mod clock_file;
 pub mod create;
+mod evidence;
 pub mod offline;
 mod release_record;
 pub mod resources;

@@ -5,18 +5,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstay_base::features;
-use mainstay_node::{FeatureLevel, Stores};
+use mainstay_node::{EvidenceStore, FeatureLevel, Stores};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
+use super::evidence::EvidenceFiles;
 use super::{DataDirectory, resources, salvage};
 use crate::Failure;
 
 /// What helps a node of a cluster. A backup of its directory would be an old copy.
-pub const REJOIN: &str =
-    "if the other nodes serve, start this one with an empty directory, and it is rebuilt from them";
+pub const REJOIN: &str = "if the other nodes serve, start this one with an empty directory, and it is rebuilt from them. Keep \
+                          this directory until `mainstay cluster check` is content: what no other node has is lost with it";
 
 const LEVEL_EVERY: Duration = Duration::from_secs(1);
 
@@ -81,6 +82,12 @@ pub fn open(data: &DataDirectory, memory: Option<u64>) -> Result<OpenStores, Fai
 }
 
 impl OpenStores {
+    /// Where the node keeps its alarms, and checkpoints of its state.
+    pub fn evidence(&self, data: &DataDirectory) -> Arc<dyn EvidenceStore> {
+        let state = self.pair.as_ref().map(|pair| Arc::downgrade(&pair.state));
+        Arc::new(EvidenceFiles::new(data.path(), state.unwrap_or_default()))
+    }
+
     /// The node has started, so the stores belong together. From now on a lost end of the log is noticed.
     pub fn started(&self, level: Arc<FeatureLevel>) {
         if let Some(pair) = &self.pair {

@@ -161,9 +161,10 @@ pub struct Start {
         requires = "peer_listen"
     )]
     pub join: Vec<String>,
-    /// How many nodes a new cluster waits for before it forms.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5))]
-    pub bootstrap_expect: u32,
+    /// How many nodes a new cluster waits for before it forms. Default: 1 if --join names no other node; otherwise the
+    /// node only joins a cluster that exists.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=5))]
+    pub bootstrap_expect: Option<u32>,
     #[command(flatten)]
     pub new: NewCluster,
     /// Leaves splits to `mainstay cluster split-shard`. One node with this flag turns automatic splits off for its cluster.

@@ -74,7 +74,7 @@ fn exit_removed() -> ! {
     static EXITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _first = EXITING.lock();
     tell(format_args!(
-        "mainstay: {}. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST",
+        "mainstay: {}. This directory has only stale copies of what the cluster holds. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST",
         Reason::NodeRemoved.text()
     ));
     std::process::exit(i32::from(FAILED))

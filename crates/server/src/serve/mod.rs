@@ -1,11 +1,12 @@
 //! One server from start to stop: bind the sockets, open the data and the node, start the services, and stop them.
 //!
-//! The socket comes first, so that a port in use leaves the data untouched, and clients that connect while the node
-//! starts wait in its queue. A stop is bounded: what does not end in time is left to the next start, which recovers
+//! The socket comes first, so that a port in use leaves the data untouched, and clients that connect while a
+//! single node starts wait in its queue. A stop is bounded: what does not end in time is left to the next start, which recovers
 //! from a crash anyway.
 
 pub mod addresses;
 pub mod admin_socket;
+mod apply_failpoint;
 pub mod audit;
 pub mod auth;
 mod certificates;
@@ -56,7 +57,7 @@ use certificates::CertificateReloader;
 use ops::Ops;
 use settings::{ClusterSettings, Settings};
 use signals::{stop_requested, stop_signal};
-use sockets::{Listener, Sockets};
+use sockets::Sockets;
 use supervisor::Supervisor;
 
 /// How long tasks and threads may take to end after the node has stopped.
@@ -109,10 +110,10 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
     let stop = stop_signal(settings.stop_with_stdin)
         .map_err(|error| format!("signals cannot be handled: {error}"))?;
 
-    let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
+    let (sockets, grpc) = Sockets::bind(&settings, &stop).await?;
     let data = open_data(&settings)?;
-    let (node, listener) =
-        open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
+    let node = open_node(&settings, &data, &sockets, &supervisor, &stop).await?;
+    let listener = sockets.listen(grpc)?;
     let open_store =
         |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
     let (archival, archiving) =
@@ -135,13 +136,15 @@ async fn open_node(
     settings: &Settings,
     data: &DataDirectory,
     sockets: &Sockets,
-    listener: Listener,
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
-) -> Result<(Node, Listener), Failure> {
+) -> Result<Node, Failure> {
     let opened = stores::open(data, settings.memory)?;
     let stores = opened.stores.clone();
-    let config = config(settings, data, sockets);
+    let config = Config {
+        evidence: opened.evidence(data),
+        ..config(settings, data, sockets)
+    };
     let level = Arc::clone(&config.level);
     let named = settings
         .cluster
@@ -159,14 +162,9 @@ async fn open_node(
     let started = match &settings.cluster {
         None => {
             let node = mainstay_node_tokio::start(config, stores).await;
-            (
-                node.map_err(|error| not_started(data.path(), &error))?,
-                listener,
-            )
+            node.map_err(|error| not_started(data.path(), &error))?
         }
         Some(cluster) => {
-            // Until this node is part of the cluster, clients should connect to the others instead of waiting here.
-            drop(listener);
             // Others may be started only after this one, by somebody who waits for it.
             supervisor.ready("looks for the other nodes");
             let address = advertised(cluster, sockets.address);
@@ -178,12 +176,11 @@ async fn open_node(
                 config,
                 sockets.ports.peers.clone(),
             );
-            let node = tokio::select! {
+            tokio::select! {
                 biased;
                 () = stop_requested(stop.clone()) => return Err("stopped before the node was part of its cluster".into()),
                 joined = joined => joined?,
-            };
-            (node, sockets.bind_grpc_again().await?)
+            }
         }
     };
     // From here on the node owns the stores, and closes them.
@@ -455,6 +452,7 @@ fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Confi
         resources: sockets.resources.clone(),
         awaits_promotion_check: true,
         failpoint: failpoint(),
+        apply_failpoint: apply_failpoint::from_environment(),
         ..Config::default()
     }
 }

@@ -15,6 +15,7 @@ use mainstay_node_tokio::Router;
 use mainstay_ops::{Admission, Check, Host, Readiness, Recorder, Version};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
+use mainstay_shard::METADATA_GROUP;
 use mainstay_storage_rocksdb::{allocated_bytes, malloc_bytes};
 use mainstay_tls::Port;
 use tokio::sync::watch;
@@ -30,6 +31,8 @@ use crate::telemetry::line::is_unprintable;
 
 /// A call that needs the same role as reading metrics.
 const READS_THE_CLUSTER: &str = "/temporal.api.operatorservice.v1.OperatorService/ListClusters";
+/// The name of the metadata group among the checks of a probe.
+const METADATA_CHECK: &str = "metadata";
 /// The frontend's message for an unauthenticated caller.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
@@ -160,19 +163,17 @@ impl Probes {
                 problem: Some(starting),
             }];
         };
-        let own = Check {
-            name: "node".into(),
-            problem: stopping,
+
+        let readiness = node.own_readiness();
+        let check = |name: &str, problem| Check {
+            name: name.into(),
+            problem,
         };
-        let groups = node.readiness().into_iter().map(|group| Check {
-            name: if group.group == 0 {
-                "metadata".into()
-            } else {
-                format!("shard {}", group.group)
-            },
-            problem: group.problem,
-        });
-        std::iter::once(own).chain(groups).collect()
+        vec![
+            check("node", stopping.or(readiness.machine)),
+            check(METADATA_CHECK, readiness.metadata),
+            check("replicas", readiness.replicas),
+        ]
     }
 }
 
@@ -190,6 +191,18 @@ impl Host for Probes {
                 checks: self.checks(),
             }
         })
+    }
+
+    fn groups(&self) -> Vec<Check> {
+        let groups = self.node.get().map(Node::readiness).unwrap_or_default();
+        let checks = groups.into_iter().map(|group| Check {
+            name: match group.group {
+                METADATA_GROUP => METADATA_CHECK.to_owned(),
+                shard => format!("shard {shard}"),
+            },
+            problem: group.problem,
+        });
+        checks.collect()
     }
 
     fn admit<'a>(&'a self, headers: &'a HeaderMap) -> Admission<'a> {

@@ -96,7 +96,7 @@ pub struct ClusterSettings {
     /// Where others reach the node, if not where it listens: a host, and perhaps the peer port.
     pub advertise: Option<(String, Option<u16>)>,
     pub join: Vec<String>,
-    pub expect: u32,
+    pub expect: Option<u32>,
 }
 
 fn scaling() -> Scaling {
@@ -234,7 +234,10 @@ impl Settings {
             .and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
         let (founders, replicas) = (
-            cluster.as_ref().map_or(1, |cluster| cluster.expect),
+            cluster
+                .as_ref()
+                .and_then(|cluster| cluster.expect)
+                .unwrap_or(1),
             replicas(flags.new.replicas)?,
         );
         Ok(Self {

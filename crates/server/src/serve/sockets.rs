@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 use mainstay_frontend::auth::AuthConfig;
 use mainstay_node::Resources;
 use mainstay_runtime::Runtime;
-use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_tls::Port;
+use mainstay_runtime_tokio::{BoundSocket, TokioRuntime};
 use tokio::sync::watch;
 
 use super::http::Http;
@@ -21,6 +20,14 @@ use crate::Failure;
 
 /// The listener of the gRPC API.
 pub type Listener = <TokioRuntime as Runtime>::Listener;
+
+/// The port of the gRPC API while the server starts.
+pub enum GrpcPort {
+    /// A single node listens at once, and its clients wait in the queue.
+    Listening(Listener),
+    /// A node of a cluster listens only when it serves. Until then its clients should connect to the other nodes.
+    Bound(BoundSocket),
+}
 
 /// The bound ports, with their TLS, authentication and connection limits.
 pub struct Sockets {
@@ -37,11 +44,11 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// The gRPC listener is returned separately, since a node closes it while it joins its cluster.
+    /// The gRPC port is returned separately, and goes to [`Sockets::listen`] when the node has started.
     pub async fn bind(
         settings: &Settings,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(Self, Listener), Failure> {
+    ) -> Result<(Self, GrpcPort), Failure> {
         let limits = open_files::share(settings.http.is_some(), settings.ui.is_some());
         let ports = Ports::open(&settings.tls)?;
         let name = settings.cluster.as_ref().map_or("", |own| &own.name);
@@ -50,8 +57,15 @@ impl Sockets {
             is_required: callers.is_required || settings.requires_auth,
             ..callers
         };
-        let listener = bind_grpc(settings.listen, limits.grpc, &ports.api).await?;
-        let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
+
+        let unavailable = |error| not_bound(settings.listen, &error);
+        let socket = BoundSocket::bind(settings.listen).map_err(unavailable)?;
+        let address = socket.local_address().map_err(|error| error.to_string())?;
+        let grpc = match settings.cluster {
+            Some(_) => GrpcPort::Bound(socket),
+            None => GrpcPort::Listening(socket.listen().map_err(unavailable)?),
+        };
+
         let http = match &settings.http {
             Some(http) => Some(Http::bind(http, limits.http, ports.http.clone()).await?),
             None => None,
@@ -85,23 +99,21 @@ impl Sockets {
                 ui,
                 ops,
             },
-            listener,
+            grpc,
         ))
     }
 
-    /// Binds the same port again after its listener was dropped.
-    pub async fn bind_grpc_again(&self) -> Result<Listener, Failure> {
-        bind_grpc(self.address, self.limits.grpc, &self.ports.api).await
+    /// Opens the gRPC port, if it is not open yet. It is never closed before the server stops: a balancer that has seen it
+    /// open sends clients, and some SDKs give up when their first connection is reset.
+    pub fn listen(&self, grpc: GrpcPort) -> Result<Listener, Failure> {
+        let listener = match grpc {
+            GrpcPort::Listening(listener) => listener,
+            GrpcPort::Bound(socket) => socket
+                .listen()
+                .map_err(|error| not_bound(self.address, &error))?,
+        };
+        Ok(listener
+            .bounded(self.limits.grpc)
+            .expecting(self.ports.api.clone()))
     }
-}
-
-async fn bind_grpc(
-    address: SocketAddr,
-    connections: usize,
-    port: &Port,
-) -> Result<Listener, Failure> {
-    let listener = TokioRuntime::bind(address)
-        .await
-        .map_err(|error| not_bound(address, &error))?;
-    Ok(listener.bounded(connections).expecting(port.clone()))
 }

@@ -291,8 +291,10 @@ fn a_node_of_another_cluster_is_refused() {
         join: &here,
         expect: "1",
     };
-    let sentence = refusal(&lost.command().output().expect("runs"));
-    assert!(sentence.contains("different clusters"), "{sentence}");
+    // A member ignores the nodes of another cluster, and goes on with its own.
+    let mut lost = lost.start();
+    lost.says("Temporal Server");
+    assert!(lost.signal("TERM"));
     // Not on the usual port, where somebody's server may run.
     let (directory, address) = (
         other.to_str().expect("UTF-8"),

@@ -25,7 +25,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::credentials::MayBeDenied;
-use super::{Bearer, errors, tally};
+use super::{Bearer, balancer, errors, tally};
 use crate::usage::{self, Use};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,7 +65,8 @@ impl Channel {
             return Ok(sender.clone());
         }
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let address = self.addresses[turn % self.addresses.len()];
+        let address = balancer::choose(&self.addresses, turn)
+            .ok_or_else(|| unavailable("connect", "the load balancer has no ready node"))?;
         let connecting = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await;
         let stream = connecting
             .map_err(|e| unavailable("connect", e))?

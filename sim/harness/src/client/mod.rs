@@ -1,6 +1,7 @@
 //! A client that repeats its calls until the server answers. Calls that must not take effect twice have a request id.
 //! An answer that no server should give, such as INTERNAL, ends the run as a failure.
 
+pub(crate) mod balancer;
 mod channel;
 pub(crate) mod credentials;
 mod errors;

@@ -76,6 +76,8 @@ pub enum Kind {
     EngineBug(u64),
     /// No write or sync of a disk returns.
     HungDisk,
+    /// The apply of so many groups hangs on a node, whichever apply next. Their logs and heartbeats go on.
+    HungApply(u64),
     /// A firewall drops what comes to a node's port for peers, or what the node sends to theirs.
     ClosedPort {
         /// Its own port; else those of the others.
@@ -173,6 +175,7 @@ pub const NAMES: &[&str] = &[
     "release",
     "engine-bug",
     "hung-disk",
+    "hung-apply",
     "closed-port",
     "slow-link",
     "graph",
@@ -251,6 +254,7 @@ impl Kind {
             Self::Release(_) => "release",
             Self::EngineBug(_) => "engine-bug",
             Self::HungDisk => "hung-disk",
+            Self::HungApply(_) => "hung-apply",
             Self::ClosedPort { .. } => "closed-port",
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",
             Self::Graph(_) => "graph",

@@ -58,6 +58,8 @@ pub struct Observation {
     pub last_error: String,
     /// Since when the node says that it is ready, while the probe waits.
     pub ready_since: Option<Duration>,
+    /// The same for its check of all shards.
+    pub all_shards_since: Option<Duration>,
     /// Since when `cluster check` at the node finds nothing, while the probe waits.
     pub content_since: Option<Duration>,
 }
@@ -112,8 +114,11 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
         let waited = seen.waits.map_or(Duration::ZERO, |(_, since)| since);
         let claims =
             |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
+        // If every shard has its majority, the fault is the node's own. Otherwise the probe may wait for a lost shard,
+        // which must not take the node out of the load balancer.
+        let is_wrongly_ready = is_owed && claims(seen.ready_since);
         ensure(
-            !claims(seen.ready_since) && !claims(seen.content_since),
+            !is_wrongly_ready && !claims(seen.all_shards_since) && !claims(seen.content_since),
             Invariant::HealthIsTrue,
             || {
                 format!(

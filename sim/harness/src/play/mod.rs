@@ -2,6 +2,7 @@
 
 pub mod byte_bounds;
 mod divergence;
+mod partial_outage;
 mod probing;
 mod recorded_log;
 mod repairs;
@@ -22,7 +23,7 @@ use mainstay_sim_runtime::{
     Crash, Outcome, Settings, SimRuntime, draw, fatals, run, script, trace,
 };
 
-use crate::client::Client;
+use crate::client::{Client, balancer};
 use crate::conventions::BUILDS;
 use crate::fault::{Kind, delays, recent};
 use crate::journal::Journal;
@@ -201,6 +202,7 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
         shape.shards
     ));
     access::forget();
+    balancer::forget();
     byte_bounds::begin();
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
@@ -321,6 +323,13 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
     let breaking = async {
         if shape.access {
             join(breaking, access::probe(world, until)).await;
+        } else {
+            breaking.await;
+        }
+    };
+    let breaking = async {
+        if shape.has_balancer {
+            balancer::during(&world.clients, &addresses, Box::pin(breaking)).await;
         } else {
             breaking.await;
         }

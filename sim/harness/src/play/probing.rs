@@ -10,8 +10,9 @@ use mainstay_base::sometimes;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 
-use crate::fault::recent;
+use super::partial_outage;
 use crate::fault::timeline::Scope;
+use crate::fault::{Fault, Kind, recent};
 use crate::oracle::availability;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
@@ -108,9 +109,10 @@ pub async fn check_recovery(shape: &Shape, world: &World) {
     );
     world
         .clients
-        .spawn(check_health(probe, shape.probes))
+        .spawn(check_health(probe, shape.probes, may_raise_alarms(shape)))
         .await
         .expect("the probe lives");
+    partial_outage::check(shape, world).await;
     if members.len() >= 3 {
         trace::event("the next failure");
         let second = world
@@ -177,9 +179,23 @@ async fn check_problems(world: &World, members: &[usize], victims: &[usize]) {
     }
 }
 
-async fn check_health(probe: Probe, has_workflows: bool) {
+/// Whether the run makes replicas differ, or leaves a failed entry to be judged. Crashes and partitions do neither.
+fn may_raise_alarms(shape: &Shape) -> bool {
+    let has_engine_bug = |fault: &Fault| matches!(fault.kind, Kind::EngineBug(_));
+    // A script injects faults of its own.
+    shape.script.is_some() || shape.mutant.is_some() || shape.faults.iter().any(has_engine_bug)
+}
+
+async fn check_health(probe: Probe, has_workflows: bool, may_raise_alarms: bool) {
     let began = trace::now();
     loop {
+        let alarms = probe.clear_alarms().await;
+        ensure(
+            may_raise_alarms || alarms.is_empty(),
+            Invariant::HealthIsTrue,
+            || format!("no fault explains these alarms: {alarms:?}"),
+        );
+
         // The faults have left these as they are: the number of nodes, and clocks.
         let is_true = |problem: &String| {
             problem.contains("nodes survive no more") || problem.contains("the clock of")
@@ -190,7 +206,7 @@ async fn check_health(probe: Probe, has_workflows: bool) {
                 .collect::<Vec<_>>()
         });
         let (is_ready, kept) = (
-            probe.is_ready().await,
+            probe.serves_all_shards().await,
             if has_workflows {
                 probe.kept().await
             } else {

@@ -211,12 +211,34 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 20),
         span,
     );
+    add_balancer_and_hung_apply(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 40),
+        span,
+    );
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
     }
     shape.faults.sort_by_key(|fault| fault.at);
     shape
+}
+
+/// A single node has neither: there is no other node to send its clients or its groups to.
+fn add_balancer_and_hung_apply(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let founders = shape.clocks.len() - shape.joiners;
+    if founders == 1 {
+        return;
+    }
+    shape.has_balancer = one_in(prng, 3);
+
+    if one_in(prng, 8) {
+        shape.faults.push(Fault {
+            kind: Kind::HungApply(1 + prng.below(3)),
+            ..Fault::lasting(prng, founders, span)
+        });
+        shape.probes = true;
+    }
 }
 
 /// With a generator of its own, so that a seed draws the same for everything else with and without it.

@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mainstay_api::admin::CheckClusterRequest;
-use mainstay_api::pb::grpc::health::v1::HealthCheckRequest;
-use mainstay_api::pb::grpc::health::v1::health_check_response::ServingStatus;
+use futures_util::future::join;
+use mainstay_api::admin::{Alarm, CheckClusterRequest, ClearAlarmRequest, GetClusterStatusRequest};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{WorkflowExecutionStatus, WorkflowIdReusePolicy};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
+use mainstay_frontend::ALL_SHARDS_SERVICE;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Status};
 
-use crate::client::{Client, call, passing};
+use crate::client::{CALL_TIMEOUT, Client, balancer, call, insist, passing};
 use crate::fault::timeline::Timeline;
 use crate::oracle::availability::{self, Observation};
 use crate::violation::{Invariant, ensure};
@@ -64,7 +64,12 @@ pub struct Probe {
 
 impl Probe {
     pub fn new(node: usize, address: SocketAddr, timeline: &Timeline) -> Self {
-        let client = Client::new(&[address], 0, &format!("probe-{node}"));
+        Self::behind_balancer(node, &[address], timeline)
+    }
+
+    /// A probe that calls whichever of these nodes is ready. The number only names its task queues.
+    pub fn behind_balancer(node: usize, addresses: &[SocketAddr], timeline: &Timeline) -> Self {
+        let client = Client::new(addresses, node, &format!("probe-{node}"));
         Self {
             node,
             client,
@@ -83,7 +88,8 @@ impl Probe {
         self.register().await;
         let mut count = 0;
         while goes_on(count) {
-            self.run_workflow().await;
+            let workflow_id = format!("probe-{}-{:08x}", self.node, draw(0..1 << 32));
+            self.run_workflow(workflow_id).await;
             lock(&self.seen).waits = None;
             count += 1;
             SimRuntime::sleep(Duration::from_millis(draw(100..1_500))).await;
@@ -99,10 +105,19 @@ impl Probe {
                 .observation()
                 .waits
                 .map_or(Duration::ZERO, |(_, since)| trace::now() - since);
-            let claims = waits > Duration::from_millis(500) && self.is_ready().await;
+            let is_waiting = waits > Duration::from_millis(500);
+            let (is_ready, claims_all_shards) = if is_waiting {
+                join(self.is_ready(), self.serves_all_shards()).await
+            } else {
+                (false, false)
+            };
             // Noted at once: a node that is cut off takes seconds to answer the next question.
-            let ready_since = self.observation().ready_since.unwrap_or_else(trace::now);
-            lock(&self.seen).ready_since = claims.then_some(ready_since);
+            {
+                let mut seen = lock(&self.seen);
+                let since = |earlier: Option<Duration>| earlier.unwrap_or_else(trace::now);
+                seen.ready_since = is_ready.then(|| since(seen.ready_since));
+                seen.all_shards_since = claims_all_shards.then(|| since(seen.all_shards_since));
+            }
             let is_content = waits > availability::BOUND / 2
                 && self.problems().await.is_some_and(|all| all.is_empty());
             let mut seen = lock(&self.seen);
@@ -112,13 +127,36 @@ impl Probe {
 
     /// What a load balancer is told.
     pub async fn is_ready(&self) -> bool {
-        let health = attempt!(
-            self.client.health,
-            DEADLINE,
-            check,
-            HealthCheckRequest::default()
+        balancer::is_serving(&self.client, "", DEADLINE).await
+    }
+
+    /// What `mainstay health --all-shards` is told.
+    pub async fn serves_all_shards(&self) -> bool {
+        balancer::is_serving(&self.client, ALL_SHARDS_SERVICE, DEADLINE).await
+    }
+
+    /// Clears all alarms that the cluster shows, as an operator would, and returns them.
+    pub async fn clear_alarms(&self) -> Vec<Alarm> {
+        let admin = &self.client.admin;
+        let status = insist!(
+            admin,
+            CALL_TIMEOUT,
+            get_cluster_status,
+            GetClusterStatusRequest {}
         );
-        matches!(health, Ok(Ok(health)) if health.status() == ServingStatus::Serving)
+        let nodes = status.expect("an operator may ask").nodes;
+        let alarms: Vec<Alarm> = nodes.into_iter().flat_map(|node| node.alarms).collect();
+
+        for Alarm { id, .. } in &alarms {
+            // An earlier try may have cleared it, or it was raised again under another id.
+            let _cleared = insist!(
+                admin,
+                CALL_TIMEOUT,
+                clear_alarm,
+                ClearAlarmRequest { id: id.clone() }
+            );
+        }
+        alarms
     }
 
     /// What `cluster check` says, if it answers.
@@ -198,8 +236,22 @@ impl Probe {
         }
     }
 
-    async fn run_workflow(&self) {
-        let workflow_id = format!("probe-{}-{:08x}", self.node, draw(0..1 << 32));
+    /// Registers the namespace of the probes if need be, and returns its id.
+    pub async fn namespace_id(&self) -> String {
+        self.begin("register the namespace");
+        self.register().await;
+
+        let request = api::DescribeNamespaceRequest {
+            namespace: NAMESPACE.into(),
+            ..Default::default()
+        };
+        let described = insist!(self.client.stub, DEADLINE, describe_namespace, request);
+        let info = described.expect("it is registered").namespace_info;
+        info.unwrap_or_default().id
+    }
+
+    /// Starts a workflow, completes its task, and reads its result.
+    pub async fn run_workflow(&self, workflow_id: String) {
         let queue = TaskQueue {
             name: format!("probe-{}-{}", self.node, draw(0..QUEUES)),
             ..TaskQueue::default()
@@ -207,8 +259,7 @@ impl Probe {
         let began = trace::now();
         self.begin("start a workflow");
         // The poll waits already when the task comes.
-        let (first, started) =
-            futures_util::future::join(self.poll(&queue), self.start(&workflow_id, &queue)).await;
+        let (first, started) = join(self.poll(&queue), self.start(&workflow_id, &queue)).await;
         self.begin("get its task");
         if let Ok((None, ended)) = first {
             availability::check_dispatch(&self.timeline, &workflow_id, &(started..ended));

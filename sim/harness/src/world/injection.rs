@@ -12,7 +12,7 @@ use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
 use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{
-    Crash, Handle, NodeId, SimRuntime, draw, fatals, hang_disk, marks, trace,
+    Crash, Handle, NodeId, SimRuntime, delays, draw, fatals, hang_disk, marks, trace,
 };
 use tokio::sync::oneshot;
 
@@ -31,6 +31,18 @@ const FAILING_FOR: Duration = Duration::from_secs(12);
 /// A node that will start from an old copy is down for so long, so that the others have chosen leaders that know what
 /// it acknowledged. Raft cannot survive a voter that forgets before anybody could notice.
 const OLD_COPY_DOWN: Duration = Duration::from_secs(4);
+
+/// Hangs the next so many tasks of a node that apply entries.
+fn hang_applies(node: NodeId, mut groups: u64, until: Duration) {
+    marks::break_at(TARGETS[Kind::AT_ANSWER], move |machine| {
+        let is_over = trace::now() >= until;
+        if machine == node && !is_over {
+            delays::hang_running_task(until);
+            groups -= 1;
+        }
+        is_over || groups == 0
+    });
+}
 
 impl Fault {
     /// Waits for its time, injects the fault, and heals it.
@@ -93,6 +105,7 @@ impl Fault {
             | Kind::PlannedStop
             | Kind::Release(_)
             | Kind::HungDisk
+            | Kind::HungApply(_)
             | Kind::ClosedPort { .. }
             | Kind::NewAddress
             | Kind::Remove => Some(Scope::Node(self.node)),
@@ -176,6 +189,10 @@ impl Fault {
                 lasting().await;
                 hang_disk(node.handle.id(), false);
             }
+            Kind::HungApply(groups) => {
+                hang_applies(node.handle.id(), groups, trace::now() + self.lasts);
+                lasting().await;
+            }
             Kind::DiskError(operations) => {
                 node.disk.set_failure(Some(operations));
                 lasting().await;
@@ -247,6 +264,10 @@ impl Fault {
                 if let Kind::FailingDisk(rows) = self.kind {
                     (0..rows).for_each(|_| _ = node.disk.damage_state());
                     SimRuntime::sleep(FAILING_FOR).await;
+                }
+                // Before the founding is complete, the other founders would refuse a node that expects another number.
+                if world.is_founded() && self.node.is_multiple_of(2) {
+                    node.omit_bootstrap_expect();
                 }
                 node.lose_disk();
                 self.stay_down(world, self.node, Crash::Power).await;

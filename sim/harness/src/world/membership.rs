@@ -32,7 +32,8 @@ fn operator(world: &World) -> Client {
     )
 }
 
-pub(super) async fn status(world: &World) -> Option<GetClusterStatusResponse> {
+/// The status, as any member tells it.
+pub(crate) async fn status(world: &World) -> Option<GetClusterStatusResponse> {
     // A machine that was removed never answers.
     let members = world.members();
     let asked = members[draw(0..members.len() as u64) as usize];

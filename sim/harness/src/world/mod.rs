@@ -316,12 +316,17 @@ impl World {
 
     /// Waits until the founders have formed the cluster. A machine that starts before could become one of them.
     pub async fn await_founding(&self) {
-        // Not for joiners: one with an old release may be refused until it is upgraded, which waits here.
-        let has_not_agreed =
-            |node: &usize| *node < self.founders && self.nodes[*node].cluster_id().is_none();
-        while self.nodes.len() > 1 && self.members().iter().any(has_not_agreed) {
+        while !self.is_founded() {
             SimRuntime::sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    /// Whether all founders have agreed to their cluster.
+    fn is_founded(&self) -> bool {
+        // Not the joiners: one with an old release may be refused until it is upgraded, which waits for the founding.
+        let has_not_agreed =
+            |node: &usize| *node < self.founders && self.nodes[*node].cluster_id().is_none();
+        self.nodes.len() == 1 || !self.members().iter().any(has_not_agreed)
     }
 
     fn is_removed(&self, node: usize) -> bool {

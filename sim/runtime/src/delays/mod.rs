@@ -103,6 +103,8 @@ thread_local! {
     static INJECTOR: RefCell<Option<Injector>> = const { RefCell::new(None) };
     /// The rows that the running task or disk operation has touched.
     static ROWS: Cell<u64> = const { Cell::new(0) };
+    /// Until when the running task is to hang, once its poll has ended.
+    static HANG_UNTIL: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
 impl Injector {
@@ -176,6 +178,12 @@ pub fn injected(span: Range<Duration>) -> Duration {
             .as_ref()
             .map_or(Duration::ZERO, |injector| injector.intervals.within(&span))
     })
+}
+
+/// The running task is not polled again before this time, as if its thread were blocked. That is a fault and no delay: it
+/// needs no plan, and no oracle allows for it.
+pub fn hang_running_task(until: Duration) {
+    HANG_UNTIL.set(Some(until));
 }
 
 /// Charges the running task or disk operation for so many rows.
@@ -261,11 +269,7 @@ impl Gate {
         context: &mut Context<'_>,
         future: Pin<&mut F>,
     ) -> Poll<F::Output> {
-        let Some(place) = self.place else {
-            return future.poll(context);
-        };
-
-        if self.sleep.is_none() {
+        if let Some(place) = self.place.filter(|_| self.sleep.is_none()) {
             self.sleep = self.begin_delay(place).map(Sleep::exact);
         }
         if let Some(sleep) = &mut self.sleep {
@@ -277,6 +281,10 @@ impl Gate {
         ROWS.set(0);
         let result = future.poll(context);
         self.note_rows(ROWS.take());
+
+        if let Some(until) = HANG_UNTIL.take() {
+            self.sleep = Some(Sleep::exact(until.saturating_sub(trace::now())));
+        }
         result
     }
 
@@ -309,7 +317,7 @@ impl Gate {
     }
 
     fn note_rows(&mut self, rows: u64) {
-        if rows == 0 {
+        if rows == 0 || self.place.is_none() {
             return;
         }
         INJECTOR.with_borrow(|injector| {

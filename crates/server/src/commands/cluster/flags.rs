@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::clear_alarm::ClearAlarm;
 use super::fence::Fence;
 use super::recover::Recover;
 use super::release::Release;
@@ -22,6 +23,8 @@ pub enum ClusterCommand {
     Shards(WatchFlags),
     /// Checks the health of a cluster, and says what to do about each problem. Exits with 1 if there is one.
     Check(ClientFlags),
+    /// Clears an alarm that `cluster check` reports, once its cause is dealt with.
+    ClearAlarm(ClearAlarm),
     /// Waits until a newly started node has caught up on all its replicas.
     Add(MemberFlags),
     /// Waits until a node is a voter, or says why it cannot become one.

@@ -4,6 +4,7 @@
 //! interrupted without harm.
 
 pub mod check;
+mod clear_alarm;
 mod dev;
 mod fence;
 pub mod flags;
@@ -35,6 +36,7 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
             status::run(global, &flags.client, flags.watch, status::shards)
         }
         ClusterCommand::Check(flags) => check::run(global, &flags),
+        ClusterCommand::ClearAlarm(flags) => clear_alarm::run(&flags),
         ClusterCommand::Add(flags) => members::run(MemberChange::Add, &flags, None, None),
         ClusterCommand::Promote(flags) => members::run(MemberChange::Promote, &flags, None, None),
         ClusterCommand::Remove(flags) => {

@@ -1,0 +1,111 @@
+//! Finds replicas whose apply hangs, and hands their groups over.
+//!
+//! One read of the state may hang while the log still syncs and other threads send heartbeats. Raft sees nothing wrong
+//! with such a leader, though it answers no call. The watchdog measures how long each replica has been stuck
+//! ([`ApplyProgress`]) and tells the other nodes. A leader that is stuck transfers its group to a voter that is not.
+//!
+//! The node does not withdraw for it, as it does for a hung disk: its other groups work, and a transfer needs no apply.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstay_base::{Knob, sometimes};
+use mainstay_runtime::{Instant, Runtime};
+
+use crate::node::Node;
+use crate::state::health::Findings;
+
+/// A replica that has applied nothing for so long, although it could, is hung.
+pub(super) const HUNG_AFTER: Knob<Duration> =
+    Knob::near("hung applies: hung after", Duration::from_secs(3));
+/// Other nodes are told of it sooner. So an entry that is slow on every replica moves no leader.
+pub(super) const SLOW_AFTER: Knob<Duration> =
+    Knob::near("hung applies: slow after", Duration::from_secs(1));
+const POLL_INTERVAL: Knob<Duration> =
+    Knob::near("hung applies: poll interval", Duration::from_millis(500));
+
+/// The replicas that have committed entries to apply.
+pub(super) struct ApplyProgress<R: Runtime>(BTreeMap<u32, Backlog<R>>);
+
+struct Backlog<R: Runtime> {
+    applied: Option<u64>,
+    /// What was committed when the replica was first seen at `applied`. Its next batch ends there at the latest.
+    committed: u64,
+    /// Since when the log here has that entry durably. Until then apply waits for the log, which is not its fault.
+    applicable_since: Option<R::Instant>,
+}
+
+impl<R: Runtime> ApplyProgress<R> {
+    pub(super) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Looks at all replicas of the node again.
+    pub(super) fn update(&mut self, node: &Node<R>) {
+        for (number, group) in (0..).zip(node.groups()) {
+            let metrics = group.metrics();
+            let earlier = self.0.remove(&number);
+            let has_backlog = metrics.committed > metrics.applied && node.has_replica(number);
+            if !has_backlog {
+                continue;
+            }
+
+            let mut backlog = earlier
+                .filter(|earlier| earlier.applied == metrics.applied)
+                .unwrap_or(Backlog {
+                    applied: metrics.applied,
+                    committed: metrics.committed.unwrap_or_default(),
+                    applicable_since: None,
+                });
+            if group.is_in_durable_log(backlog.committed) {
+                backlog.applicable_since.get_or_insert_with(R::Instant::now);
+            }
+            self.0.insert(number, backlog);
+        }
+    }
+
+    /// The groups whose replicas have applied nothing for longer than this, although they could.
+    pub(super) fn stuck_for(&self, duration: Duration) -> impl Iterator<Item = u32> {
+        self.0.iter().filter_map(move |(group, backlog)| {
+            (backlog.applicable_since?.elapsed() > duration).then_some(*group)
+        })
+    }
+}
+
+/// Hands over the groups that this node leads and does not apply, until the node stops.
+pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    while node.every(POLL_INTERVAL.get()).await {
+        let findings = node.state().health.now();
+        // A node that has withdrawn sends nothing, and the others elect new leaders by themselves.
+        if findings.impairment.is_some() {
+            continue;
+        }
+
+        let hung = findings.hung_applies.iter();
+        join_all(hung.map(|group| hand_over(&node, *group, &findings))).await;
+    }
+}
+
+async fn hand_over<R: Runtime>(node: &Node<R>, number: u32, findings: &Findings) {
+    // This asks Raft and not the node's state: a replica that was elected while it hung never begins to act as the leader.
+    let Some(group) = node.group(number).ok().filter(|group| group.is_leader()) else {
+        return;
+    };
+
+    let is_better_off = |voter: &u64| {
+        let answers = findings.slow_applies_elsewhere.contains_key(voter);
+        answers && !findings.withdrawn.contains(voter) && !findings.applies_slowly(*voter, number)
+    };
+    for voter in group.members().voters.into_iter().filter(is_better_off) {
+        if group.transfer_leader(voter).await.is_ok() {
+            sometimes!("watchdog: group handed over for a hung apply");
+            tracing::warn!(
+                component = "watchdog",
+                "shard-id" = number,
+                "this node does not apply the entries of a group that it led, and has handed it over"
+            );
+            return;
+        }
+    }
+}
