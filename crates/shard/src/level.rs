@@ -161,6 +161,9 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutArchive(archive) if level < features::FENCING && archive.every_s != 0 => {
             too_low("an interval of restore points needs", features::FENCING)
         }
+        Op::PutArchive(archive) if level < features::ARCHIVE_LEASE && archive.lease_s != 0 => {
+            too_low("a lease on the archive needs", features::ARCHIVE_LEASE)
+        }
         Op::DeliverMessages(delivery)
             if level < features::TIME_SKIPPING && passes_clock_on(delivery) =>
         {
