@@ -68,6 +68,23 @@ def test_every_value_is_used(everything: dict[str, Object]) -> None:
     assert [name for name in everything if not name.split("/")[1].startswith("flows")] == [], "two releases fit into one namespace"
 
 
+@pytest.mark.parametrize(("values", "budget"), [
+    ({}, "1024MiB"),
+    ({"resources": {"requests": {"memory": "1.5Gi"}}}, "1536MiB"),
+    ({"resources": {"requests": {"memory": "4G"}}}, "3814MiB"),
+    ({"resources": {"requests": {"memory": 2147483648}}}, "2048MiB"),
+    ({"resources": {"requests": {"memory": "100Mi"}}}, "256MiB"),
+    ({"resources": {"limits": {"memory": "8Gi"}}}, None),
+    ({"resources": None}, None),
+    ({"settings": 'memory-budget = "700MiB"'}, "700MiB"),
+])
+def test_a_node_without_a_limit_sizes_itself_for_its_request(values: Object, budget: str | None, tmp_path: Path) -> None:
+    settings = render(values)["ConfigMap/mainstay"]["data"]["mainstay.toml"]
+    assert re.findall(r'^memory-budget = "(.*)"$', settings, re.MULTILINE) == ([budget] if budget else [])
+    (tmp_path / "mainstay.toml").write_text(settings)
+    subprocess.run([server.binary(), "config", "check", tmp_path / "mainstay.toml"], check=True)
+
+
 def test_the_server_accepts_the_settings(everything: dict[str, Object], tmp_path: Path) -> None:
     (tmp_path / "mainstay.toml").write_text(everything["ConfigMap/flows"]["data"]["mainstay.toml"])
     subprocess.run([server.binary(), "config", "check", tmp_path / "mainstay.toml"], check=True)

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import Server, free_port
+from plain_client import metric
+from support import Server, free_port, until
 from test_backups import done, mainstay, refused, start
 
 MIB = 1 << 20
@@ -104,3 +105,34 @@ def test_caches_fit_the_memory_limit(tmp_path: Path, files: dict[str, object], c
     assert found in log.read_text() and texts(told["facts"], "resources") == [f"the server has {found}"]
     is_too_little = cache_mib == 8
     assert ("may be killed" in log.read_text()) == bool(texts(told["remarks"], "resources")) == is_too_little
+
+
+def budget_mib(port: int) -> float:
+    """Requests have an eighth of it."""
+    return 8 * metric(port, "mainstay_memory_share_bytes", 'part="requests"') / MIB
+
+
+@pytest.mark.parametrize("flags", [(), ("--memory-budget", "1GiB")])
+def test_a_limit_that_is_changed_in_place_is_followed(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    limits, log, port = tmp_path / "limits", tmp_path / "log", free_port()
+    limits.mkdir()
+    (limits / "memory.max").write_text(f"{1024 * MIB}\n")
+    server = Server("--metrics-port", str(port), *flags, data_dir=tmp_path / "data", log=log, level="warn")
+    server._command = with_limits(server._command, limits)
+    with server:
+        assert budget_mib(port) == 1024
+        for limit in 600, 800:
+            (limits / "memory.max").write_text(f"{limit * MIB}\n")
+            until(lambda limit=limit: budget_mib(port) == limit, within_s=20)
+    assert "the budget is 600.0 MiB instead of 1.0 GiB" in log.read_text()
+
+
+def test_a_small_machine_gets_half_of_its_memory(tmp_path: Path) -> None:
+    limits, port = tmp_path / "limits", free_port()
+    limits.mkdir()
+    (tmp_path / "meminfo").write_text(f"MemTotal: {1024 * 1024} kB\n")
+    server = Server("--metrics-port", str(port), data_dir=tmp_path / "data", log=tmp_path / "log")
+    on_small_machine = ["sh", "-c", 'mount --bind "$0" /proc/meminfo && exec "$@"', str(tmp_path / "meminfo")]
+    server._command = with_limits(on_small_machine + server._command, limits)
+    with server:
+        assert budget_mib(port) == 512

@@ -27,7 +27,7 @@ const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", us
 /// A share counts each payload once. The shares of the stages that copy it several times are the smallest.
 #[derive(Clone, Debug)]
 pub struct Resources {
-    /// The bytes that the process may use.
+    /// The bytes that the process could use at its start, for which the caches are sized.
     pub memory: u64,
     /// Large requests from their first byte to their response, by namespace.
     pub requests: Quota,
@@ -40,7 +40,7 @@ pub struct Resources {
     /// Objects of archived histories that are being read, by namespace, or written.
     pub archival: Quota,
     /// Large commands from their proposal to their outcome, by group.
-    pub(crate) proposals: Quota,
+    pub proposals: Quota,
     /// Large appends until their follower has answered, by follower.
     pub(crate) replication: Quota,
     /// Snapshots that are being sent, by follower.
@@ -108,6 +108,19 @@ impl Resources {
             ),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
         }
+    }
+
+    /// Sizes the shares for another amount of memory, as [`Self::new`] would, and returns that amount. Caches keep their sizes.
+    pub fn resize(&self, memory: Option<u64>) -> u64 {
+        let resized = Self::new(memory, self.outbound_connections.capacity());
+        for ((_, share), (_, wanted)) in self
+            .memory_shares()
+            .into_iter()
+            .zip(resized.memory_shares())
+        {
+            share.resize(wanted.capacity());
+        }
+        resized.memory
     }
 
     /// Whether results of a namespace wait for memory, here or in their workers. It then gets no more activities.

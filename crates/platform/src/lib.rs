@@ -19,8 +19,8 @@ use linux as system;
 #[cfg(target_os = "macos")]
 use macos as system;
 pub use system::{
-    description, file_system, is_hangup_ignored, is_on_writable_device, listeners, socket_address,
-    with_short_path,
+    description, file_system, is_hangup_ignored, is_on_writable_device, listeners, machine_memory,
+    socket_address, with_short_path,
 };
 
 /// A process of this machine.

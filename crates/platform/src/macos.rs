@@ -126,15 +126,20 @@ pub fn listeners() -> Vec<Listener> {
 /// The version of the system, the kernel and the memory of this machine, a line each.
 #[must_use]
 pub fn description() -> String {
-    let memory = System::new().map_or(0, |mut system| {
-        system.refresh_memory();
-        system.total_memory()
-    });
+    let memory = machine_memory().unwrap_or_default();
     let (name, kernel) = (
         System::long_os_version().unwrap_or_default(),
         System::kernel_long_version().unwrap_or_default(),
     );
     format!("{name}\nkernel {kernel}\nMemTotal: {} kB", memory >> 10)
+}
+
+/// The physical memory of this machine, in bytes.
+#[must_use]
+pub fn machine_memory() -> Option<u64> {
+    let mut system = System::new().ok()?;
+    system.refresh_memory();
+    Some(system.total_memory())
 }
 
 /// The type of the file system that holds a path.

@@ -8,6 +8,14 @@ use std::time::Duration;
 use super::*;
 
 #[test]
+fn the_machine_has_more_memory_than_this_process_uses() {
+    let own = Process::own()
+        .and_then(|own| own.memory())
+        .expect("is known");
+    assert!(machine_memory().expect("is known") > own.resident);
+}
+
+#[test]
 fn listeners_name_their_process() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
     let address = listener.local_addr().expect("has one");

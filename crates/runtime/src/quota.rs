@@ -4,6 +4,7 @@
 //! everything, and the shares adapt to the number of tenants without being configured.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ pub struct Quota(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    capacity: usize,
+    capacity: AtomicUsize,
     divisor: usize,
     usage: Mutex<Usage>,
     released: Notify,
@@ -57,6 +58,8 @@ pub struct Reservation {
     quota: Arc<Shared>,
     tenant: Arc<str>,
     amount: usize,
+    /// Its [`Shared::charge`] when it was granted. The capacity may have changed since.
+    charge: usize,
     has_promise: bool,
 }
 
@@ -73,9 +76,13 @@ impl AsRef<[u8]> for CountedBytes {
 }
 
 impl Shared {
+    fn capacity(&self) -> usize {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
     /// One reservation counts as a tenant's largest share at most. Otherwise it would wait for all others, and all others for it.
     fn charge(&self, amount: usize) -> usize {
-        amount.min((self.capacity / (self.divisor + 1)).max(1))
+        amount.min((self.capacity() / (self.divisor + 1)).max(1))
     }
 }
 
@@ -85,7 +92,7 @@ impl Quota {
     #[must_use]
     pub fn new(capacity: usize, divisor: usize) -> Self {
         Self(Arc::new(Shared {
-            capacity,
+            capacity: AtomicUsize::new(capacity),
             divisor,
             usage: Mutex::default(),
             released: Notify::new(),
@@ -102,7 +109,14 @@ impl Quota {
     /// For all tenants together.
     #[must_use]
     pub fn capacity(&self) -> usize {
-        self.0.capacity
+        self.0.capacity()
+    }
+
+    /// Changes the capacity. What is reserved beyond a smaller one stays, and nothing more is granted until it is released.
+    pub fn resize(&self, capacity: usize) {
+        if self.0.capacity.swap(capacity, Ordering::Relaxed) < capacity {
+            self.0.released.notify_waiters();
+        }
     }
 
     /// By all tenants together.
@@ -199,6 +213,7 @@ impl Quota {
                 quota: Arc::clone(&self.0),
                 tenant,
                 amount: 0,
+                charge: 0,
                 has_promise: false,
             },
             Arc::clone(&own.first_waiter),
@@ -223,7 +238,7 @@ impl Reservation {
     fn try_grow(&mut self, usage: &mut Usage, amount: usize) -> bool {
         let (own, charge) = (self.of_tenant(usage), self.quota.charge(amount));
         let taken = usage.charged + if self.has_promise { 0 } else { usage.promised };
-        let free = self.quota.capacity.checked_sub(taken + charge);
+        let free = self.quota.capacity().checked_sub(taken + charge);
         let fits = taken == 0
             || free.is_some_and(|free| own == 0 || own + charge <= free / self.quota.divisor);
         if fits {
@@ -241,6 +256,7 @@ impl Reservation {
             .charged += charge;
         (usage.total, usage.charged, self.amount) =
             (usage.total + amount, usage.charged + charge, amount);
+        self.charge = charge;
         if std::mem::take(&mut self.has_promise) {
             usage.promised = 0;
         }
@@ -250,7 +266,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut usage = lock(&self.quota.usage);
-        let charge = self.quota.charge(self.amount);
+        let charge = self.charge;
         (usage.total, usage.charged) = (usage.total - self.amount, usage.charged - charge);
         if self.has_promise {
             usage.promised = 0;
@@ -275,6 +291,22 @@ mod tests {
 
     fn take_all(quota: &Quota, tenant: &str) -> Vec<Reservation> {
         std::iter::from_fn(|| quota.try_reserve(tenant, 1)).collect()
+    }
+
+    #[test]
+    fn a_quota_that_shrinks_grants_nothing_until_it_fits_and_one_that_grows_wakes_waiters() {
+        let quota = Quota::new(100, 1);
+        let mut context = Context::from_waker(Waker::noop());
+        let held = quota.try_reserve("a", 40).expect("fits");
+
+        quota.resize(20);
+        let mut waiting = Box::pin(quota.reserve("b", 5));
+        assert!(waiting.as_mut().poll(&mut context).is_pending());
+        quota.resize(50);
+        assert!(waiting.as_mut().poll(&mut context).is_ready());
+
+        drop((held, waiting));
+        assert_eq!((quota.used(), lock(&quota.0.usage).charged), (0, 0));
     }
 
     #[test]

@@ -17,6 +17,8 @@ image:
 # The number of nodes. Before you lower it, run `mainstay cluster remove` for the nodes that go.
 replicas: 3
 
+# A node sizes itself for its memory limit, or for its request if it has no limit. Kubernetes evicts pods above their
+# request first, so keep a limit equal to the request.
 resources:
   requests: { cpu: 500m, memory: 1Gi }
 

@@ -28,6 +28,17 @@ pub fn description() -> String {
     )
 }
 
+/// The physical memory of this machine, in bytes.
+#[must_use]
+pub fn machine_memory() -> Option<u64> {
+    let table = read("/proc/meminfo");
+    let total = table
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
+}
+
 /// Empty if it cannot be read.
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()

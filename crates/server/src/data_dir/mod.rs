@@ -16,6 +16,7 @@
 
 pub mod clock_file;
 pub mod create;
+pub mod memory_budget;
 pub mod offline;
 mod release_record;
 pub mod resources;

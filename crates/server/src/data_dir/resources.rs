@@ -8,6 +8,8 @@ use std::fmt;
 use bytesize::ByteSize;
 use mainstay_platform::Limits;
 
+use super::memory_budget;
+
 /// A server at full load needs about this much, even with its caches at their smallest.
 const MEMORY_LEAST: u64 = 512 << 20;
 
@@ -58,11 +60,10 @@ impl fmt::Display for ResourceLimits {
 
 /// Makes the stores that this process opens from now on fit its memory. Returns its limits.
 pub fn size_stores() -> ResourceLimits {
-    let limits = ResourceLimits::of(std::process::id());
-    if let Some(memory) = limits.memory {
+    if let Some(memory) = memory_budget::current(None) {
         mainstay_storage_rocksdb::limit_memory(memory);
     }
-    limits
+    ResourceLimits::of(std::process::id())
 }
 
 #[cfg(test)]

@@ -37,11 +37,9 @@ pub fn place(data: &Path) -> Place {
 }
 
 /// Opens or creates the stores, with caches for so many bytes of memory.
-pub fn open(data: &DataDirectory, memory: Option<u64>) -> Result<OpenStores, Failure> {
+pub fn open(data: &DataDirectory, memory: u64) -> Result<OpenStores, Failure> {
     let limits = resources::size_stores();
-    if let Some(bytes) = memory {
-        mainstay_storage_rocksdb::limit_memory(bytes);
-    }
+    mainstay_storage_rocksdb::limit_memory(memory);
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     tracing::info!(component = "process", cpus, "the process has {limits}");
     if let Some(problem) = limits.problem() {

@@ -228,7 +228,7 @@ pub struct Budgets {
     #[arg(long, value_name = "SIZE")]
     pub disk_budget: Option<ByteSize>,
     /// The memory that caches, large requests and outbound calls are sized for, such as 1GiB. Default: the memory limit of
-    /// the container or systemd unit, or else 2GiB.
+    /// the container or systemd unit, or else half of the machine's memory, up to 2GiB.
     #[arg(long, value_name = "SIZE")]
     pub memory_budget: Option<ByteSize>,
     /// The number of threads that handle requests and run the shards, from 2 to 1024. Default: one for each core, at least 2

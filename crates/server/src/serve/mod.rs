@@ -79,7 +79,6 @@ pub fn run(settings: Settings) -> Result<(), Failure> {
         .warnings
         .iter()
         .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
-    settings.memory.map_or(Ok(()), memory_pressure::watch)?;
 
     if let Some(one_in) = mainstay_runtime_tokio::enable_sleeps_from_environment()? {
         tracing::warn!("a stress test makes one in {one_in} locks and polls of tasks sleep");
@@ -110,6 +109,7 @@ async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
         .map_err(|error| format!("signals cannot be handled: {error}"))?;
 
     let (sockets, listener) = Sockets::bind(&settings, &stop).await?;
+    memory_pressure::watch(settings.memory, sockets.resources.clone())?;
     let data = open_data(&settings)?;
     let (node, listener) =
         open_node(&settings, &data, &sockets, listener, &supervisor, &stop).await?;
@@ -139,7 +139,7 @@ async fn open_node(
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
 ) -> Result<(Node, Listener), Failure> {
-    let opened = stores::open(data, settings.memory)?;
+    let opened = stores::open(data, sockets.resources.memory)?;
     let stores = opened.stores.clone();
     let config = config(settings, data, sockets);
     let level = Arc::clone(&config.level);

@@ -20,7 +20,7 @@ use super::reload::Reload;
 use super::tls::{ExposurePolicy, TlsFlags};
 use super::ui::UiSettings;
 use crate::Failure;
-use crate::data_dir::resources::ResourceLimits;
+use crate::data_dir::memory_budget::BUDGET_MIN;
 use crate::global_flags::Global;
 use crate::telemetry::{LogLevel, LogSettings};
 
@@ -43,7 +43,7 @@ pub struct Settings {
     pub replicas: u32,
     pub scaling: Scaling,
     pub budget: Budget,
-    /// In bytes, if a flag or the cgroup limits it.
+    /// `--memory-budget` in bytes, if it is set.
     pub memory: Option<u64>,
     /// The number of tokio's worker threads.
     pub worker_threads: usize,
@@ -303,14 +303,11 @@ fn budget(flags: &Budgets) -> Result<Budget, Failure> {
 }
 
 fn memory(flags: &Budgets) -> Result<Option<u64>, Failure> {
-    const LEAST: ByteSize = ByteSize::mib(256);
     match flags.memory_budget {
-        Some(size) if size < LEAST => Err(format!(
-            "--memory-budget must be at least {LEAST}, got {size}"
+        Some(size) if size < BUDGET_MIN => Err(format!(
+            "--memory-budget must be at least {BUDGET_MIN}, got {size}"
         )),
-        size => Ok(size
-            .map(|size| size.as_u64())
-            .or(ResourceLimits::of(std::process::id()).memory)),
+        size => Ok(size.map(|size| size.as_u64())),
     }
 }
 

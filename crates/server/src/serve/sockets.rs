@@ -18,6 +18,7 @@ use super::tls::Ports;
 use super::ui::UiSocket;
 use super::{auth, not_bound};
 use crate::Failure;
+use crate::data_dir::memory_budget;
 
 /// The listener of the gRPC API.
 pub type Listener = <TokioRuntime as Runtime>::Listener;
@@ -73,7 +74,7 @@ impl Sockets {
             ),
             None => None,
         };
-        let resources = Resources::new(settings.memory, limits.outbound);
+        let resources = Resources::new(memory_budget::current(settings.memory), limits.outbound);
         Ok((
             Self {
                 address,

@@ -61,6 +61,17 @@ resources:
     storage: {{ .size }}
 {{- end -}}
 
+{{/* The nodes' memory request in MiB, and at least the smallest budget that a node takes. */}}
+{{- define "mainstay.requestedMiB" -}}
+{{- $request := toString .Values.resources.requests.memory -}}
+{{- $unit := regexFind "[A-Za-z]+$" $request -}}
+{{- $bytes := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- if not (hasKey $bytes $unit) -}}
+{{- fail (printf "resources.requests.memory must be a quantity such as 1Gi, got %q" $request) -}}
+{{- end -}}
+{{- divf (mulf (trimSuffix $unit $request | float64) (get $bytes $unit)) 1048576 | int64 | max 256 -}}
+{{- end -}}
+
 {{- define "mainstay.ownSettings" -}}
 {{- $name := include "mainstay.name" . -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
@@ -71,6 +82,10 @@ peer-listen = "{{ $any }}:7333"
 ui-port = 8233
 metrics-port = 9233
 log-format = "json"
+{{- if and ((.Values.resources).requests).memory (not ((.Values.resources).limits).memory) }}
+# The pods' memory request: Kubernetes evicts pods above their request first. Change the two together.
+memory-budget = "{{ include "mainstay.requestedMiB" . }}MiB"
+{{- end }}
 {{- with .Values.hosts }}
 ui-allowed-host = {{ toJson . }}
 {{- end }}
