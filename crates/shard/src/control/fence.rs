@@ -1,6 +1,7 @@
 //! The fence of a cluster whose work goes on at a standby. It is a row of every group, so no change is acknowledged
 //! behind a restore point at which all groups have it.
 
+use mainstay_api::command_gate::Condition;
 use mainstay_api::log::command::Op;
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::{FenceRecord, fence_record::Phase};
@@ -14,16 +15,15 @@ use crate::{Shard, decode_or_default};
 
 const WHAT: &str = "the cluster's fence";
 
-/// Refuses an operation that a fence does not allow. `None` stands for a call that needs a worker.
-///
-/// # Errors
-/// UNAVAILABLE, so that clients retry until they reach the new cluster.
-pub fn ensure_not_fenced(fence: &FenceRecord, op: Option<&Op>) -> Result<(), Error> {
-    match (fence.phase(), op) {
-        // The keys of a cluster that stays readable must be revocable.
-        (Phase::Open | Phase::Draining, _) | (Phase::Superseded, Some(Op::PutAccess(_))) => Ok(()),
-        _ if OpSpec::of(op).allowed_while_fenced => Ok(()),
-        _ => Err(Error::Unavailable(describe_fence(fence))),
+/// Refuses an operation that a fence does not allow, as UNAVAILABLE, so that clients retry until they reach the new cluster.
+pub(crate) fn ensure_not_fenced(fence: &FenceRecord, op: Option<&Op>) -> Result<(), Error> {
+    match Condition::of_fence(fence.phase()) {
+        // Only leaders enforce the drain. What they had proposed before they heard of it is applied.
+        None | Some(Condition::Draining) => Ok(()),
+        Some(fenced) if fenced.refuses_at_leader(OpSpec::of(op).kind) => {
+            Err(Error::Unavailable(describe_fence(fence)))
+        }
+        Some(_) => Ok(()),
     }
 }
 

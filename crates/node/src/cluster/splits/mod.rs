@@ -70,8 +70,8 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         }
         let mut rest = LOOK_EVERY.get();
         // A release must find each schedule in one shard, so a held cluster only ends a freeze.
-        let is_held = node.state().restored.is_held()
-            && !node.state().serving(split.source).has_left_to(split.target);
+        let is_held =
+            node.is_held() && !node.state().serving(split.source).has_left_to(split.target);
         if node.state().leads(split.source)
             && !is_held
             && let Err(error) = go_on_with(&node, &split, served.map(|(_, since)| since)).await
