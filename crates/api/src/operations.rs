@@ -1,4 +1,4 @@
-//! The table of operations: one row for each [`Op`] of the log, with its executor, feature level, metrics and admission class.
+//! The table of operations: one row for each [`Op`] of the log, with its executor, feature level, metrics and kind.
 //!
 //! The `match` has no wildcard, so a new operation does not compile without its row. The table is here because `engine`, `shard` and
 //! `node` all read it.
@@ -9,6 +9,7 @@ use mainstay_base::features::{
     OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
 };
 
+use crate::command_gate::CommandKind;
 use crate::log::command::Op;
 use crate::temporal::schedule::v1::SchedulePatch;
 use crate::temporal::workflowservice::v1::start_batch_operation_request::Operation as BatchOperation;
@@ -38,19 +39,18 @@ pub struct OpSpec {
     /// Applying it twice changes nothing, so a retry needs no command id: a fired timer has no row, a task's start
     /// recognises its poll, a result its attempt, and an entity its messages.
     pub is_idempotent: bool,
-    /// Clients may send it to a restored cluster that is still held, to stop what must not resume.
-    pub allowed_while_held: bool,
-    /// Clients may send it while the disk is full: it frees space, stops what would use more, or reports on work that was handed out.
-    pub allowed_while_full: bool,
-    /// It only keeps this cluster running, so a standby loses nothing without it.
-    pub allowed_while_fenced: bool,
+    /// Its column in the table that says when it may run.
+    pub kind: CommandKind,
 }
 
 impl OpSpec {
     /// The row of a command's operation. `None` stands for a call that is not a command, such as a query.
     #[must_use]
     pub fn of(op: Option<&Op>) -> Self {
-        op.map_or(engine(FIRST, "Unknown", "Unknown"), row)
+        op.map_or(
+            engine(FIRST, "Unknown", "Unknown").kind(CommandKind::Call),
+            row,
+        )
     }
 
     fn new_work(self) -> Self {
@@ -67,29 +67,8 @@ impl OpSpec {
         }
     }
 
-    fn while_held(self) -> Self {
-        Self {
-            allowed_while_held: true,
-            ..self
-        }
-    }
-
-    fn while_full(self) -> Self {
-        Self {
-            allowed_while_full: true,
-            ..self
-        }
-    }
-
-    fn while_fenced(self) -> Self {
-        Self {
-            allowed_while_fenced: true,
-            ..self
-        }
-    }
-
-    fn stopping(self) -> Self {
-        self.while_held().while_full()
+    fn kind(self, kind: CommandKind) -> Self {
+        Self { kind, ..self }
     }
 }
 
@@ -101,9 +80,7 @@ fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpe
         store_metric,
         is_new_work: false,
         is_idempotent: false,
-        allowed_while_held: false,
-        allowed_while_full: false,
-        allowed_while_fenced: false,
+        kind: CommandKind::Work,
     }
 }
 
@@ -117,6 +94,8 @@ fn shard(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpec
 #[rustfmt::skip]
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn row(op: &Op) -> OpSpec {
+    use CommandKind::{Access, Archive, Cleanup, Dispatch, Report, Steer, Stop, Upkeep};
+
     const CREATE: &str = "CreateWorkflowExecution";
     const UPDATE: &str = "UpdateWorkflowExecution";
     const DELETE: &str = "DeleteWorkflowExecution";
@@ -127,26 +106,26 @@ fn row(op: &Op) -> OpSpec {
         Op::StartWorkflow(_) => engine(FIRST, "StartWorkflowExecution", CREATE).new_work(),
         Op::SignalWorkflow(_) => engine(FIRST, "SignalWorkflowExecution", UPDATE).new_work(),
         Op::SignalWithStart(_) => engine(FIRST, "SignalWithStartWorkflowExecution", CREATE).new_work(),
-        Op::RequestCancel(_) => engine(FIRST, "RequestCancelWorkflowExecution", UPDATE).while_held(),
-        Op::Terminate(_) => engine(FIRST, "TerminateWorkflowExecution", UPDATE).stopping(),
-        Op::Delete(_) => engine(FIRST, "DeleteWorkflowExecution", DELETE).stopping(),
-        Op::Reset(_) => engine(FIRST, "ResetWorkflowExecution", "ConflictResolveWorkflowExecution").new_work().while_held(),
+        Op::RequestCancel(_) => engine(FIRST, "RequestCancelWorkflowExecution", UPDATE).kind(Steer),
+        Op::Terminate(_) => engine(FIRST, "TerminateWorkflowExecution", UPDATE).kind(Stop),
+        Op::Delete(_) => engine(FIRST, "DeleteWorkflowExecution", DELETE).kind(Stop),
+        Op::Reset(_) => engine(FIRST, "ResetWorkflowExecution", "ConflictResolveWorkflowExecution").new_work().kind(Steer),
         Op::ImportWorkflow(_) => engine(OPERATION_IMPORT_WORKFLOW, "ImportWorkflow", CREATE).new_work(),
         Op::ImportCopy(_) => engine(MIGRATIONS, "ImportCopy", CREATE).new_work(),
-        Op::StartWorkflowTask(_) => engine(FIRST, "RecordWorkflowTaskStarted", UPDATE).idempotent(),
-        Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE).while_full(),
-        Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE).while_full(),
+        Op::StartWorkflowTask(_) => engine(FIRST, "RecordWorkflowTaskStarted", UPDATE).idempotent().kind(Dispatch),
+        Op::CompleteWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskCompleted", UPDATE).kind(Report),
+        Op::FailWorkflowTask(_) => engine(FIRST, "RespondWorkflowTaskFailed", UPDATE).kind(Report),
         // A held cluster dispatches no task, so there it would change nothing that a worker could notice.
-        Op::ResetSticky(_) => engine(FIRST, "ResetStickyTaskQueue", UPDATE).while_full(),
-        Op::StartActivityTask(_) => engine(FIRST, "RecordActivityTaskStarted", UPDATE).idempotent(),
-        Op::CompleteActivity(_) => engine(FIRST, "RespondActivityTaskCompleted", UPDATE).while_full(),
-        Op::FailActivity(_) => engine(FIRST, "RespondActivityTaskFailed", UPDATE).while_full(),
-        Op::CancelActivity(_) => engine(FIRST, "RespondActivityTaskCanceled", UPDATE).while_full(),
-        Op::HeartbeatActivity(_) => engine(FIRST, "RecordActivityTaskHeartbeat", UPDATE).while_full(),
-        Op::OperateActivities(_) => engine(FIRST, "OperateActivities", UPDATE).while_held(),
-        Op::UpdateOptions(_) => engine(FIRST, "UpdateWorkflowExecutionOptions", UPDATE).while_held(),
-        Op::PauseWorkflow(_) => engine(FIRST, "PauseWorkflowExecution", UPDATE).stopping(),
-        Op::UnpauseWorkflow(_) => engine(FIRST, "UnpauseWorkflowExecution", UPDATE).while_held(),
+        Op::ResetSticky(_) => engine(FIRST, "ResetStickyTaskQueue", UPDATE).kind(Report),
+        Op::StartActivityTask(_) => engine(FIRST, "RecordActivityTaskStarted", UPDATE).idempotent().kind(Dispatch),
+        Op::CompleteActivity(_) => engine(FIRST, "RespondActivityTaskCompleted", UPDATE).kind(Report),
+        Op::FailActivity(_) => engine(FIRST, "RespondActivityTaskFailed", UPDATE).kind(Report),
+        Op::CancelActivity(_) => engine(FIRST, "RespondActivityTaskCanceled", UPDATE).kind(Report),
+        Op::HeartbeatActivity(_) => engine(FIRST, "RecordActivityTaskHeartbeat", UPDATE).kind(Report),
+        Op::OperateActivities(_) => engine(FIRST, "OperateActivities", UPDATE).kind(Steer),
+        Op::UpdateOptions(_) => engine(FIRST, "UpdateWorkflowExecutionOptions", UPDATE).kind(Steer),
+        Op::PauseWorkflow(_) => engine(FIRST, "PauseWorkflowExecution", UPDATE).kind(Stop),
+        Op::UnpauseWorkflow(_) => engine(FIRST, "UnpauseWorkflowExecution", UPDATE).kind(Steer),
         Op::FireTimers(_) => engine(FIRST, "FireTimers", UPDATE).idempotent(),
         Op::TimeOutSpeculativeTask(_) => engine(FIRST, "TimeOutSpeculativeTask", UPDATE),
         Op::ForgetRun(_) => engine(FIRST, "ForgetRun", UPDATE),
@@ -155,51 +134,51 @@ fn row(op: &Op) -> OpSpec {
         Op::RepairRelation(_) => engine(OPERATION_REPAIR_RELATION, "RepairWorkflow", UPDATE),
         Op::CreateSchedule(_) => engine(FIRST, "CreateSchedule", SCHEDULE).new_work(),
         Op::UpdateSchedule(_) => engine(FIRST, "UpdateSchedule", SCHEDULE).new_work(),
-        Op::PatchSchedule(request) if request.patch.as_ref().is_some_and(only_pauses) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work().stopping(),
+        Op::PatchSchedule(request) if request.patch.as_ref().is_some_and(only_pauses) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work().kind(Stop),
         Op::PatchSchedule(_) => engine(FIRST, "PatchSchedule", SCHEDULE).new_work(),
-        Op::DeleteSchedule(_) => engine(FIRST, "DeleteSchedule", SCHEDULE).stopping(),
-        Op::StartBatch(job) if job.operation.as_ref().is_some_and(ends_its_targets) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").new_work().while_full(),
+        Op::DeleteSchedule(_) => engine(FIRST, "DeleteSchedule", SCHEDULE).kind(Stop),
+        Op::StartBatch(job) if job.operation.as_ref().is_some_and(ends_its_targets) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").new_work().kind(Cleanup),
         Op::StartBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").new_work(),
-        Op::StopBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").stopping(),
-        Op::AdvanceBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").while_full(),
+        Op::StopBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").kind(Stop),
+        Op::AdvanceBatch(_) => engine(FIRST, "BatchOperation", "UpdateBatchOperation").kind(Report),
         Op::PutNamespace(_) => engine(FIRST, "UpdateNamespace", "UpdateNamespace").idempotent(),
         Op::RemoveNamespace(_) => engine(FIRST, "UpdateNamespace", "UpdateNamespace"),
         Op::UpdateTaskQueueConfig(_) => engine(FIRST, "UpdateTaskQueueConfig", "UpdateTaskQueueUserData"),
         Op::EndNexusAttempt(_) => engine(NEXUS, "EndNexusAttempt", UPDATE).idempotent(),
-        Op::CompleteNexusOperation(_) => engine(NEXUS, "CompleteNexusOperation", UPDATE).while_full(),
+        Op::CompleteNexusOperation(_) => engine(NEXUS, "CompleteNexusOperation", UPDATE).kind(Report),
         Op::StartNexusOperation(_) => engine(NEXUS, "StartNexusOperationExecution", CREATE).new_work(),
-        Op::CancelNexusOperation(_) => engine(NEXUS, "RequestCancelNexusOperationExecution", UPDATE).while_held(),
-        Op::TerminateNexusOperation(_) => engine(NEXUS, "TerminateNexusOperationExecution", UPDATE).stopping(),
-        Op::DeleteNexusOperation(_) => engine(NEXUS, "DeleteNexusOperationExecution", DELETE).stopping(),
+        Op::CancelNexusOperation(_) => engine(NEXUS, "RequestCancelNexusOperationExecution", UPDATE).kind(Steer),
+        Op::TerminateNexusOperation(_) => engine(NEXUS, "TerminateNexusOperationExecution", UPDATE).kind(Stop),
+        Op::DeleteNexusOperation(_) => engine(NEXUS, "DeleteNexusOperationExecution", DELETE).kind(Stop),
         Op::AttachUpdateCallbacks(_) => engine(NEXUS, "AttachUpdateCallbacks", UPDATE),
         Op::StartStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "StartActivityExecution", CREATE).new_work(),
-        Op::CancelStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "RequestCancelActivityExecution", UPDATE).while_held(),
-        Op::TerminateStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "TerminateActivityExecution", UPDATE).stopping(),
-        Op::DeleteStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "DeleteActivityExecution", DELETE).stopping(),
+        Op::CancelStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "RequestCancelActivityExecution", UPDATE).kind(Steer),
+        Op::TerminateStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "TerminateActivityExecution", UPDATE).kind(Stop),
+        Op::DeleteStandaloneActivity(_) => engine(STANDALONE_ACTIVITIES, "DeleteActivityExecution", DELETE).kind(Stop),
         Op::AbandonAttempt(_) => engine(ACTIVITY_CONTROLS, "AbandonAttempt", UPDATE).idempotent(),
         Op::EraseEntity(_) => engine(FIRST, "Other", "Other"),
         Op::EraseRuns(_) => engine(FIRST, "Other", "Other"),
         Op::ChangeNexusEndpoint(_) => shard(NEXUS, "ChangeNexusEndpoint", "CreateOrUpdateNexusEndpoint"),
         Op::FencePermits(_) => shard(ACTIVITY_CONTROLS, "FencePermits", "UpdateTaskQueue").idempotent(),
-        Op::PutMember(_) => shard(FIRST, "UpdateClusterMember", "UpsertClusterMembership").idempotent().while_fenced(),
-        Op::PutAccess(_) => shard(OPERATION_PUT_ACCESS, "UpdateAccess", CLUSTER),
+        Op::PutMember(_) => shard(FIRST, "UpdateClusterMember", "UpsertClusterMembership").idempotent().kind(Upkeep),
+        Op::PutAccess(_) => shard(OPERATION_PUT_ACCESS, "UpdateAccess", CLUSTER).kind(Access),
         Op::ChangeDeployment(_) => shard(OPERATION_CHANGE_DEPLOYMENT, "ChangeWorkerDeployment", "UpdateTaskQueueUserData"),
-        Op::RaiseLevel(_) => shard(OPERATION_RAISE_LEVEL, "RaiseFeatureLevel", CLUSTER).while_fenced(),
+        Op::RaiseLevel(_) => shard(OPERATION_RAISE_LEVEL, "RaiseFeatureLevel", CLUSTER).kind(Upkeep),
         Op::ReleaseCluster(_) => shard(BACKUPS, "ReleaseCluster", CLUSTER),
-        Op::ReportBackup(_) => shard(BACKUPS, "ReportBackup", CLUSTER).while_fenced(),
-        Op::PutArchive(_) => shard(OPERATION_PUT_ARCHIVE, "PutArchive", CLUSTER),
+        Op::ReportBackup(_) => shard(BACKUPS, "ReportBackup", CLUSTER).kind(Upkeep),
+        Op::PutArchive(_) => shard(OPERATION_PUT_ARCHIVE, "PutArchive", CLUSTER).kind(Archive),
         Op::PutArchival(_) => shard(ARCHIVAL, "PutArchival", CLUSTER),
-        Op::PutFence(_) => shard(FENCING, "PutFence", CLUSTER).idempotent().while_fenced(),
-        Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD).while_fenced(),
+        Op::PutFence(_) => shard(FENCING, "PutFence", CLUSTER).idempotent().kind(Upkeep),
+        Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD).kind(Upkeep),
         // It stops nothing, and a held cluster cannot show whether the workflow runs again.
         Op::ResumeWorkflow(_) => shard(FAULT_ISOLATION, "ResumeWorkflow", UPDATE),
-        Op::PutReplicas(_) => shard(FIRST, "MoveShard", SHARD).idempotent().while_fenced(),
-        Op::PutSplit(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
-        Op::HoldSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
-        Op::DropSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
-        Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
-        Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
-        Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::PutReplicas(_) => shard(FIRST, "MoveShard", SHARD).idempotent().kind(Upkeep),
+        Op::PutSplit(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::HoldSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::DropSlots(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
     }
 }
 
@@ -222,6 +201,7 @@ fn ends_its_targets(operation: &BatchOperation) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use crate::command_gate::Condition;
     use crate::temporal::schedule::v1::{BackfillRequest, TriggerImmediatelyRequest};
     use crate::temporal::workflowservice::v1::PatchScheduleRequest;
 
@@ -234,7 +214,7 @@ mod tests {
                 patch,
                 ..PatchScheduleRequest::default()
             });
-            OpSpec::of(Some(&op)).allowed_while_held
+            !Condition::Restored.refuses_at_entry(OpSpec::of(Some(&op)).kind)
         };
         let pause = || SchedulePatch {
             pause: "why".into(),

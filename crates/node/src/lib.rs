@@ -84,6 +84,7 @@ pub use shed_results::ShedResults;
 pub use shutdown::DRAIN_WITHIN;
 pub use state::archival::ArchivalBacklog;
 pub use state::audit::MemoryAudit;
+pub use state::holds::ArchiveLease;
 
 use mainstay_base::sync::lock;
 

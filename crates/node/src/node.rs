@@ -29,6 +29,7 @@ use crate::resources::Resources;
 use crate::state::NodeState;
 use crate::state::disk_space::DiskSpace;
 use crate::state::full_disks::FullDisks;
+use crate::state::holds::ActiveHolds;
 use crate::state::slots::{Place, RowOwnership};
 use crate::state_machine::ShardMachine;
 
@@ -62,6 +63,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) access_lease: AccessLease<R>,
     pub(crate) disk: DiskSpace,
     pub(crate) full_disks: FullDisks<R::Instant>,
+    pub(crate) started: R::Instant,
     pub(crate) stopped: AtomicBool,
     pub(crate) stopping: Notify,
 }
@@ -166,12 +168,37 @@ impl<R: Runtime> Node<R> {
             .is_some_and(|record| record.released_ns == 0)
     }
 
-    /// Returns when the cluster is not held, as one that was restored from a backup is at first. False if the node
-    /// stops before.
+    /// How long this node has run, by the monotonic clock. Its lease on the archive is counted in this time.
+    #[must_use]
+    pub fn uptime(&self) -> Duration {
+        self.0.started.elapsed()
+    }
+
+    /// The holds that are in force now.
+    pub(crate) fn holds(&self) -> ActiveHolds {
+        self.state().holds.active(|| self.uptime())
+    }
+
+    /// Whether nothing may be done to the outside world.
+    pub(crate) fn is_held(&self) -> bool {
+        !self.holds().is_empty()
+    }
+
+    /// Returns when the node is not held.
+    pub(crate) async fn released(&self) {
+        loop {
+            let changed = self.state().holds.changed.notified();
+            if !self.is_held() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// The same, unless the node stops before. Then it returns false.
     pub(crate) async fn until_released(&self) -> bool {
-        let restored = &self.state().restored;
-        if restored.is_held() {
-            select2(restored.released(), self.stopping()).await;
+        if self.is_held() {
+            select2(self.released(), self.stopping()).await;
         }
         !self.is_stopped()
     }

@@ -11,7 +11,7 @@ use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
 use mainstay_consensus::Log;
 use mainstay_consensus::peer::{CALL_SERVICE, WAIT_SERVICE};
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{Placement, SPLITS_MAX, Shard};
 use mainstay_storage::{RowCache, StorageError, WriteBackCache};
@@ -220,7 +220,9 @@ async fn open<R: Runtime>(
         Arc::clone(&config.level),
     );
     state.limit_caches(caches);
-    state.restored.set_unchecked(config.awaits_promotion_check);
+    state
+        .holds
+        .set_promotion_unchecked(config.awaits_promotion_check);
     row_cache.set_limit(generation_bytes(caches, count as usize));
     state.dispatch.limits = config.limits.clone();
     state.dispatch.order_takeovers(Arc::clone(&config.level));
@@ -299,6 +301,7 @@ async fn open<R: Runtime>(
         },
         disk: DiskSpace::new(),
         full_disks: FullDisks::default(),
+        started: R::Instant::now(),
         stopped: AtomicBool::new(false),
         stopping: Notify::new(),
     };
@@ -440,7 +443,7 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
             }
             Some(_) => continue,
         };
-        if node.state().restored.active_fence().is_some() {
+        if node.state().holds.active_fence().is_some() {
             tracing::warn!(
                 namespace = name,
                 "the cluster is fenced, so a configured namespace is not created or changed"

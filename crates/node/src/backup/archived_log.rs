@@ -13,11 +13,11 @@ use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
-use crate::backup::{restore_point, write_barrier};
+use crate::backup::{archive_lease, restore_point, write_barrier};
 use crate::config::ArchiveNote;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::propose;
+use crate::routing::metadata;
 use crate::state::slots::Place;
 use crate::{lock, unreadable};
 
@@ -198,6 +198,7 @@ pub(crate) async fn decide<R: Runtime>(
             "the interval of restore points must be at most {EVERY_MAX_S} s, got {got} s"
         )));
     }
+    archive_lease::validate(&wanted, now.as_ref())?;
     if let Some(now) = now
         .filter(|now| wanted.begun_ns == 0 && !wanted.address.is_empty() && !now.address.is_empty())
     {
@@ -215,6 +216,6 @@ pub(crate) async fn decide<R: Runtime>(
         op: Some(Op::PutArchive(wanted)),
         ..Command::default()
     };
-    propose::propose(node, METADATA_GROUP, command).await?;
+    metadata::commit(node, command).await?;
     Ok(node.archive_record())
 }

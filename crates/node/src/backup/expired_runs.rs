@@ -173,7 +173,7 @@ impl<R: Runtime> Node<R> {
             .iter()
             .any(|it| it.archival() == ArchivalState::Enabled);
         (1..self.group_count())
-            .filter(|group| is_enabled && !state.restored.is_held() && state.leads(*group))
+            .filter(|group| is_enabled && !self.is_held() && state.leads(*group))
             .collect()
     }
 

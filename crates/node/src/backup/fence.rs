@@ -13,7 +13,7 @@ use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::write_barrier;
 use crate::node::Node;
-use crate::routing::{propose, reads};
+use crate::routing::{metadata, propose, reads};
 
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("backup fence: look every", Duration::from_millis(500));
@@ -23,60 +23,52 @@ impl<R: Runtime> Node<R> {
     /// The cluster's fence, as far as this node has applied it.
     #[must_use]
     pub fn fence(&self) -> FenceRecord {
-        self.state().restored.fence()
+        self.state().holds.fence()
     }
 
     /// What operators are told while the cluster is fenced.
     #[must_use]
     pub fn fence_notice(&self) -> Option<String> {
         self.state()
-            .restored
+            .holds
             .active_fence()
             .as_ref()
             .map(mainstay_shard::describe_fence)
     }
 
-    /// Replaces the fence that has this epoch, and returns when this node knows of that.
+    /// Replaces the fence that has this epoch, and returns when the live nodes know of that.
     ///
     /// # Errors
     /// If it has another epoch by now, or the metadata group is unavailable.
     pub async fn replace_fence(&self, epoch: u64, new: FenceRecord) -> Result<(), Error> {
-        put(
-            self,
-            METADATA_GROUP,
-            FenceRecord {
-                epoch: epoch + 1,
-                ..new
-            },
-        )
-        .await?;
+        let fence = FenceRecord {
+            epoch: epoch + 1,
+            ..new
+        };
+        metadata::commit(self, command(fence)).await?;
+
+        // That wait is bounded, but this node's callers read the new fence next.
         reads::catch_up(self, METADATA_GROUP).await
     }
 
     /// Whether this node is still held for [`crate::Config::awaits_promotion_check`].
     #[must_use]
     pub fn awaits_promotion_check(&self) -> bool {
-        self.state().restored.is_unchecked()
+        self.state().holds.is_promotion_unchecked()
     }
 
     /// Ends that hold.
     pub fn note_promotion_checked(&self) {
-        self.state().restored.set_unchecked(false);
+        self.state().holds.set_promotion_unchecked(false);
         self.state().read_timers_again();
     }
 }
 
-async fn put<R: Runtime>(node: &Node<R>, group: u32, fence: FenceRecord) -> Result<(), Error> {
-    propose::propose(
-        node,
-        group,
-        Command {
-            op: Some(Op::PutFence(fence)),
-            ..Command::default()
-        },
-    )
-    .await
-    .map(drop)
+fn command(fence: FenceRecord) -> Command {
+    Command {
+        op: Some(Op::PutFence(fence)),
+        ..Command::default()
+    }
 }
 
 fn in_phase(phase: Phase) -> FenceRecord {
@@ -136,7 +128,7 @@ pub(crate) async fn lift<R: Runtime>(
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let (mut epoch, mut since) = (0, R::Instant::now());
     while !node.is_stopped() {
-        let changed = node.state().restored.fence_changed.notified();
+        let changed = node.state().holds.fence_changed.notified();
         let fence = node.fence();
         if fence.epoch == 0 {
             select2(changed, node.stopping()).await;
@@ -162,7 +154,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             (1..node.group_count()).filter(|group| node.state().leads(*group) && lags(*group));
         join_all(
             lagging
-                .map(|group| put(&node, group, fence.clone()))
+                .map(|group| propose::propose(&node, group, command(fence.clone())))
                 .collect::<Vec<_>>(),
         )
         .await;

@@ -1,5 +1,6 @@
 //! Backup and disaster recovery: restore points, the log for the archive, and the first node of a restored cluster.
 
+pub(crate) mod archive_lease;
 pub(crate) mod archived_log;
 pub(crate) mod backup_rows;
 pub(crate) mod expired_runs;

@@ -16,7 +16,7 @@ use crate::backup::fence;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
-use crate::routing::reads;
+use crate::routing::{metadata, reads};
 use crate::state::slots::Place;
 use crate::unreadable;
 
@@ -182,12 +182,9 @@ pub(crate) async fn release<R: Runtime>(
         op: Some(Op::ReleaseCluster(Empty {})),
         ..Command::default()
     };
-    propose::propose(node, METADATA_GROUP, command).await?;
+    metadata::commit(node, command).await?;
     let _heard = node
-        .within(
-            R::Instant::now() + HEARD_WITHIN.get(),
-            node.state().restored.released(),
-        )
+        .within(R::Instant::now() + HEARD_WITHIN.get(), node.released())
         .await;
     Ok(ReleaseClusterResponse {
         restored: restored(),

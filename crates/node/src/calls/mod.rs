@@ -11,6 +11,7 @@ use mainstay_api::peer::{self, Answer, call};
 use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, Select2, select2};
 
+use crate::backup::archive_lease;
 use crate::backup::archived_log::ReadLog;
 use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
@@ -140,6 +141,7 @@ pub(crate) fn answer<R: Runtime>(
             node_calls::note_full_disk(&node, said.node_id);
             at_once(Ok(()))
         }
+        C::ArchiveLease(peer::Empty {}) => at_once(Ok(archive_lease::remaining(&node))),
         C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),

@@ -9,7 +9,7 @@ use mainstay_base::{Knob, features};
 use mainstay_runtime::Runtime;
 use mainstay_shard::METADATA_GROUP;
 
-use crate::backup::archived_log;
+use crate::backup::{archive_lease, archived_log};
 use crate::cluster::member_requests::even;
 use crate::cluster::{clock_check, readiness, set_aside, status, usable};
 use crate::lock;
@@ -47,6 +47,7 @@ pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
         found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
         found.extend(readiness::notices(node));
         found.extend(full_disks::problem(node));
+        found.extend(archive_lease::problem(node));
         found.extend(clock_check::problem(node));
         found.extend(set_aside::problems(status::own_status(node).groups.iter()));
         return found;

@@ -48,7 +48,7 @@ impl<R: Runtime> Node<R> {
         gauge!("mainstay_archive_timestamp_seconds")
             .set((archived_until(self) / 1_000_000_000) as f64);
         gauge!("mainstay_cluster_fenced")
-            .set(u8::from(self.state().restored.active_fence().is_some()));
+            .set(u8::from(self.state().holds.active_fence().is_some()));
         let oldest_ns = crate::lock(&self.state().archival)
             .oldest_due_ns
             .unwrap_or(i64::MAX);

@@ -10,6 +10,7 @@ use mainstay_base::Knob;
 use mainstay_consensus::Peers;
 use mainstay_runtime::{Instant, Runtime};
 
+use crate::backup::archive_lease;
 use crate::backup::restore_point::last_backup;
 use crate::cluster::{autoscaler, check, clock_check, readiness, replica_planner, set_aside};
 use crate::config::Remarks;
@@ -76,6 +77,7 @@ pub(crate) fn own_status<R: Runtime>(node: &Node<R>) -> NodeStatus {
             .chain(problems)
             .chain(readiness::notices(node))
             .chain(full_disks::problem(node))
+            .chain(archive_lease::problem(node))
             .chain(clock_check::problem(node))
             .chain(archival.notice())
             .collect(),

@@ -21,7 +21,7 @@ use mainstay_storage::StorageError;
 
 use crate::entities::history;
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::command_entry;
 use crate::state::updates::Look;
 use crate::unreadable;
 
@@ -267,7 +267,7 @@ fn expire<R: Runtime>(
                 speculative_id: id,
                 started: started != 0,
             };
-            let outcome = propose::run_command(&node, ending(entity.clone(), op)).await;
+            let outcome = command_entry::run(&node, ending(entity.clone(), op)).await;
             // After any other refusal the run is closed or gone, or its entries fail in apply.
             let Err(
                 Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. },

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, ForgetRun, TaskToken};
 use mainstay_api::record::{BroughtBack, RunRecord, UpdateRecord};
@@ -31,7 +32,7 @@ use prost::Message;
 use crate::entities::history;
 use crate::entities::speculative_tasks::{self, aborted_by_closing};
 use crate::node::Node;
-use crate::routing::{full_disks, propose};
+use crate::routing::{command_gate, propose};
 use crate::service::{Namespace, WaitLimit};
 use crate::state::slots::Place;
 use crate::state::updates::{Fate, Update};
@@ -254,7 +255,7 @@ fn find_or_admit<R: Runtime>(
         let group = node.route(entity);
         let record = history::read_record(node, group, entity, run)?;
         check_open(&record)?;
-        full_disks::ensure_room(node, || group)?;
+        command_gate::admit_kind(node, CommandKind::Work, || group)?;
         let update = counted(node, &entity.namespace_id, request)?;
         updates.admit(group, entity, run, &record, update)?
     };

@@ -23,7 +23,7 @@ use crate::entities::history;
 use crate::entities::speculative_tasks::aborted_by_closing;
 use crate::entities::update::{self, AwaitedUpdate};
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::command_entry;
 use crate::service::{MultiError, Namespace, UpdatedWithStart, WaitLimit};
 use crate::state::updates::{Update, Updates};
 use crate::unreadable;
@@ -263,7 +263,7 @@ async fn start_with<R: Runtime>(
         })),
         ..Command::default()
     };
-    let reply = propose::run_command(node, command)
+    let reply = command_entry::run(node, command)
         .await
         .map_err(MultiError::Start)?;
     let is_admitted = expected.is_admitted();

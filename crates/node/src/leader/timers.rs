@@ -112,7 +112,7 @@ async fn step<R: Runtime>(
     cursors: &mut Cursors,
     batch_size: &mut BatchSize,
 ) -> Result<Step, Error> {
-    if !node.state().leads(group) || node.state().restored.is_held() {
+    if !node.state().leads(group) || node.is_held() {
         return Ok(Step::Idle(i64::MAX));
     }
     let now_ns = node

@@ -12,7 +12,7 @@ use mainstay_runtime::Runtime;
 use crate::metadata::endpoints;
 use crate::nexus::{result_size_max, size_of};
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::command_entry;
 
 /// The operation of a completion token that this cluster has signed.
 pub(crate) async fn operation_of<R: Runtime>(
@@ -54,7 +54,7 @@ pub(crate) async fn complete<R: Runtime>(
         op: Some(op),
         ..Command::default()
     };
-    propose::run_command(node, command).await.map(drop)
+    command_entry::run(node, command).await.map(drop)
 }
 
 /// An error as a handler error. Senders give up after a final one, so only what can never succeed is final.

@@ -75,9 +75,9 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
         found => found?,
     };
-    if node.state().restored.is_held() {
+    if node.is_held() {
         return Err(Error::Unavailable(
-            "the cluster was fenced while the call waited".into(),
+            "the cluster was fenced, or lost its lease, while the call waited".into(),
         ));
     }
     let begun = R::Instant::now();

@@ -11,7 +11,7 @@ use mainstay_nexus::{result, system};
 use mainstay_runtime::Runtime;
 
 use crate::node::Node;
-use crate::routing::propose;
+use crate::routing::command_entry;
 use crate::service::Namespace;
 
 /// Every attempt has the operation's request id, so the signal is delivered once.
@@ -35,7 +35,7 @@ pub(super) async fn call<R: Runtime>(
         op: Some(Op::SignalWithStart(request)),
         ..Command::default()
     };
-    match propose::run_command(node, command)
+    match command_entry::run(node, command)
         .await
         .map(|reply| reply.reply)
     {

@@ -20,7 +20,7 @@ use prost::Message;
 use crate::metrics::{Role, SHARED_NAME, span};
 use crate::node::Node;
 use crate::routing::queue_calls::ASK_WITHIN;
-use crate::routing::{leader_calls, propose};
+use crate::routing::{command_gate, leader_calls};
 use crate::service::Namespace;
 use crate::state::matching::queries::OfferedQuery;
 use crate::state::nexus::pending_tasks::PendingRequest;
@@ -65,7 +65,7 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
     request: Request,
     timeout: Duration,
 ) -> Result<Option<Reply>, Error> {
-    propose::admit_call(node, namespace)?;
+    command_gate::admit_call(node, namespace)?;
     if node.level().now() < features::NEXUS {
         return Err(Error::Unavailable(
             "Nexus is available once all nodes of the cluster are upgraded".into(),

@@ -10,7 +10,7 @@ use mainstay_runtime::Runtime;
 use prost::Message;
 
 use crate::node::Node;
-use crate::routing::{limits, propose};
+use crate::routing::{command_entry, limits};
 use crate::state::completion_pages::Page;
 
 /// The whole completion, if this is its last page.
@@ -57,7 +57,7 @@ pub(super) async fn receive<R: Runtime>(
         op,
         ..Command::default()
     };
-    propose::run_command(node, command).await?;
+    command_entry::run(node, command).await?;
     Err(Error::InvalidArgument(message))
 }
 

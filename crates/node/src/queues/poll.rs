@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::ActivityTaskStarted;
 use mainstay_api::temporal::common::v1::WorkerVersionCapabilities;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentOptions;
@@ -250,22 +251,22 @@ fn scaling<R: Runtime>(
 
 /// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
+    let holds = node.holds();
+    if holds.is_empty() {
+        return true;
+    }
+
     // The next poll may reach the cluster that takes over.
     let limit = Knob::near(
         "queues poll: wait in a fenced cluster",
         Duration::from_secs(2),
     )
     .get();
-    let deadline = node
-        .state()
-        .restored
-        .active_fence()
-        .map_or(deadline, |_| deadline.min(R::Instant::now() + limit));
-    !node.state().restored.is_held()
-        || node
-            .within(deadline, node.state().restored.released())
-            .await
-            .is_some()
+    let deadline = match holds.find(|hold| hold.refuses_at_leader(CommandKind::Dispatch)) {
+        Some(_) => deadline.min(R::Instant::now() + limit),
+        None => deadline,
+    };
+    node.within(deadline, node.released()).await.is_some()
 }
 
 /// Waits until a namespace is no longer held.

@@ -3,6 +3,7 @@
 //!
 //! This node repeats the command itself, with the same id and poll, and the recorded outcome has the started task. So a failover loses no task.
 
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::started_task::Task;
 use mainstay_api::log::{Command, Reply, ReservedPoll};
 use mainstay_api::peer::{self, call};
@@ -16,7 +17,7 @@ use crate::node::Node;
 use crate::queues::workflow_task;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Execute};
-use crate::routing::{admission, full_disks, queue_calls, reserved_polls};
+use crate::routing::{admission, command_gate, queue_calls, reserved_polls};
 use crate::service::WorkflowTask;
 use crate::state::leaving_workers::PollOf;
 use crate::state::matching::matched_task::MatchedTask;
@@ -98,33 +99,26 @@ fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> Reser
     }
 }
 
-/// Runs a client's or worker's command, for a spare poll if there is one that it will create a task for.
-pub(crate) fn run_command<R: Runtime>(
-    node: &Node<R>,
-    mut command: Command,
-) -> impl Future<Output = Result<Reply, Error>> + Send {
-    let reserved = reserve(node, &mut command);
-    let command = Box::new(command);
-    async move {
-        propose::admit(node, &command)?;
-        let call = Execute::of_entity(node, command);
-        let Some(poll) = reserved else {
-            return call.submit(node).await;
-        };
-        let (call, node) = (ExecuteForPoll(call), node.clone());
-        // The worker waits for the result too, so this must go on if its caller goes away.
-        propose::uncancellable::<R, _>(async move {
-            let executed =
-                leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
-            if let Some(task) = executed.task {
-                sometimes!("matching: task started for a spare poll");
-                // If the poll has just ended, the task times out as if its worker had died.
-                let _gone = poll.send(task.into());
-            }
-            Ok(executed.reply.unwrap_or_default())
-        })
-        .await
-    }
+/// Submits a command that has entered, for a spare poll if there is one that it will create a task for.
+pub(crate) async fn submit<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
+    let Some(poll) = reserve(node, call.command_mut()) else {
+        return call.submit(node).await;
+    };
+
+    let call = ExecuteForPoll(call);
+    let node = node.clone();
+    // The worker waits for the result too, so this must go on if its caller goes away.
+    propose::uncancellable::<R, _>(async move {
+        let executed =
+            leader_calls::at_leader(&node, call, admission::queue_timeout(&node)).await?;
+        if let Some(task) = executed.task {
+            sometimes!("matching: task started for a spare poll");
+            // If the poll has just ended, the task times out as if its worker had died.
+            let _gone = poll.send(task.into());
+        }
+        Ok(executed.reply.unwrap_or_default())
+    })
+    .await
 }
 
 fn reserve<R: Runtime>(
@@ -133,7 +127,9 @@ fn reserve<R: Runtime>(
 ) -> Option<oneshot::Sender<WorkflowTask>> {
     let name = reserved_polls::sticky_queue_after(command.op.as_ref()?)?;
     if !has_spare_polls(node, &command.namespace_id)
-        || !full_disks::has_room(node, || node.route(&EntityKey::of(command)))
+        || !command_gate::would_admit(node, CommandKind::Dispatch, || {
+            node.route(&EntityKey::of(command))
+        })
     {
         return None;
     }

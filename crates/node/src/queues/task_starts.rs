@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{
     ActivityTaskStarted, Command, StartActivityTask, StartWorkflowTask, reply, started_task,
@@ -18,7 +19,7 @@ use crate::nexus;
 use crate::node::Node;
 use crate::peer_messages::Maybe;
 use crate::queues::workflow_task;
-use crate::routing::full_disks;
+use crate::routing::command_gate;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::propose::{self, Proposal};
 use crate::service::{NexusTask, Sdk, WorkflowTask};
@@ -92,7 +93,7 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
         matched: Some(MatchedTask::Row { group, row }),
     };
     // Not at the leader, which cannot tell a new start from the repetition of one that must still reach its worker.
-    full_disks::ensure_room(node, || group)?;
+    command_gate::admit_kind(node, CommandKind::Dispatch, || group)?;
     let command = Some(Command {
         namespace_id,
         workflow_id,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mainstay_api::RawHistory;
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{
     Command, CompleteWorkflowTask, InvalidInput, TaskToken, WorkflowTaskStarted, reply, task_token,
@@ -31,7 +32,7 @@ use crate::queues::stale_caches;
 use crate::routing::limits::admit_completion;
 use crate::routing::propose::{self, Proposal};
 use crate::routing::queue_calls::ASK_WITHIN;
-use crate::routing::{full_disks, leader_calls};
+use crate::routing::{command_gate, leader_calls};
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
 use crate::state::completion_pages::Page;
 use crate::state::history_end::HistoryEnd;
@@ -280,8 +281,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         ))
         .await?;
     }
-    let dispatches =
-        full_disks::has_room(node, || group) && node.state().restored.active_fence().is_none();
+    let dispatches = command_gate::would_admit(node, CommandKind::Dispatch, || group);
     // A forced task keeps a local activity alive, which would run again without it.
     request.return_new_workflow_task &= dispatches || request.force_create_new_workflow_task;
     super::eager_activities::decline_where_limited(
@@ -327,7 +327,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         })),
         ..Command::default()
     };
-    propose::admit(node, &command)?;
+    command_gate::admit(node, &command)?;
     let reply = propose::propose_here(node, group, command, proposal).await;
     update::end_updates(node, &entity, run, &answers, reply.as_ref().err())?;
     let reply = reply?;

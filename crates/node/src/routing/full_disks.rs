@@ -7,15 +7,10 @@
 
 use std::time::Duration;
 
-use mainstay_api::log::Command;
-use mainstay_api::operations::OpSpec;
 use mainstay_api::peer::{DiskFull, call};
-use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::{Knob, features, sometimes};
-use mainstay_engine::Error;
+use mainstay_base::{Knob, features};
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::{live, replicas_of};
-use prost::Message;
 
 use crate::groups;
 use crate::metrics::{Role, SHARED_NAME};
@@ -29,8 +24,6 @@ pub(crate) const RETRY_AFTER: Knob<Duration> = Knob::near(
     "routing full disks: retry after",
     Duration::from_millis(500),
 );
-/// Thousands of such commands fit into the reserve.
-const SMALL_COMMAND_BYTES: usize = 4 << 10;
 
 /// Whether this node's own stores may not grow.
 pub(crate) fn is_full<R: Runtime>(node: &Node<R>) -> bool {
@@ -105,43 +98,6 @@ pub(crate) fn has_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) 
         &alive,
         &full,
     )
-}
-
-/// Refuses new work for a group that cannot take it.
-pub(crate) fn ensure_room<R: Runtime>(
-    node: &Node<R>,
-    group: impl FnOnce() -> u32,
-) -> Result<(), Error> {
-    if has_room(node, group) {
-        return Ok(());
-    }
-    sometimes!("proposal: refused on a full disk");
-    Err(refusal())
-}
-
-/// The leader's last check. Commands that were admitted together may have filled the disk since, and results must leave some of the
-/// reserve for deletions.
-pub(crate) fn ensure_room_for<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
-    if !is_full(node) || command.encoded_len() <= SMALL_COMMAND_BYTES {
-        return Ok(());
-    }
-    let spec = OpSpec::of(command.op.as_ref());
-    let fits = if spec.allowed_while_full {
-        spec.is_new_work || node.0.disk.has_room_for_results()
-    } else {
-        !spec.is_new_work
-    };
-    if !fits && spec.allowed_while_full {
-        node.0.disk.refused_result();
-    }
-    if fits { Ok(()) } else { Err(refusal()) }
-}
-
-pub(crate) fn refusal() -> Error {
-    Error::ResourceExhausted {
-        cause: ResourceExhaustedCause::PersistenceStorageLimit,
-        message: "the server's disk is full: no new work is accepted until there is room".into(),
-    }
 }
 
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> Vec<u64> {

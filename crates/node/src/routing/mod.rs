@@ -1,6 +1,8 @@
 //! Brings calls and commands to the nodes that carry them out: the leaders of groups, and the owners of task queues.
 
 pub(crate) mod admission;
+pub(crate) mod command_entry;
+pub(crate) mod command_gate;
 mod deleted_activities;
 mod discarded;
 pub(crate) mod full_disks;

@@ -1,5 +1,5 @@
-//! The way of a command: it is routed to a leader, admitted, stamped with time and randomness, and proposed. Applying
-//! it gives the answer.
+//! The way of a command that has [entered](super::command_entry): it is routed to a leader, passes the leader's part of the gate, is stamped
+//! with time and randomness, and proposed. Applying it gives the answer.
 //!
 //! A command is put in a box before the first future is made. It is 1.6 kB, each `async fn` on its way would keep room for it twice, and a
 //! call's future is copied several times before it runs.
@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::routing::admission::{self, InFlight};
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::{
-    deleted_activities, discarded, full_disks, limits, reads, reserved_polls, version_facts,
+    command_gate, deleted_activities, discarded, limits, reads, reserved_polls, version_facts,
 };
 use crate::state::slots::Place;
 
@@ -80,9 +80,8 @@ impl Execute {
         }
     }
 
-    /// A new command for the shard of its entity.
-    pub(crate) fn of_entity<R: Runtime>(node: &Node<R>, command: Box<Command>) -> Self {
-        Self::new(node, Place::of(&EntityKey::of(&command)), command)
+    pub(crate) fn command_mut(&mut self) -> &mut Command {
+        &mut self.command
     }
 
     /// Proposes the command wherever its leader is: again by force, if it ends an entity and is discarded.
@@ -151,18 +150,6 @@ impl LeaderCall for Execute {
     }
 }
 
-/// Proposes a command to the shard of its workflow.
-pub(crate) fn run_command<R: Runtime>(
-    node: &Node<R>,
-    command: Command,
-) -> impl Future<Output = Result<Reply, Error>> + Send {
-    let command = Box::new(command);
-    async move {
-        admit(node, &command)?;
-        Execute::of_entity(node, command).submit(node).await
-    }
-}
-
 /// A new command's proposal.
 pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Proposal {
     if node.is_single_node() || OpSpec::of(op).is_idempotent {
@@ -208,65 +195,6 @@ pub(crate) fn drop_memory<R: Runtime>(node: &Node<R>, entity: &EntityKey, run: R
     node.state().watchers.refused(entity, run);
 }
 
-/// Refuses what clients want of a cluster that was restored from a backup, until it is released. They try again. People can already say what
-/// is not to go on.
-fn admit_work<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    let restored = &node.state().restored;
-    if !restored.is_held() {
-        return Ok(());
-    }
-    if let Some(fence) = restored.active_fence() {
-        // As on a full disk, what was handed out may report. The leader refuses that too once the drain has ended.
-        let refusal = || Error::Unavailable(mainstay_shard::describe_fence(&fence));
-        return OpSpec::of(op)
-            .allowed_while_full
-            .then_some(())
-            .ok_or_else(refusal);
-    }
-    if restored.is_unchecked() {
-        return Err(Error::Unavailable(
-            "this node has found that a standby may have been promoted; try again".into(),
-        ));
-    }
-    if OpSpec::of(op).allowed_while_held {
-        return Ok(());
-    }
-    restored.ensure_known()?;
-    Err(Error::Unavailable(
-        "this cluster was restored from a backup and is held: it can be read, and begins to work after `mainstay cluster release`".into(),
-    ))
-}
-
-/// Keeps out of the log what apply would refuse, and starts no task during a drain.
-fn admit_behind_fence<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Result<(), Error> {
-    let Some(fence) = node.state().restored.active_fence() else {
-        return Ok(());
-    };
-    match op {
-        Some(Op::StartWorkflowTask(_) | Op::StartActivityTask(_) | Op::PutArchive(_)) => {
-            Err(Error::Unavailable(mainstay_shard::describe_fence(&fence)))
-        }
-        _ => mainstay_shard::ensure_not_fenced(&fence, op),
-    }
-}
-
-/// Refuses a call that needs a worker and is no command, while the cluster or the namespace is held.
-pub(crate) fn admit_call<R: Runtime>(
-    node: &Node<R>,
-    namespace: &NamespaceRecord,
-) -> Result<(), Error> {
-    admit_work(node, None).and_then(|()| mainstay_engine::ensure_not_held(namespace))
-}
-
-/// Refuses a client's command that a held cluster or a full disk does not allow.
-pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
-    admit_work(node, command.op.as_ref())?;
-    if OpSpec::of(command.op.as_ref()).allowed_while_full {
-        return Ok(());
-    }
-    full_disks::ensure_room(node, || node.route(&EntityKey::of(command)))
-}
-
 /// Proposes a command to the group of a place, wherever its leader is.
 pub(crate) fn propose<R: Runtime>(
     node: &Node<R>,
@@ -294,10 +222,7 @@ async fn propose_as_leader<R: Runtime>(
     proposal: Proposal,
     queue_timeout: Duration,
 ) -> Result<Reply, Error> {
-    if full_disks::is_exhausted(node) {
-        return Err(full_disks::refusal());
-    }
-    admit_behind_fence(node, command.op.as_ref())?;
+    command_gate::admit_at_leader(node, OpSpec::of(command.op.as_ref()).kind)?;
     let mut _registration = None;
     if group == METADATA_GROUP {
         match command.op {
@@ -307,7 +232,7 @@ async fn propose_as_leader<R: Runtime>(
             Some(Op::RaiseLevel(_)) => Box::pin(await_registrations(node)).await?,
             _ => {}
         }
-        admit_level(node, &command)?;
+        ensure_level_is_known(node, &command)?;
     } else if let Some(Op::RemoveNamespace(removed)) = &command.op {
         Box::pin(deleted_activities::ensure_none(
             node,
@@ -354,23 +279,14 @@ async fn propose_as_leader<R: Runtime>(
         }
         _namespace_turn = Some(turn);
     }
-    let bytes = command.encoded_len();
-    // Before the permit, so that small calls do not queue behind large ones that wait here.
-    let memory = node
-        .resources()
-        .proposals
-        .reserve_if_large(group, bytes)
-        .await;
-    let permit =
-        admission::acquire_for_command(node, group, &command, bytes, queue_timeout).await?;
-    full_disks::ensure_room_for(node, &command)?;
+    let turn = command_gate::await_turn(node, group, &command, queue_timeout).await?;
     let pinned = version_facts::complete(node, group, &mut command)?;
     let (has_caller, epoch) = (
         !mainstay_shard::is_background(&command),
         groups::epoch_as_leader(node, group),
     );
     let reply = stamp_and_propose(node, group, *command, proposal).await;
-    drop((memory, permit));
+    drop(turn);
     if let (Some(pinned), Ok(_)) = (pinned, &reply) {
         pinned.tell(node);
     }
@@ -399,7 +315,7 @@ async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
 
 /// Refuses a member whose release knows too little, and a level that a member's release does not know. So nobody is ever sent an entry
 /// that it would apply differently.
-fn admit_level<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
+fn ensure_level_is_known<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     let cluster = node.state().members.now();
     let (members, level) = match &command.op {
         Some(Op::PutMember(PutMember {

@@ -78,7 +78,7 @@ pub(crate) fn reserve<R: Runtime>(
     node: &Node<R>,
     command: &mut Command,
 ) -> Option<PollReservations<R>> {
-    if !node.is_single_node() || full_disks::is_full(node) || node.state().restored.is_held() {
+    if !node.is_single_node() || full_disks::is_full(node) || node.is_held() {
         return None;
     }
     // The first task of a run that begins with an update must carry it, so it is offered as usual: that is when the update is admitted.

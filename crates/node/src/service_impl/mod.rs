@@ -44,7 +44,9 @@ use crate::node::Node;
 use crate::peer_messages::{self, WorkerKey};
 use crate::queues::task_queues::{self, key_of};
 use crate::queues::{busy_queues, heartbeats, poll, sticky_polls};
-use crate::routing::{admission, leader_calls, propose, queue_calls, reads};
+use crate::routing::{
+    admission, command_entry, command_gate, leader_calls, propose, queue_calls, reads,
+};
 use crate::service::{
     Access, BackupParts, HistoryPage, HistoryQuery, ListPage, MultiError, Namespace, PreDecodeWait,
     Sdk, Service, UpdatedWithStart, WaitLimit, WorkflowTask, WorkflowTaskCompletion,
@@ -197,7 +199,8 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     async fn execute(&self, command: Command) -> Result<Reply, Error> {
-        sticky_polls::run_command(self, command).await
+        let call = command_entry::enter(self, Box::new(command))?;
+        sticky_polls::submit(self, call).await
     }
 
     async fn complete_task(
@@ -259,7 +262,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::QueryWorkflowRequest,
         timeout: Duration,
     ) -> Result<api::QueryWorkflowResponse, Error> {
-        propose::admit_call(self, &namespace)?;
+        command_gate::admit_call(self, &namespace)?;
         let call = peer::Query {
             namespace_id: namespace.id.clone(),
             request: Some(request),
@@ -273,7 +276,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::UpdateWorkflowExecutionRequest,
         wait_limit: WaitLimit,
     ) -> Result<api::UpdateWorkflowExecutionResponse, Error> {
-        propose::admit_call(self, &namespace)?;
+        command_gate::admit_call(self, &namespace)?;
         let WaitLimit {
             timeout,
             is_callers,
@@ -311,7 +314,7 @@ impl<R: Runtime> Service for Node<R> {
         update: api::UpdateWorkflowExecutionRequest,
         wait_limit: WaitLimit,
     ) -> Result<UpdatedWithStart, MultiError> {
-        propose::admit_call(self, &namespace).map_err(MultiError::Whole)?;
+        command_gate::admit_call(self, &namespace).map_err(MultiError::Whole)?;
         let WaitLimit {
             timeout,
             is_callers,

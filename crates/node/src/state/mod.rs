@@ -19,6 +19,7 @@ pub(crate) mod full_disks;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod history_end;
+pub(crate) mod holds;
 pub(crate) mod lagging_workers;
 pub(crate) mod leader_plan;
 pub(crate) mod leaving_workers;
@@ -105,6 +106,7 @@ pub(crate) struct NodeState {
     /// The last sample.
     pub(crate) sampled_load: Mutex<Option<NodeLoad>>,
     pub(crate) restored: RestoreState,
+    pub(crate) holds: holds::Holds,
     pub(crate) archival: Mutex<archival::ArchivalBacklog>,
     pub(crate) log_retention: LogRetention,
     pub(crate) remote_checkpoints: RemoteCheckpoints,
@@ -180,6 +182,7 @@ impl NodeState {
             sampled_load: Mutex::default(),
             archival: Mutex::default(),
             restored: RestoreState::default(),
+            holds: holds::Holds::default(),
             log_retention: LogRetention::default(),
             remote_checkpoints: RemoteCheckpoints::default(),
             unusable: Mutex::default(),
@@ -261,7 +264,9 @@ impl NodeState {
 
     /// The metadata group says whether the cluster was restored, and whether it works yet.
     pub(crate) fn learn_restored(&self, record: Option<RestoredRecord>) {
+        let is_released = record.as_ref().is_none_or(|record| record.released_ns != 0);
         self.restored.learn(record);
+        self.holds.learn_released(is_released);
         self.read_timers_again();
     }
 

@@ -13,6 +13,7 @@ mod host {
     pub use mainstay_runtime_tokio::TokioRuntime as Rt;
 }
 
+mod command_gate;
 mod first_light;
 mod forming;
 mod history_pages;

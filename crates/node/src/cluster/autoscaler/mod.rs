@@ -102,7 +102,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.every(node.config().scaling.get().sample_every()).await {
         let state = node.state();
         if !state.leads(METADATA_GROUP)
-            || state.restored.is_held()
+            || node.is_held()
             || node.level().now() < features::AUTO_SCALING
         {
             autoscaler = Autoscaler::default();

@@ -28,8 +28,8 @@ use crate::lists::request::{self, ListKind, ListRequest};
 use crate::lists::shown::{self, job_entity};
 use crate::metadata::namespaces;
 use crate::node::Node;
+use crate::routing::command_entry;
 use crate::routing::limits;
-use crate::routing::propose;
 use crate::service::{EVERY_JOB, Namespace};
 use crate::{lock, unreadable};
 
@@ -101,7 +101,7 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
                     op: Some(Op::AdvanceBatch(report)),
                     ..Command::default()
                 };
-                match propose::run_command(node, command).await {
+                match command_entry::run(node, command).await {
                     Ok(_) => {}
                     Err(Error::FailedPrecondition(_) | Error::NotFound(_)) => return,
                     Err(_) => node.sleep(RETRY_AFTER.get()).await,
@@ -264,7 +264,7 @@ async fn begin_batch_now<R: Runtime>(
     }
     let workflow_id = EntityKind::BatchJob.entity_id(&request.job_id);
     let op = Some(Op::StartBatch(request));
-    propose::run_command(
+    command_entry::run(
         node,
         Command {
             namespace_id: namespace.id.clone(),

@@ -31,8 +31,8 @@ use prost::Message;
 use crate::entities::history;
 use crate::metrics::SHARED_NAME;
 use crate::node::Node;
+use crate::routing::command_entry;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::propose;
 use crate::service::Namespace;
 use crate::state::slots::Place;
 use crate::unreadable;
@@ -135,7 +135,7 @@ pub(super) async fn operate<R: Runtime>(
         op: Some(op),
         ..Command::default()
     };
-    match propose::run_command(node, command).await {
+    match command_entry::run(node, command).await {
         Ok(_) | Err(Error::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
     }

@@ -76,7 +76,7 @@ impl LockedGroup<'_> {
             Effect::LevelRaised(_) | Effect::FenceChanged(_) if group != METADATA_GROUP => {}
             Effect::LevelRaised(level) => node.level.learn(level),
             Effect::FenceChanged(fence) => {
-                node.restored.learn_fence(*fence);
+                node.holds.learn_fence(*fence);
                 node.read_timers_again();
             }
 

@@ -62,7 +62,7 @@ impl NodeState {
         // A new group has applied who its members are, and no entry yet.
         if shard.now()? > 0 {
             self.level.learn(shard.level()?);
-            self.restored.learn_fence(shard.fence()?);
+            self.holds.learn_fence(shard.fence()?);
             self.learn_restored(shard.restored()?);
         }
         Ok(())

@@ -1,0 +1,114 @@
+//! The optional lease on the archive, the node's part: it is held once the lease has expired, and it shares the lease with its peers.
+//! The archiver renews it. `docs/internals/standby.md` has the protocol.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use mainstay_api::command_gate::Condition;
+use mainstay_api::peer::{self, call::Call};
+use mainstay_api::record::ArchiveRecord;
+use mainstay_base::sometimes;
+use mainstay_engine::Error;
+use mainstay_runtime::Runtime;
+use mainstay_shard::METADATA_GROUP;
+
+use crate::groups::UnchangedReplica;
+use crate::node::Node;
+use crate::routing::{command_gate, metadata};
+use crate::state::holds::ArchiveLease;
+use crate::unreadable;
+
+/// A shorter lease would expire between two renewals, and a promotion has to wait for a longer one.
+const LEASE_S: RangeInclusive<u64> = 5..=3_600;
+
+impl<R: Runtime> Node<R> {
+    /// From now on this node works only while it has a lease: this one, unless it has a longer one already.
+    pub fn extend_archive_lease(&self, lease: ArchiveLease) {
+        set(self, Some(lease));
+    }
+
+    /// Lets this node work without a lease, if the cluster's settings have none any more.
+    pub fn drop_unneeded_archive_lease(&self) {
+        if self.state().holds.lease().is_none() {
+            return;
+        }
+
+        // Rows that cannot be read, or that a snapshot is replacing, must not pass for a backup that was stopped.
+        let is_needed = || -> Result<bool, Error> {
+            let replica = UnchangedReplica::from_now(self, METADATA_GROUP)?;
+            let record = self.shard(METADATA_GROUP)?.archive().map_err(unreadable)?;
+            replica.ensure(self)?;
+            Ok(record.is_some_and(|record| record.is_open && record.lease_s != 0))
+        };
+        if matches!(is_needed(), Ok(false)) {
+            set(self, None);
+        }
+    }
+
+    /// The best lease among the other nodes that answer, in this node's uptime.
+    pub async fn archive_lease_of_peers(&self) -> Option<ArchiveLease> {
+        // Counted from before the question, so that it never outlasts the lease that it is taken from.
+        let asked_at = self.uptime();
+        let answers: Vec<peer::ArchiveLease> =
+            metadata::broadcast(self, Call::ArchiveLease(peer::Empty {})).await;
+
+        let leases = answers.into_iter().map(|answer| ArchiveLease {
+            begun_ns: answer.begun_ns,
+            until: asked_at + Duration::from_millis(answer.remaining_ms),
+        });
+        leases.filter(|lease| lease.until > asked_at).max()
+    }
+}
+
+fn set<R: Runtime>(node: &Node<R>, lease: Option<ArchiveLease>) {
+    let has_resumed = node.state().holds.set_lease(lease, || node.uptime());
+    if has_resumed {
+        sometimes!("lease: a node resumes after its expiry");
+        node.state().read_timers_again();
+    }
+}
+
+/// The answer to another node.
+pub(crate) fn remaining<R: Runtime>(node: &Node<R>) -> peer::ArchiveLease {
+    let lease = node.state().holds.lease().unwrap_or_default();
+    let remaining = lease.until.saturating_sub(node.uptime());
+    peer::ArchiveLease {
+        begun_ns: lease.begun_ns,
+        remaining_ms: u64::try_from(remaining.as_millis()).unwrap_or_default(),
+    }
+}
+
+/// What operators are told while the lease is expired. Behind a fence they are told of that instead.
+pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
+    let is_expired = node.holds().find(|_| true) == Some(Condition::LeaseExpired);
+    is_expired.then(|| command_gate::LEASE_EXPIRED.to_owned())
+}
+
+/// Checks the lease in the settings that an operator wants. `current`: those that the cluster has.
+pub(super) fn validate(
+    wanted: &ArchiveRecord,
+    current: Option<&ArchiveRecord>,
+) -> Result<(), Error> {
+    if wanted.lease_s != 0 && !LEASE_S.contains(&wanted.lease_s) {
+        return Err(Error::invalid(format!(
+            "the lease must be {} to {} s, got {} s",
+            LEASE_S.start(),
+            LEASE_S.end(),
+            wanted.lease_s
+        )));
+    }
+
+    // A standby waits for the lease that it last saw in the archive, so that one must stay true.
+    let changes_lease = current.is_some_and(|current| {
+        current.begun_ns == wanted.begun_ns
+            && current.lease_s != 0
+            && current.lease_s != wanted.lease_s
+    });
+    if changes_lease && !wanted.address.is_empty() {
+        return Err(Error::FailedPrecondition(
+            "the lease of a running backup cannot be changed; end that first: mainstay backup stop"
+                .into(),
+        ));
+    }
+    Ok(())
+}
