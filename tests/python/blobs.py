@@ -9,6 +9,7 @@ from buckets import MODIFIED, Answers, Bucket
 
 class AnswersOfAzure(Answers):
     bucket: "Blobs"
+    cold = 409, "BlobArchived"
 
     def refusal(self) -> tuple[int, str] | None:
         if self.bucket.signature:

@@ -31,6 +31,10 @@ class Bucket:
         self.replaces = False
         self.loses = 0
         """So many objects are not kept, though the answer says so."""
+        self.cold: set[str] = set()
+        """The objects that a lifecycle rule has moved to a tier that cannot be read."""
+        self.has_expired_key = False
+        self.is_replica = False
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), type("Answers", (self.answers,), {"bucket": self}))
         if tls:
             self.server.socket = tls.wrap_socket(self.server.socket, server_side=True)
@@ -77,6 +81,8 @@ class Answers(BaseHTTPRequestHandler):
 
     bucket: Bucket
     protocol_version = "HTTP/1.1"
+    cold = 403, "InvalidObjectState"
+    """The answer to the download of an object in a cold tier."""
 
     def log_message(self, *_: object) -> None:
         pass
@@ -105,6 +111,8 @@ class Answers(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if self.bucket.is_away or (self.command == "PUT" and self.bucket.is_full_for in unquote(self.path)):
             self.refuse(503, "SlowDown")
+        elif self.bucket.has_expired_key:
+            self.refuse(400, "ExpiredToken")
         elif refusal := self.refusal():
             self.refuse(*refusal)
         else:
@@ -120,7 +128,10 @@ class Answers(BaseHTTPRequestHandler):
             body = self.bucket.objects.get(name)
         if body is None:
             return self.refuse(404, "NoSuchKey")
-        self.answer(200, body, ETag='"1"', Last_Modified=MODIFIED)
+        if name in self.bucket.cold and self.command == "GET":
+            return self.refuse(*self.cold)
+        replication = {"x_amz_replication_status": "REPLICA"} if self.bucket.is_replica else {}
+        self.answer(200, body, ETag='"1"', Last_Modified=MODIFIED, **replication)
 
 
 class AnswersLikeS3(Answers):

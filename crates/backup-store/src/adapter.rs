@@ -10,10 +10,12 @@ use mainstay_backup::archive::{ListEntry, Store, StoreError};
 use mainstay_backup::is_system_entry;
 use object_store::path::Path as Name;
 use object_store::{
-    GetOptions, GetRange, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt, PutMode,
+    GetOptions, GetRange, GetResult, GetResultPayload, ListResult, ObjectStore, ObjectStoreExt,
+    PutMode,
 };
 
 use crate::fault::Fault;
+use crate::identity;
 use crate::retry::{Attempts, RetryPolicy};
 
 /// How long a store may send nothing. A network file system may hang forever.
@@ -179,6 +181,24 @@ impl Adapter {
         }
     }
 
+    /// An object's metadata.
+    async fn head(&self, name: &Name) -> Result<GetResult, Fault> {
+        let store = self.store().await?;
+        let get = |head| {
+            let options = GetOptions {
+                head,
+                ..GetOptions::default()
+            };
+            store.get_opts(name, options)
+        };
+
+        match self.request(IDLE_TIMEOUT, || get(true)).await {
+            // The response to a HEAD has no body to say why it failed. That to a GET has, and its content is never downloaded.
+            Err(Fault::Permanent(_)) => self.request(IDLE_TIMEOUT, || get(false)).await,
+            response => response,
+        }
+    }
+
     async fn content(&self, name: &Name) -> Result<Bytes, Fault> {
         let store = self.store().await?;
         let (mut content, mut attempts, mut reached) = (Vec::new(), Attempts::new(), 0);
@@ -207,11 +227,12 @@ impl Store for Adapter {
             let (store, name) = (self.store().await?, Name::from(name));
             let limit = IDLE_TIMEOUT
                 + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
-            self.request(limit, || {
-                store.put_opts(&name, content.clone().into(), PutMode::Create.into())
-            })
-            .await?;
-            Ok(())
+            let put = || store.put_opts(&name, content.clone().into(), PutMode::Create.into());
+            match self.request(limit, put).await {
+                Ok(_) => Ok(()),
+                Err(Fault::Conflict(_)) => Err(StoreError::Exists),
+                Err(fault) => Err(fault.into()),
+            }
         })
     }
 
@@ -221,11 +242,15 @@ impl Store for Adapter {
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
         Box::pin(async move {
-            let (store, name) = (self.store().await?, Name::from(name));
-            Ok(
-                optional(self.request(IDLE_TIMEOUT, || store.head(&name)).await)?
-                    .map(|found| found.size),
-            )
+            let found = optional(self.head(&Name::from(name)).await)?;
+            Ok(found.map(|found| found.meta.size))
+        })
+    }
+
+    fn identity<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
+        Box::pin(async move {
+            let found = optional(self.head(&Name::from(name)).await)?;
+            Ok(found.map(|found| identity::of(&self.address, &found)))
         })
     }
 

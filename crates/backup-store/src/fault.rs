@@ -10,14 +10,29 @@ use object_store::client::HttpError;
 /// The longest error text that is shown: some servers respond with whole pages.
 const REASON_MAX: usize = 300;
 const NO_BUCKET: &str = "there is no such bucket";
+/// S3 sends its code with the status 403, and Azure its two with 409.
+const COLD_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
+/// S3 and STS send these with the status 400.
+const EXPIRED_CODES: [&str; 3] = [
+    "ExpiredToken",
+    "ExpiredTokenException",
+    "TokenRefreshRequired",
+];
+const INVALID_TOKEN_CODES: [&str; 2] = ["InvalidToken", "InvalidIdentityToken"];
+const EXPIRED: &str = "the temporary credentials have expired; restart with new ones, or use a role, whose keys are renewed \
+                       (AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE)";
+const NO_HARD_LINKS: &str = "this file system has no hard links, by which a file is created only once; use a local disk or NFS, and \
+                             give a bucket as s3://, gs:// or az:// instead of mounting it";
 
 /// A failed request. The texts are messages for users.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// There is no such object.
     Missing,
-    /// A conditional write found an object.
-    Exists,
+    /// The request conflicts with the state of the object. For a conditional write that means that it exists.
+    Conflict(String),
+    /// The object is in a tier that cannot be read.
+    Cold,
     /// The credentials are invalid, or do not allow it.
     Denied(String),
     /// Throttling, a server error, a timeout or a network failure.
@@ -29,9 +44,18 @@ pub(crate) enum Fault {
 impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         let reason = reason(&error);
+
+        // For these the status is misleading.
+        match code(&error).as_deref() {
+            Some(code) if COLD_CODES.contains(&code) => return Self::Cold,
+            Some(code) if EXPIRED_CODES.contains(&code) => return Self::Denied(EXPIRED.into()),
+            Some(code) if INVALID_TOKEN_CODES.contains(&code) => return Self::Denied(reason),
+            _ => {}
+        }
+
         match (&error, status(&error)) {
             (Error::NotFound { .. }, _) if reason != NO_BUCKET => Self::Missing,
-            (Error::AlreadyExists { .. } | Error::Precondition { .. }, _) => Self::Exists,
+            (Error::AlreadyExists { .. } | Error::Precondition { .. }, _) => Self::Conflict(reason),
             (Error::Unauthenticated { .. } | Error::PermissionDenied { .. }, _)
             | (_, Some(401 | 403)) => Self::Denied(reason),
             (_, Some(408 | 429 | 500 | 502..)) => Self::Transient(reason),
@@ -45,9 +69,11 @@ impl From<Fault> for StoreError {
     fn from(fault: Fault) -> Self {
         match fault {
             Fault::Missing => Self::Failed("there is no such bucket or folder".into()),
-            Fault::Exists => Self::Exists,
+            Fault::Cold => Self::Cold,
             Fault::Denied(reason) => Self::Denied(reason),
-            Fault::Transient(reason) | Fault::Permanent(reason) => Self::Failed(reason),
+            Fault::Conflict(reason) | Fault::Transient(reason) | Fault::Permanent(reason) => {
+                Self::Failed(reason)
+            }
         }
     }
 }
@@ -69,6 +95,23 @@ fn status(error: &Error) -> Option<u16> {
         .ok()
 }
 
+/// The code in a bucket's error, which is an XML document at the end of a long chain of causes.
+fn code(error: &Error) -> Option<String> {
+    let text = error.to_string();
+    let (code, _) = text.split_once("<Code>")?.1.split_once("</Code>")?;
+    Some(code.trim().to_owned())
+}
+
+/// Whether a directory has refused to link a file that was just written into it. The library keeps the type of that error private, and
+/// calls the step a rename.
+fn lacks_hard_links(error: &Error, system: &io::Error) -> bool {
+    let is_refused = matches!(
+        system.kind(),
+        io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported | io::ErrorKind::TooManyLinks
+    );
+    is_refused && error.to_string().contains("Unable to rename file")
+}
+
 /// What an error says, in a line.
 pub(crate) fn reason(error: &Error) -> String {
     match error {
@@ -80,23 +123,19 @@ pub(crate) fn reason(error: &Error) -> String {
     }
     if let Some(system) = cause::<io::Error>(error) {
         return match system.kind() {
+            _ if lacks_hard_links(error, system) => NO_HARD_LINKS.into(),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "the disk is full".into(),
             io::ErrorKind::PermissionDenied => "permission denied for the server's user".into(),
             _ => system.to_string(),
         };
     }
-    let text = error
-        .to_string()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
-    // A bucket's error is an XML document at the end of a long chain of causes.
-    let code = text
-        .split_once("<Code>")
-        .and_then(|(_, rest)| rest.split_once("</Code>"));
-    match code {
-        Some(("NoSuchBucket" | "ContainerNotFound", _)) => NO_BUCKET.into(),
-        Some((code, _)) => format!("the object store responded with {code}"),
-        None => text.chars().take(REASON_MAX).collect(),
+    match code(error).as_deref() {
+        Some("NoSuchBucket" | "ContainerNotFound") => NO_BUCKET.into(),
+        Some(code) => format!("the object store responded with {code}"),
+        None => {
+            let text = error.to_string();
+            let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+            line.chars().take(REASON_MAX).collect()
+        }
     }
 }

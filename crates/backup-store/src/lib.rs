@@ -10,6 +10,7 @@ mod bucket;
 mod environment;
 mod fault;
 mod google;
+mod identity;
 mod retry;
 mod s3;
 

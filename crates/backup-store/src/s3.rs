@@ -8,6 +8,7 @@ use object_store::{Certificate, ClientOptions, ObjectStore};
 
 use crate::bucket::{RETRY_AFTER, client, retries};
 use crate::environment::Environment;
+use crate::identity::ReplicaAwareConnector;
 
 /// The settings from the environment for a bucket.
 struct Settings {
@@ -146,6 +147,7 @@ pub(crate) fn open(
         // Not every store supports bulk deletes.
         .with_disable_bulk_delete(true)
         .with_client_options(client)
+        .with_http_connector(ReplicaAwareConnector)
         .with_retry(retries(RETRY_AFTER));
     if sends_checksums(environment)? {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);

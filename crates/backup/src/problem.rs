@@ -98,6 +98,12 @@ pub enum Problem {
         /// What the store says.
         reason: String,
     },
+    /// A lifecycle rule has moved an object to a tier that cannot be read, such as Glacier or Azure's Archive.
+    #[error(
+        "{0} is in a cold storage tier and cannot be read; restore (rehydrate) it with the store's own tools, and let lifecycle rules \
+         move objects only to tiers that can be read at once"
+    )]
+    Cold(PathBuf),
     /// The object store acknowledged a write and lost it.
     #[error(
         "{0} is missing after the object store acknowledged the upload; use another object store"
@@ -196,7 +202,10 @@ impl Problem {
     /// Whether the object store did not serve a request. Nothing is known to be wrong with the archive.
     #[must_use]
     pub fn is_interruption(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Denied { .. })
+        matches!(
+            self,
+            Self::Unreachable { .. } | Self::Denied { .. } | Self::Cold(_)
+        )
     }
 
     /// For errors of the system about a file.

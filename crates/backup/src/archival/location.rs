@@ -126,15 +126,18 @@ impl Location {
         self.create(&self.pack(MARK.into(), Vec::new())?).await
     }
 
-    /// Checks the key, and that a directory is mounted. In a bucket a lifecycle rule may have deleted the marker.
+    /// Checks the key, and that a directory is mounted. In a bucket a lifecycle rule may have deleted the marker, or moved
+    /// it to a cold tier.
     ///
     /// # Errors
     /// If not, or if the store is unreachable.
     pub async fn check(&self) -> Result<(), Problem> {
-        match self.download(MARK).await? {
-            Some(content) => self.unpack(MARK, &content).map(drop),
-            None if self.store.address().contains("://") => Ok(()),
-            None => Err(Problem::NoArchival(self.path(""))),
+        match self.download(MARK).await {
+            Ok(Some(content)) => self.unpack(MARK, &content).map(drop),
+            Ok(None) if self.store.address().contains("://") => Ok(()),
+            Ok(None) => Err(Problem::NoArchival(self.path(""))),
+            Err(Problem::Cold(_)) => Ok(()),
+            Err(problem) => Err(problem),
         }
     }
 
@@ -165,7 +168,12 @@ impl Location {
                 .strip_suffix(".attributes")
                 .and_then(|stem| stem.rsplit('.').next());
             if hash.is_some_and(|hash| seen.insert(hash.to_owned())) {
-                for (name, kind) in self.read(folder, &entry.name).await?.0 {
+                let pairs = match self.read(folder, &entry.name).await {
+                    // The runs that had these types are as old, and a list of newer ones must not fail for them.
+                    Err(Problem::Cold(_)) => continue,
+                    read => read?.0,
+                };
+                for (name, kind) in pairs {
                     let kind = kind.first().copied().map(i32::from).unwrap_or_default();
                     types
                         .entry(String::from_utf8_lossy(&name).into_owned())
@@ -312,11 +320,18 @@ impl Location {
 
     /// Creates an object, unless one of its name is there, and reads it back. Equal names have equal content.
     pub(super) async fn create(&self, Upload { name, content }: &Upload) -> Result<(), Problem> {
-        match self.store.create(name, content.clone()).await {
-            Ok(()) | Err(StoreError::Exists) => {}
+        let existed = match self.store.create(name, content.clone()).await {
+            Ok(()) => false,
+            Err(StoreError::Exists) => true,
             Err(error) => return Err(error.at(self.path(name))),
-        }
-        match self.download(name).await? {
+        };
+
+        let stored = match self.download(name).await {
+            // It was read back when it was created, long ago.
+            Err(Problem::Cold(_)) if existed => return Ok(()),
+            stored => stored?,
+        };
+        match stored {
             Some(stored) if stored == content => Ok(()),
             Some(stored) => self.unpack(name, &stored).map(drop),
             None => {

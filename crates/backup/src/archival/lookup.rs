@@ -31,14 +31,14 @@ impl Location {
     /// The encoded events of a run. None if it is not archived.
     ///
     /// # Errors
-    /// If the store is unreachable, or an object is damaged that may have the run.
+    /// If the store is unreachable, or an object that may have the run is damaged or in a cold tier.
     pub async fn history(
         &self,
         folder: &NamespaceFolder,
         workflow_id: &str,
         run_id: &str,
     ) -> Result<Option<Vec<Bytes>>, Problem> {
-        let mut damage = None;
+        let mut unreadable = None;
         let mut days = self.days(folder).await?;
         let (last, start) = (
             days.first().cloned(),
@@ -55,8 +55,8 @@ impl Location {
                 let name = format!("{stem}.rows");
                 let (rows, memory) = match self.read(folder, &name).await {
                     // It must not hide the runs of other batches.
-                    Err(problem @ Problem::Damaged { .. }) => {
-                        damage = Some(problem);
+                    Err(problem @ (Problem::Damaged { .. } | Problem::Cold(_))) => {
+                        unreadable = Some(problem);
                         continue;
                     }
                     read => read?,
@@ -95,7 +95,7 @@ impl Location {
                 self.write_index(&day, index).await;
             }
         }
-        damage.map_or(Ok(None), Err)
+        unreadable.map_or(Ok(None), Err)
     }
 
     /// The batches of a day that may have a run, and the names of those among them that are indexed.

@@ -52,6 +52,16 @@ impl Archive {
             .is_some())
     }
 
+    /// Whether the marker is there, as the first request to a store. Only the response to a read says why it failed.
+    pub(super) async fn read_marker(&self) -> Result<bool, Problem> {
+        match self.store.read(MARK).await {
+            Ok(content) => Ok(content.is_some()),
+            // As the oldest object it is the first that a lifecycle rule moves, and its content does not matter.
+            Err(StoreError::Cold) => Ok(true),
+            Err(error) => Err(self.failed("", &error)),
+        }
+    }
+
     /// An unmounted network share leaves an empty directory, which would accept every object and hide it once the share
     /// is mounted again.
     pub(super) async fn check_mounted(&self) -> Result<(), Problem> {
@@ -64,13 +74,7 @@ impl Archive {
 
     /// The clusters that have an archive at this location.
     pub(super) async fn clusters(&self) -> Result<Vec<String>, Problem> {
-        // Not by its size: only the response to a read says why it failed.
-        let is_marked = self
-            .store
-            .read(MARK)
-            .await
-            .map_err(|error| self.failed("", &error))?
-            .is_some();
+        let is_marked = self.read_marker().await?;
         let found = folders(self.entries("").await?);
         if is_marked {
             return Ok(found);

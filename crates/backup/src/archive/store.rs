@@ -16,6 +16,9 @@ pub enum StoreError {
     /// The credentials are invalid, or do not allow the request. A message as in `Failed`.
     #[error("{0}")]
     Denied(String),
+    /// The object exists, in a tier from which it must be restored before it can be read.
+    #[error("it is in a cold storage tier")]
+    Cold,
     /// The store's response as a message for users, without secrets.
     #[error("{0}")]
     Failed(String),
@@ -26,6 +29,7 @@ impl StoreError {
         let reason = self.to_string();
         match self {
             Self::Denied(_) => Problem::Denied { path, reason },
+            Self::Cold => Problem::Cold(path),
             Self::Exists | Self::Failed(_) => Problem::Unreachable { path, reason },
         }
     }
@@ -54,6 +58,12 @@ pub trait Store: Send + Sync {
 
     /// The size of an object. None: it does not exist.
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>>;
+
+    /// What tells an object from a copy of it in another store, such as the name of its bucket or the inode of its file. Every client of
+    /// one store gets the same text. None: the object does not exist, or the store has nothing of the kind.
+    fn identity<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// What is directly in a folder, in order of the names. An empty name is the whole store.
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>>;
