@@ -25,6 +25,14 @@ impl Archive {
         Ok(closed.and_then(|part| part.content.successor))
     }
 
+    /// As [`Self::successor`], but an empty directory in the place of a share that is not mounted is an error, and no open archive.
+    pub(crate) async fn confirmed_successor(&self) -> Result<Option<String>, Problem> {
+        self.check_mounted().await?;
+        let successor = self.successor().await?;
+        self.check_mounted().await?;
+        Ok(successor)
+    }
+
     /// The clusters at a location whose archives are not closed.
     ///
     /// # Errors

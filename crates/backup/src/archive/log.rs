@@ -54,6 +54,12 @@ pub struct End {
     /// The cluster whose promotion has closed the log with this part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
+    /// The seconds for which the cluster works on after it last found the archive open. None: it has no lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_s: Option<u64>,
+    /// The [identity](super::Store::identity) of the part before, as the writer of this one saw it. In a replica it is another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_identity: Option<String>,
     /// All groups, in the order of their numbers.
     pub groups: Vec<Group>,
     /// The part's own checksum.
@@ -113,6 +119,7 @@ impl End {
             previous: self.sum.clone(),
             is_complete: false,
             is_fenced: false,
+            previous_identity: None,
             ..self.clone()
         };
         Next {
@@ -194,7 +201,7 @@ pub fn checksum_of(command: &[u8]) -> String {
     checksum(xxh3_64(command))
 }
 
-fn name(number: u64) -> String {
+pub(super) fn name(number: u64) -> String {
     format!("log/{:06}/{number:09}", number / FOLDER.get())
 }
 

@@ -24,6 +24,7 @@ mod log;
 mod marker;
 pub(crate) mod object;
 mod progress;
+mod replica_detection;
 pub(crate) mod restore;
 mod split_brain;
 mod store;
@@ -112,7 +113,7 @@ impl Archive {
     ) -> Result<(Self, Vec<Copy>, Option<End>), Problem> {
         let archive = Self::of(store, cluster, key);
         let failed = |error: StoreError| archive.failed("", &error);
-        let exists = archive.store.read(MARK).await.map_err(failed)?.is_some();
+        let exists = archive.read_marker().await?;
         if !exists {
             if is_new {
                 archive.mark_new().await?;

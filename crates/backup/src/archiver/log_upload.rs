@@ -14,6 +14,7 @@ use super::full_copy::FullCopy;
 use super::restore_points::{self, RestorePoints};
 use super::status::StatusReporter;
 use super::task::Task;
+use crate::Problem;
 use crate::archive::{Archive, Copy, End, ExpiryStats, Next};
 
 /// A shorter log replays quickly, and is no reason for a full copy.
@@ -268,25 +269,23 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             .filter(|_| is_complete)
             .unwrap_or_default();
         next.end.is_fenced = fence.phase() == Phase::Fenced;
+        if let Some(record) = self.archiver.node.archive_record() {
+            next.end.lease_s = (record.lease_s != 0).then_some(record.lease_s);
+        }
+        let number = next.end.number;
+        next.end.previous_identity = self
+            .retry(|| self.archive.identity_before_part(number))
+            .await;
+
         let archive = self.archive.clone();
         let (packed, end) =
             R::disk(move || archive.pack(next, taken_ns, is_complete, level)).await?;
-        let mut backoff = Backoff::new(
-            self.archiver.schedule.backoff,
-            self.archiver.schedule.backoff_max(),
-        );
-        loop {
-            match self.archive.create(&packed).await {
-                Ok(true) => break,
-                // The next attempt begins where the archive ends then.
-                Ok(false) => {
-                    sometimes!("archive: another writer created the next log part first");
-                    return Err(ArchiverError::LogConflict);
-                }
-                Err(problem) => self.reporter.problem(problem.to_string()),
-            }
-            R::sleep(backoff.advance()).await;
+        if !self.retry(|| self.archive.create(&packed)).await {
+            // The next attempt begins where the archive ends then.
+            sometimes!("archive: another writer created the next log part first");
+            return Err(ArchiverError::LogConflict);
         }
+
         self.log_bytes += packed.bytes();
         self.reporter.upload_succeeded();
         self.reached(end.clone());
@@ -302,6 +301,22 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 .await?;
         }
         Ok(end)
+    }
+
+    /// Repeats a request to the store until it succeeds, and reports why it fails meanwhile.
+    async fn retry<T, F>(&self, request: impl Fn() -> F) -> T
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        let schedule = &self.archiver.schedule;
+        let mut backoff = Backoff::new(schedule.backoff, schedule.backoff_max());
+        loop {
+            match request().await {
+                Ok(response) => return response,
+                Err(problem) => self.reporter.problem(problem.to_string()),
+            }
+            R::sleep(backoff.advance()).await;
+        }
     }
 
     /// Records how far the archive reaches, which lets the node purge its log up to there.

@@ -8,6 +8,7 @@
 
 mod error;
 mod full_copy;
+mod lease;
 mod log_upload;
 mod preflight;
 mod promotion_check;
@@ -21,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use mainstay_api::record::ArchiveRecord;
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
@@ -57,9 +58,10 @@ pub struct Archiver {
 impl Archiver {
     /// Archives the cluster whenever this node is to do it, until the future is dropped.
     pub async fn run<R: Runtime>(self) {
-        join3(
+        join4(
             self.archive_while_leader::<R>(),
             self.watch_for_promotion::<R>(),
+            self.keep_lease::<R>(),
             preflight::watch::<R>(&self),
         )
         .await;

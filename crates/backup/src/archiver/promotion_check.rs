@@ -13,8 +13,8 @@ use crate::archive::Archive;
 
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("backup promotion check: look every", Duration::from_secs(2));
-/// After that a node works anyway, or an outage of the object store would be one of the cluster.
-const ANSWER_WITHIN: Knob<Duration> = Knob::near(
+/// After that a node without a lease works anyway, or an outage of the object store would be one of the cluster.
+pub(super) const ANSWER_WITHIN: Knob<Duration> = Knob::near(
     "backup promotion check: answer within",
     Duration::from_secs(5),
 );
@@ -22,6 +22,9 @@ const ANSWER_WITHIN: Knob<Duration> = Knob::near(
 impl Archiver {
     /// Ends the hold of a starting node, unless a standby was promoted. Then [`Archiver::run`] does, behind the fence.
     pub async fn check_at_start<R: Runtime>(&self) {
+        // First, so that the node depends on its lease before this hold ends.
+        self.renew_lease::<R>().await;
+
         let answer = R::timeout(ANSWER_WITHIN.get(), async {
             loop {
                 match self.successor().await {

@@ -1,5 +1,7 @@
 //! What the archiver needs of a node. It is a trait so that the simulator can inject faults between the two.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use mainstay_api::admin::BackupPoint;
 use mainstay_api::record::{ArchiveRecord, BackupRecord, FenceRecord};
@@ -7,7 +9,7 @@ use mainstay_base::Timestamp;
 use mainstay_consensus::LogPart;
 use mainstay_engine::Error;
 use mainstay_node::service::BackupParts;
-use mainstay_node::{ArchiveNote, Node, Service};
+use mainstay_node::{ArchiveLease, ArchiveNote, Node, Service};
 use mainstay_runtime::Runtime;
 
 /// The node that an archiver runs on. Each method is that of [`Node`] or [`Service`] with the same name.
@@ -41,6 +43,14 @@ pub trait ArchiveSource: Send + Sync {
     fn awaits_promotion_check(&self) -> bool;
     /// Ends that hold.
     fn note_promotion_checked(&self);
+    /// How long the node has run. Leases are counted in this time.
+    fn uptime(&self) -> Duration;
+    /// Makes the node depend on a lease, and gives it this one unless it has a longer one.
+    fn extend_archive_lease(&self, lease: ArchiveLease);
+    /// Lets the node work without a lease, if the archive's settings have none.
+    fn drop_unneeded_archive_lease(&self);
+    /// The best lease of the other nodes.
+    fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>>;
     /// Creates a restore point.
     fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>>;
     /// The last entry of each group.
@@ -116,6 +126,22 @@ impl<R: Runtime> ArchiveSource for Node<R> {
 
     fn note_promotion_checked(&self) {
         Node::note_promotion_checked(self);
+    }
+
+    fn uptime(&self) -> Duration {
+        Node::uptime(self)
+    }
+
+    fn extend_archive_lease(&self, lease: ArchiveLease) {
+        Node::extend_archive_lease(self, lease);
+    }
+
+    fn drop_unneeded_archive_lease(&self) {
+        Node::drop_unneeded_archive_lease(self);
+    }
+
+    fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>> {
+        Box::pin(Node::archive_lease_of_peers(self))
     }
 
     fn log_ends(&self) -> Vec<u64> {

@@ -29,6 +29,12 @@ pub enum StandbyError {
         "the archive was closed by the promotion of cluster {0}; to follow that one, start a new standby in another directory"
     )]
     Closed(String),
+    /// Closing this archive would not reach the primary.
+    #[error(
+        "{0} is a replica of the archive, and not the bucket or directory that the primary writes to, so a promotion would not fence the \
+         primary. Follow the same bucket, never a replica"
+    )]
+    Replica(String),
     /// The rows can no longer take the primary's log.
     #[error("a promotion of this standby has begun; finish it: mainstay standby promote")]
     PromotionBegun,

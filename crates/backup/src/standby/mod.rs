@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use error::StandbyError;
 pub use promotion::{Promotion, PromotionMode};
 
+use crate::Problem;
 use crate::archive::{Archive, Store};
 use download::Backlog;
 use position::Position;
@@ -51,6 +52,8 @@ pub struct StandbyStatus {
     pub caught_up_ns: Option<i64>,
     /// Of the parts that are downloaded and not applied.
     pub backlog_bytes: u64,
+    /// Whether it follows a replica of the archive, through which no promotion can fence the primary.
+    pub is_replica: bool,
     /// Why it does not go on.
     pub problem: Option<String>,
 }
@@ -63,6 +66,7 @@ pub struct Standby {
     position: Position,
     backlog: Backlog,
     status: Arc<Mutex<StandbyStatus>>,
+    allows_replica: bool,
 }
 
 impl Standby {
@@ -87,6 +91,7 @@ impl Standby {
             position,
             backlog: Backlog::default(),
             status: Arc::default(),
+            allows_replica: false,
         };
         standby.read_spool().await?;
         standby.report();
@@ -109,6 +114,7 @@ impl Standby {
         let (mut list_at, mut flush_at) =
             (R::Instant::now(), R::Instant::now() + FLUSH_EVERY.get());
         let mut flushed = 0;
+        let mut is_store_checked = false;
         loop {
             let begun = R::Instant::now();
             let mut stepped = self.step::<R>(begun >= list_at).await;
@@ -116,6 +122,9 @@ impl Standby {
                 list_at = begun;
             } else if begun >= list_at && matches!(stepped, Ok(true)) {
                 list_at = begun + LIST_EVERY.get();
+            }
+            if !is_store_checked && matches!(stepped, Ok(true)) {
+                is_store_checked = self.report_replica().await.is_ok();
             }
             if R::Instant::now() >= flush_at && flushed != self.position.part.0 {
                 stepped = self.flush::<R>().await.and(stepped);
@@ -166,6 +175,19 @@ impl Standby {
             .remove_parts_before(self.position.part.0 + 1)
             .await?;
         Ok(())
+    }
+
+    /// Tells the operator of a replica long before a promotion would.
+    async fn report_replica(&self) -> Result<(), Problem> {
+        if self.archive.is_replica().await? {
+            tracing::warn!(component = "standby", "{}", self.replica_error());
+            lock(&self.status).is_replica = true;
+        }
+        Ok(())
+    }
+
+    fn replica_error(&self) -> StandbyError {
+        StandbyError::Replica(self.archive.store.address().to_owned())
     }
 
     fn report(&self) {

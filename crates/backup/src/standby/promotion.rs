@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstay_api::record::RestoredRecord;
-use mainstay_base::{RunId, features, sometimes};
+use mainstay_base::{Knob, RunId, features, sometimes};
 use mainstay_node::FirstNode;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::LogStore;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,10 @@ use crate::archive::{End, Upload, object};
 
 const BEGUN: &str = "promotion-begun";
 const DECIDED: &str = "promotion";
+/// How long the primary may take to commit what it had proposed when its lease expired.
+const LEASE_MARGIN: Knob<Duration> = Knob::near("standby: lease margin", Duration::from_secs(5));
+/// The primary's clocks may be slower than this one by one part in so many.
+const CLOCK_DRIFT_DIVISOR: u32 = 100;
 
 /// What the operator accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +55,12 @@ pub struct Promotion {
     pub is_lossless: bool,
     /// Whether the archive is closed, so that the primary fences itself.
     pub is_closed: bool,
+    /// Whether what it closed looked like a replica of the archive, which the primary does not read.
+    #[serde(default)]
+    pub is_replica: bool,
+    /// The primary's lease in seconds, if it had one, and the promotion has waited for its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_lease_s: Option<u64>,
     /// Why it lacks something that the archive has.
     pub warnings: Vec<String>,
     /// The workflows whose entries were discarded here.
@@ -58,6 +69,15 @@ pub struct Promotion {
 }
 
 impl Standby {
+    /// Lets a promotion close an archive that looks like a replica.
+    #[must_use]
+    pub fn allow_replica(self, allows_replica: bool) -> Self {
+        Self {
+            allows_replica,
+            ..self
+        }
+    }
+
     /// Promotes it. The log must be empty. Afterwards the node with this id can start on the log and the rows.
     ///
     /// # Errors
@@ -136,9 +156,20 @@ impl Standby {
                 },
             )
             .await?;
+
+        // The closing part has the lease of the archive's end, which a standby behind a gap does not reach.
+        let mut closing_part = None;
         if mode != PromotionMode::WithoutArchive {
-            promotion.is_closed = self.close::<R>(mode, &promotion.cluster_id).await?;
+            promotion.is_replica = self.archive.is_replica().await?;
+            if promotion.is_replica && !self.allows_replica {
+                sometimes!("standby: promotion through a replica refused");
+                return Err(self.replica_error());
+            }
+            closing_part = self.close::<R>(mode, &promotion.cluster_id).await?;
+            promotion.is_closed = closing_part.is_some();
         }
+        let closed_at = R::Instant::now();
+
         promotion.warnings.extend(self.catch_up::<R>(mode).await?);
         promotion.point = self.point()?.clone();
         let Position {
@@ -163,19 +194,39 @@ impl Standby {
             );
         }
         self.flush::<R>().await?;
+
+        // Before the outcome is stored, so that a promotion that is interrupted here waits again. A fenced primary has stopped already.
+        let lease_s = closing_part.as_ref().unwrap_or(&promotion.point).lease_s;
+        if let Some(lease_s) = lease_s.filter(|_| !promotion.is_lossless) {
+            sometimes!("standby: promotion waits for the primary's lease");
+            let lease = Duration::from_secs(lease_s);
+            R::sleep_until(closed_at + lease + lease / CLOCK_DRIFT_DIVISOR + LEASE_MARGIN.get())
+                .await;
+            promotion.awaited_lease_s = Some(lease_s);
+        }
         Ok(self.store(DECIDED, &promotion).await?)
+    }
+
+    /// The primary's lease at this standby's restore point. A promotion that is not planned waits for about so long.
+    #[must_use]
+    pub fn lease(&self) -> Option<Duration> {
+        self.position
+            .point
+            .as_ref()?
+            .lease_s
+            .map(Duration::from_secs)
     }
 
     fn point(&self) -> Result<&End, StandbyError> {
         self.position.point.as_ref().ok_or(StandbyError::NotLoaded)
     }
 
-    /// Closes the archive. False if the primary's feature level has no fence.
+    /// Closes the archive, and returns the closing part. None if the primary's feature level has no fence.
     async fn close<R: Runtime>(
         &mut self,
         mode: PromotionMode,
         cluster_id: &str,
-    ) -> Result<bool, StandbyError> {
+    ) -> Result<Option<End>, StandbyError> {
         loop {
             let number = self.archive.last_number().await?.unwrap_or_default();
             let found = self.archive.part_of_any_level(number).await?;
@@ -198,10 +249,10 @@ impl Standby {
             }
             if last.content.successor.is_some() {
                 self.archive.publish_closing(stored).await?;
-                return Ok(true);
+                return Ok(Some(last.end()));
             }
             if last.level < features::FENCING {
-                return Ok(false);
+                return Ok(None);
             }
             self.archive.close_after(&last.end(), cluster_id).await?;
         }

@@ -42,6 +42,10 @@ pub struct Start {
     /// The interval of restore points, from 1s to 2m: about as much is lost with the cluster. Default: 10s.
     #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
     pub every: Option<u64>,
+    /// Makes the cluster read-only once it has not reached the archive for so long, from 5s to 1h, so that it never works beside a
+    /// promoted standby. Default: it works on.
+    #[arg(long, value_name = "SPAN", value_parser = durations::some_seconds)]
+    pub lease: Option<u64>,
     /// Encrypts the archive with the key in this file: 32 or more random characters. Every node needs it at the same
     /// path.
     #[arg(long, value_name = "FILE")]
@@ -146,6 +150,7 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
         keep_s: flags.keep.unwrap_or_default(),
         key_file,
         every_s: flags.every.unwrap_or_default(),
+        lease_s: flags.lease.unwrap_or_default(),
         ..ArchiveRecord::default()
     };
     let target = Target::new(&flags.client.connect, None)?;
@@ -156,6 +161,10 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
             let status = status::of(&target).await?;
             let problem = match written(&status) {
                 Some((_, note)) if !note.problem.is_empty() => Some(note.problem.clone()),
+                // An earlier release drops the field that it does not know.
+                Some((stored, _)) if stored.lease_s != record.lease_s => {
+                    Some("the server's release does not know --lease; upgrade it first".into())
+                }
                 Some((record, _)) if record.is_open => None,
                 _ if begun.elapsed() < BEGIN_WITHIN => {
                     TokioRuntime::sleep(LOOK_EVERY).await;
@@ -184,12 +193,29 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
     say(
         "The first full copy has begun; you can restore as soon as it is complete: mainstay backup status",
     );
+    if let Some(lease_s) = flags.lease {
+        say(format_args!(
+            "The cluster becomes read-only whenever it has not reached the archive for {lease_s} seconds."
+        ));
+    }
+    if flags.keep.is_some() {
+        mention_versioning(&record.address);
+    }
     if !record.key_file.is_empty() {
         say(
             "Keep a copy of the key away from the archive and from the servers: without it nobody can restore.",
         );
     }
     Ok(())
+}
+
+/// A deletion in a bucket with versioning succeeds and frees nothing, and the credentials of a backup seldom allow asking for that setting.
+fn mention_versioning(address: &str) {
+    if mainstay_backup_store::is_remote(address) {
+        say(
+            "If the bucket has versioning, deleted objects take space until a lifecycle rule expires their noncurrent versions.",
+        );
+    }
 }
 
 /// Stops continuous backup. The archive stays.
@@ -279,6 +305,12 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
                 age(now_ns - until)
             );
         }
+    }
+    if record.lease_s != 0 {
+        text += &format!(
+            "the cluster holds a lease of {} seconds on it\n",
+            record.lease_s
+        );
     }
     if note.base_bytes > 0 {
         text += &format!(
@@ -371,5 +403,6 @@ pub fn expire(flags: &Expire) -> Result<(), Failure> {
         expired.parts,
         time(first_ns)
     ));
+    mention_versioning(&flags.place);
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::commands::backup::archive::{absolute, open_store};
 use crate::data_dir::create::{self, ClusterShape};
 use crate::data_dir::{self, Identity, STANDBY};
-use crate::output::{printable, say};
+use crate::output::{printable, say, tell};
 
 const OFFLINE: &str = "if the archive is lost or out of reach, add --accept-loss --without-archive";
 
@@ -35,6 +35,9 @@ pub struct Promote {
     /// Neither reads nor closes the archive. The primary and other standbys do not learn of the promotion.
     #[arg(long, requires = "accept_loss")]
     pub without_archive: bool,
+    /// Promotes although the archive looks like a replica of the primary's. If it is one, the primary does not learn of the promotion.
+    #[arg(long, conflicts_with = "without_archive")]
+    pub allow_replica: bool,
     /// The file with the encryption key. Default: the one that `standby follow` used.
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
@@ -68,10 +71,17 @@ pub fn run(flags: &Promote) -> Result<(), Failure> {
             _ => open_store(&source.address).map_err(|failure| format!("{failure}; {OFFLINE}"))?,
         };
         let standby = directory.open(&source, store).await?;
+        if let Some(lease) = standby.lease().filter(|_| flags.accept_loss) {
+            tell(format_args!(
+                "the primary has a lease of {} s; unless it is fenced, the promotion waits for its end",
+                lease.as_secs()
+            ));
+        }
         // Only an interrupted promotion has left one.
         let _absent = fs::remove_dir_all(path.join("log"));
         let log = RocksLog::open(&path.join("log")).map_err(|error| error.to_string())?;
         standby
+            .allow_replica(flags.allow_replica)
             .promote::<TokioRuntime>(mode, node, &log)
             .await
             .map_err(explain)
@@ -106,20 +116,47 @@ pub fn run(flags: &Promote) -> Result<(), Failure> {
 }
 
 fn explain(error: StandbyError) -> Failure {
-    use mainstay_backup::Problem::{Damaged, Denied, NoArchive, Unreachable};
+    use mainstay_backup::Problem::{Cold, Damaged, Denied, NoArchive, Unreachable};
     match error {
         StandbyError::Closed(cluster) => format!(
             "another standby was promoted first, to cluster {cluster}; if that one is gone for good, add --accept-loss --without-archive"
         ),
         StandbyError::Archive(
-            Unreachable { .. } | Denied { .. } | NoArchive(_) | Damaged { .. },
+            Unreachable { .. } | Denied { .. } | NoArchive(_) | Cold(_) | Damaged { .. },
         ) => {
             format!("{error}; {OFFLINE}")
         }
+        StandbyError::Replica(_) => format!(
+            "{error}. If you have stopped the primary yourself, or this is its storage under another name, add --allow-replica"
+        ),
         StandbyError::Gap(_) | StandbyError::Stalled(..) => {
             format!("{error}. To promote it as it is, add --accept-loss")
         }
         error => error.to_string(),
+    }
+}
+
+/// What is lost, and whether the old primary may still work.
+fn fate_of_primary(promotion: &Promotion) -> String {
+    const LOST: &str = "what the old primary acknowledged after that is lost";
+
+    let is_told = promotion.is_closed && !promotion.is_replica;
+    match (promotion.is_lossless, is_told, promotion.awaited_lease_s) {
+        (true, true, _) => "nothing is lost, and the old primary stays fenced".into(),
+        (true, false, _) => "nothing is lost unless the old primary was released meanwhile. It does not learn of a promotion through a \
+                             replica, so never release it"
+            .into(),
+        (false, true, Some(lease_s)) => format!("{LOST}. Its lease of {lease_s} s has run out, so it has stopped"),
+        (false, true, None) => format!(
+            "{LOST}. It fences itself when it reads the archive; if it cannot, cut it off from its workers, or work runs twice"
+        ),
+        (false, false, Some(_)) => format!(
+            "{LOST}. It is NOT fenced, and its lease stops it only while it cannot read its archive: stop it or cut it off from its \
+             workers, or work runs twice"
+        ),
+        (false, false, None) => {
+            format!("{LOST}. It is NOT fenced: stop it or cut it off from its workers, or work runs twice")
+        }
     }
 }
 
@@ -132,17 +169,7 @@ fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
         "{path} is now cluster {}, with cluster {} as of {time}",
         promotion.cluster_id, source.cluster
     ));
-    say(match (promotion.is_lossless, promotion.is_closed) {
-        (true, _) => "nothing is lost, and the old primary stays fenced",
-        (_, true) => {
-            "what the old primary acknowledged after that is lost. It fences itself when it reads the archive; if it \
-                      cannot, cut it off from its workers, or work runs twice"
-        }
-        _ => {
-            "what the old primary acknowledged after that is lost. It is NOT fenced: stop it or cut it off from its workers, \
-              or work runs twice"
-        }
-    });
+    say(fate_of_primary(promotion));
     promotion
         .warnings
         .iter()

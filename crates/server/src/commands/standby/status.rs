@@ -73,6 +73,7 @@ impl Report {
             is_fenced,
             caught_up_ns,
             backlog_bytes,
+            is_replica,
             ..
         } = self.status;
         let Some(point_ns) = restore_point_ns else {
@@ -95,6 +96,13 @@ impl Report {
         lines.extend(
             is_fenced.then(|| "the primary is fenced, so a promotion loses nothing".into()),
         );
+        if is_replica {
+            lines.push(
+                "warning: it follows a replica of the archive, through which a promotion cannot fence the primary; follow the same \
+                 bucket, never a replica"
+                    .into(),
+            );
+        }
         lines.join("\n")
     }
 }

@@ -1,0 +1,93 @@
+//! Renews the optional lease on the archive. Every node does, since a node that is cut off from the others must stop too.
+//!
+//! A lease counts from before the request that found the archive open. So whoever closes the archive, and then waits for as long as a
+//! lease lasts, knows that none is left.
+
+use std::time::Duration;
+
+use mainstay_api::record::{ArchiveRecord, fence_record::Phase};
+use mainstay_base::sometimes;
+use mainstay_node::ArchiveLease;
+use mainstay_runtime::Runtime;
+
+use super::Archiver;
+use super::promotion_check::ANSWER_WITHIN;
+use crate::Problem;
+use crate::archive::Archive;
+
+/// The pause after a renewal, and the timeout of the next, each take this part of a lease. That leaves half of it for retries.
+const RENEWALS_PER_LEASE: u32 = 4;
+
+impl Archiver {
+    /// Keeps the node's lease current, forever.
+    pub(super) async fn keep_lease<R: Runtime>(&self) {
+        loop {
+            let record = self.leased_record();
+            let pause = self.renew_lease::<R>().await;
+
+            // Settings that change meanwhile take effect at once.
+            let changed = async {
+                while self.leased_record() == record {
+                    R::sleep(self.schedule.poll_every).await;
+                }
+            };
+            let _changed = R::timeout(pause, changed).await;
+        }
+    }
+
+    /// One attempt. If the cluster has a lease, the node depends on it afterwards. Returns the pause before the next attempt.
+    pub(super) async fn renew_lease<R: Runtime>(&self) -> Duration {
+        let Some(record) = self.leased_record() else {
+            self.node.drop_unneeded_archive_lease();
+            return self.schedule.reopen_after();
+        };
+        let duration = Duration::from_secs(record.lease_s);
+        let period = duration / RENEWALS_PER_LEASE;
+        let lease_until = |until| ArchiveLease {
+            begun_ns: record.begun_ns,
+            until,
+        };
+
+        let fence = self.node.fence();
+        let asked_at = self.node.uptime();
+        let timeout = period.min(ANSWER_WITHIN.get());
+        match R::timeout(timeout, self.confirmed_successor(&record)).await {
+            Ok(Ok(None)) => {
+                self.node
+                    .extend_archive_lease(lease_until(asked_at + duration));
+                period
+            }
+            Ok(Ok(Some(successor))) => {
+                self.node.extend_archive_lease(lease_until(Duration::ZERO));
+                if fence.phase() != Phase::Superseded {
+                    let _tried_again = self.supersede(fence.epoch, successor).await;
+                }
+                period
+            }
+            // One node's credentials or network must not stop the shards that it leads. The log upload and the preflight check
+            // report the store's error.
+            Ok(Err(_)) | Err(_) => {
+                let of_peers = self.node.archive_lease_of_peers().await;
+                let of_peers = of_peers.filter(|lease| lease.begun_ns == record.begun_ns);
+                sometimes!(of_peers.is_some(), "lease: taken from another node");
+                self.node
+                    .extend_archive_lease(of_peers.unwrap_or(lease_until(Duration::ZERO)));
+                self.schedule.poll_every
+            }
+        }
+    }
+
+    /// The archive's settings, if they have a lease. It begins once the archive is open.
+    fn leased_record(&self) -> Option<ArchiveRecord> {
+        self.node
+            .archive_record()
+            .filter(|record| record.is_open && record.lease_s != 0)
+    }
+
+    async fn confirmed_successor(&self, record: &ArchiveRecord) -> Result<Option<String>, Problem> {
+        let (store, key) = self.store_and_key(record)?;
+        Archive::of(store, &self.node.cluster_id(), key)
+            .confirmed_successor()
+            .await
+    }
+}
