@@ -17,11 +17,12 @@ use mainstay_base::sync::lock;
 use mainstay_consensus::{LogPart, rows};
 use mainstay_engine::Error;
 use mainstay_node::service::BackupParts;
-use mainstay_node::{ArchiveNote, Node};
+use mainstay_node::{ArchiveLease, ArchiveNote, Node};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, script, trace};
 
 use crate::cluster::Cluster;
+use crate::store_link::StoreLink;
 
 /// A deliberate bug of whoever archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub enum ArchivistBug {
     PurgesEarly,
 }
 
-/// The archivers of all nodes of a cluster: what their nodes told them, and the fault that delays them.
+/// The archivers of all nodes of a cluster: what their nodes told them, and the faults that delay them or cut them off.
 #[derive(Default)]
 pub struct Archivers {
     points: Mutex<Vec<BackupPoint>>,
@@ -41,6 +42,8 @@ pub struct Archivers {
     /// For the group and index of each discarded entry, the index of its first verdict.
     verdicts: Mutex<BTreeMap<(u32, u64), u64>>,
     stalled_until: Mutex<Duration>,
+    /// The numbers of the machines that cannot reach the object store.
+    cut_off: Mutex<BTreeSet<u8>>,
 }
 
 impl Archivers {
@@ -69,6 +72,15 @@ impl Archivers {
             .any(|(_, verdict)| *verdict > index)
     }
 
+    /// From now on the machines with these numbers, and no others, cannot reach the object store.
+    pub fn cut_off(&self, machines: impl IntoIterator<Item = u8>) {
+        *lock(&self.cut_off) = machines.into_iter().collect();
+    }
+
+    pub(crate) fn is_cut_off(&self, machine: u8) -> bool {
+        lock(&self.cut_off).contains(&machine)
+    }
+
     /// For so long, a task that begins a restore point is not polled again, while its node runs on.
     pub fn stall(&self, lasts: Duration) {
         let mut until = lock(&self.stalled_until);
@@ -82,8 +94,14 @@ pub(crate) async fn start(
     node: Node<SimRuntime>,
     store: Arc<dyn Store>,
     cluster: &Cluster,
+    machine: u8,
 ) -> BoxFuture<'static, ()> {
     let archivers = Arc::clone(&cluster.archivers);
+    let store: Arc<dyn Store> = Arc::new(StoreLink {
+        store,
+        archivers: Arc::clone(&archivers),
+        machine,
+    });
     let node = Arc::new(ObservedSource {
         node: Arc::new(node),
         archivers,
@@ -231,6 +249,22 @@ impl ArchiveSource for ObservedSource {
 
     fn note_promotion_checked(&self) {
         self.node.note_promotion_checked();
+    }
+
+    fn uptime(&self) -> Duration {
+        self.node.uptime()
+    }
+
+    fn extend_archive_lease(&self, lease: ArchiveLease) {
+        self.node.extend_archive_lease(lease);
+    }
+
+    fn drop_unneeded_archive_lease(&self) {
+        self.node.drop_unneeded_archive_lease();
+    }
+
+    fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>> {
+        self.node.archive_lease_of_peers()
     }
 
     fn log_ends(&self) -> Vec<u64> {

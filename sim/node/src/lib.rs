@@ -12,6 +12,7 @@ mod node;
 mod outbox_mistakes;
 mod process;
 mod release;
+mod store_link;
 
 pub use archiver::{Archivers, ArchivistBug};
 pub use cluster::{Around, Cluster, Preparation};

@@ -75,7 +75,15 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     };
     machine.disk.show_state(|stored| node.state_over(stored));
     let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
-        Some(store) => archiver::start(node.clone(), Arc::clone(store), &machine.cluster).await,
+        Some(store) => {
+            archiver::start(
+                node.clone(),
+                Arc::clone(store),
+                &machine.cluster,
+                machine.number,
+            )
+            .await
+        }
         None => Box::pin(pending()),
     };
     let listener = machine.listen(address(machine.number, PORT)).await;

@@ -14,6 +14,7 @@ mod members;
 mod old_level;
 mod single_node;
 pub(crate) mod standby;
+mod standby_lease;
 mod swarm;
 pub mod upgrade;
 pub mod versions;

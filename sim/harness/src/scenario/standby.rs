@@ -18,6 +18,7 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use mainstay_storage::{MemoryLog, MemoryState, StateView};
 use tokio::sync::oneshot;
 
+use super::standby_lease::{self, Lease};
 use crate::conventions::key;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::World;
@@ -71,6 +72,7 @@ impl Follower {
         let (site, mut drills) = self.stopped.await.expect("the standby lives");
         drills.extend(drill(&site).await);
         drills.extend(drill_inside_a_restore_point(&self.bucket, &site).await);
+        check_replica_is_refused(&self.bucket, &site).await;
         let archive = Archive::of(
             Arc::new(self.bucket.unexpired()),
             site.archive.cluster(),
@@ -130,6 +132,21 @@ async fn drill(site: &Site) -> Option<Drill> {
             format!("it is not promoted: {error}"),
         ),
     }
+}
+
+/// A promotion that closed a copy of the bucket would leave the primary working.
+async fn check_replica_is_refused(bucket: &Bucket, site: &Site) {
+    let mut site = site.copy();
+    site.archive = Archive::of(Arc::new(bucket.unexpired()), site.archive.cluster(), key());
+
+    let promoted = site.promote(PromotionMode::AcceptLoss, 0).await;
+    let is_refused = matches!(
+        promoted,
+        Err(StandbyError::Replica(_) | StandbyError::NotLoaded)
+    );
+    ensure(is_refused, Invariant::OnePrimary, || {
+        format!("a promotion through a replica of the bucket gave {promoted:?}")
+    });
 }
 
 /// As if the primary had died between two parts of a restore point, which faults seldom bring about.
@@ -304,7 +321,12 @@ pub async fn catch_up(mut site: Site) -> Site {
 
 /// Two standbys are promoted at about the same time, and the fence may be lifted, until one of them has won.
 pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
-    let mode = if draw(0..3) == 0 {
+    let lease = Lease::draw(world, &site.archive).await;
+    if let Some(lease) = lease {
+        lease.check_outage(world).await;
+    }
+
+    let mode = if draw(0..3) == 0 || (lease.is_some() && draw(0..2) == 0) {
         PromotionMode::AcceptLoss
     } else {
         PromotionMode::Planned
@@ -312,6 +334,7 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
     let soon = || SimRuntime::sleep(Duration::from_millis(draw(0..1_500)));
     let mut cancels = mode == PromotionMode::Planned && draw(0..2) == 0;
     let is_down = mode == PromotionMode::AcceptLoss && draw(0..2) == 0;
+    let is_cut_off = mode == PromotionMode::AcceptLoss && lease.is_some();
     let up: Vec<_> = world.nodes.iter().filter(|node| node.is_up()).collect();
     let won = loop {
         if mode == PromotionMode::Planned {
@@ -326,11 +349,19 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
         up.iter()
             .filter(|_| is_down)
             .for_each(|node| node.crash(Crash::Power));
+        if is_cut_off {
+            standby_lease::cut_off_primary(world);
+        }
         let promote = async || {
             let own = site.copy();
             soon().await;
             match own.promote(mode, draw(0..3)).await {
-                Ok(promotion) => Some((own, promotion)),
+                Ok(promotion) => {
+                    if is_cut_off {
+                        standby_lease::check_stopped(world, "beside a promoted standby").await;
+                    }
+                    Some((own, promotion))
+                }
                 Err(
                     StandbyError::Closed(_) | StandbyError::NotFenced(_) | StandbyError::Gap(_),
                 ) => None,
@@ -369,6 +400,9 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
     world.bucket.iter().for_each(|bucket| bucket.stop_failing());
     for node in up.iter().filter(|_| is_down) {
         node.restart().await;
+    }
+    if is_cut_off {
+        standby_lease::check_stays_stopped(world).await;
     }
     check_stands_still(world).await;
     won

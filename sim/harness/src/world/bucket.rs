@@ -33,6 +33,8 @@ pub struct Bucket {
     fails_until: Mutex<Duration>,
     /// Whether nothing fails any more.
     is_calm: AtomicBool,
+    /// Whether its objects were copied from another store.
+    is_replica: bool,
     /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
     phantom_sizes: Option<Mutex<BTreeMap<String, u64>>>,
 }
@@ -69,6 +71,7 @@ impl Bucket {
         Self {
             objects: Mutex::new(objects),
             is_calm: AtomicBool::new(true),
+            is_replica: true,
             ..Self::default()
         }
     }
@@ -228,6 +231,19 @@ impl Store for Bucket {
                 .get(name)
                 .map(|content| content.len() as u64)
                 .or(phantom_sizes)
+        }))
+    }
+
+    fn identity<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
+        let store = if self.is_replica {
+            "replica"
+        } else {
+            "original"
+        };
+        Box::pin(self.look(move |objects| {
+            objects
+                .contains_key(name)
+                .then(|| format!("{store} {name}"))
         }))
     }
 
