@@ -19,6 +19,7 @@
 pub mod clock_file;
 pub mod create;
 mod evidence;
+pub mod memory_budget;
 pub mod offline;
 mod release_record;
 pub mod resources;
