@@ -101,6 +101,11 @@ def test_survivors_stay_ready_while_a_shard_has_no_quorum(cluster_of: Callable[.
     voters = until(cluster.voters, is_balanced, within_s=120)
     restarted, *victims = sorted(voters[1])
     survivors = [number for number in range(5) if number not in victims]
+    client = PlainClient(cluster.servers[restarted])
+    # Some of them are in the shard that will be lost, and each queue has another owner.
+    queues = [f"busy-{number}" for number in range(5)]
+    for number in range(300):
+        client.start(f"earlier-{number}", queue=queues[number % 5])
     for number in victims:
         cluster.servers[number].kill()
 
@@ -115,6 +120,13 @@ def test_survivors_stay_ready_while_a_shard_has_no_quorum(cluster_of: Callable[.
         assert "serves" in done(mainstay("health", *address))
         assert "does not serve all shards" in refused(mainstay("health", "--all-shards", *address))
     assert any(is_started(cluster.servers[restarted], f"served-{number}", 2) for number in range(30))
+
+    # The tasks of the lost shards do not hold up those behind them.
+    served = []
+    for queue in queues:
+        while client.call("PollWorkflowTaskQueue", 4, task_queue={"name": queue}).task_token:
+            served.append(queue)
+    assert set(served) == set(queues) and 100 < len(served) < 300
 
     # The lost shard does not keep its last replica's node out of the balancer after a restart either.
     cluster.servers[restarted].kill()

@@ -93,7 +93,7 @@ fn metadata_problem<R: Runtime>(node: &Node<R>) -> Option<String> {
 }
 
 /// A sentence for operators if the voters of a group that answer this node are no majority.
-fn lost_quorum<R: Runtime>(node: &Node<R>, group: u32) -> Option<String> {
+pub(super) fn lost_quorum<R: Runtime>(node: &Node<R>, group: u32) -> Option<String> {
     let voters = voters(node, group);
     let silent = voters.iter().filter(|id| !reaches(node, **id)).count();
     no_majority(silent, voters.len())

@@ -20,6 +20,7 @@ use prost::Message;
 
 use crate::cluster::hung_applies::{ApplyProgress, HUNG_AFTER, SLOW_AFTER};
 use crate::cluster::members::ONE_WAY_AFTER;
+use crate::cluster::readiness;
 use crate::node::Node;
 use crate::routing::leader_calls;
 use crate::state::health::{Findings, Impairment};
@@ -118,6 +119,13 @@ impl Other {
             0
         };
         self.vitals = vitals;
+    }
+
+    /// A node of an earlier release may lead anything.
+    fn may_lead(&self, group: u32) -> bool {
+        self.vitals
+            .as_ref()
+            .is_none_or(|vitals| vitals.leads.contains(&group))
     }
 
     /// Its vitals, for a node whose own sync has taken `current_sync` so far.
@@ -340,6 +348,10 @@ impl<R: Runtime> Watchdog<R> {
                 slow_applies: self.applies.stuck_for(SLOW_AFTER.get()).collect(),
             };
             findings.leaderless = self.leaderless(node, exchange);
+            let lost_shards = lost_shards(node, exchange);
+            node.state()
+                .dispatch
+                .set_lost_shards(lost_shards, node.now());
             peers.set_withdrawn(is_withdrawn);
             log_change(before, findings.impairment);
         }
@@ -396,19 +408,12 @@ impl<R: Runtime> Watchdog<R> {
 
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
         let others = lock(&exchange.others);
-        // A node of an earlier release may lead anything.
-        let may_lead = |other: &Other, group| {
-            other
-                .vitals
-                .as_ref()
-                .is_none_or(|it| it.leads.contains(&group))
-        };
         let is_led = |group| match groups::has_usable_replica(node, group) {
             // A leader that does not answer in time may only be busy.
             true => groups::known_leader(node, group)
                 .and_then(|id| others.get(&id))
-                .is_none_or(|it| may_lead(it, group)),
-            false => others.values().any(|other| may_lead(other, group)),
+                .is_none_or(|it| it.may_lead(group)),
+            false => others.values().any(|other| other.may_lead(group)),
         };
         let unled = (0..node.group_count()).filter(|group| !is_led(*group));
         self.unled = unled
@@ -452,6 +457,30 @@ impl<R: Runtime> Watchdog<R> {
             .map(|(group, _)| *group)
             .collect()
     }
+}
+
+/// The shards in which no task can start until nodes come back. An election does not make a shard one of them.
+fn lost_shards<R: Runtime>(node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
+    let is_unavailable = |shard: &u32| {
+        readiness::lost_quorum(node, *shard).is_some()
+            || lock(&node.state().unusable).contains(shard)
+    };
+    // This node may not know the current voters, so the word of a leader counts for more.
+    let has_leader = |shard: &u32| {
+        let others = lock(&exchange.others);
+        let is_led_elsewhere = others.values().any(|other| other.may_lead(*shard));
+        is_led_elsewhere || lock(&exchange.own).leads.contains(shard)
+    };
+
+    // The usual case, without a look at each group.
+    let peers = node.peers().map(Peers::nodes).unwrap_or_default();
+    let reaches_all = peers.into_iter().all(|id| leader_calls::reaches(node, id));
+    if reaches_all && lock(&node.state().unusable).is_empty() {
+        return BTreeSet::new();
+    }
+    (1..node.group_count())
+        .filter(|shard| is_unavailable(shard) && !has_leader(shard))
+        .collect()
 }
 
 fn log_change(before: Option<Impairment>, now: Option<Impairment>) {

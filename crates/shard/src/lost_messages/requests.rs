@@ -352,9 +352,15 @@ fn trace_in_workflow<'a>(
         return Ok(None);
     }
 
+    // Likewise a cancel request may have met an earlier run that was closed, which is a success that leaves no trace.
+    let is_cancel = request.signal.is_none();
+    let has_earlier_run = receiver.period_before(period.from_ns).is_some();
+    if is_cancel && has_earlier_run && period.from_ns > window_from_ns {
+        return Ok(None);
+    }
+
     // It also matters where the request may have succeeded just after the period: in an erased
     // successor, or as the cancellation of a closed run.
-    let is_cancel = request.signal.is_none();
     let margin_ns = if period.has_successor || is_cancel {
         CLOCKS_DIFFER_NS
     } else {

@@ -1,5 +1,6 @@
 //! Two nodes of five die, so that some shards of three replicas lose their quorum. Every other shard must still be served
-//! to a client behind a load balancer. When the two are back and say that they are ready, their replicas must have caught up.
+//! to a client behind a load balancer, though an older task of a lost shard waits in its queue. When the two are back and
+//! say that they are ready, their replicas must have caught up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use mainstay_api::admin::GetClusterStatusResponse;
 use mainstay_base::{Slot, sometimes};
 use mainstay_consensus::applied_index;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_shard::{METADATA_GROUP, Shard};
+use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 
@@ -48,10 +49,18 @@ pub async fn check(shape: &Shape, world: &World) {
     if !surviving.contains(&METADATA_GROUP) {
         return;
     }
-    sometimes!(
-        surviving.len() < world.groups() as usize,
-        "readiness: a shard is lost while others are served"
-    );
+
+    let (shards, lost): (Vec<u32>, Vec<u32>) =
+        (1..world.groups()).partition(|shard| surviving.contains(shard));
+    if let Some(lost) = lost.first() {
+        sometimes!("readiness: a shard is lost while others are served");
+        join_all(
+            shards
+                .iter()
+                .map(|shard| leave_task(world, *lost, queue_of(*shard))),
+        )
+        .await;
+    }
 
     trace::event(format!(
         "a partial outage: the groups {surviving:?} keep their quorum"
@@ -62,10 +71,6 @@ pub async fn check(shape: &Shape, world: &World) {
         world.kill(&world.nodes[victim], Crash::Power);
     }
 
-    let shards: Vec<u32> = surviving
-        .into_iter()
-        .filter(|group| *group != METADATA_GROUP)
-        .collect();
     let served = async {
         SimRuntime::sleep(NOTICED_AFTER).await;
         join_all(shards.iter().map(|shard| check_is_served(world, *shard))).await;
@@ -88,21 +93,44 @@ fn groups_with_quorum(status: &GetClusterStatusResponse, dead: &[u64]) -> BTreeS
     surviving.map(|leader| leader.group).collect()
 }
 
+fn queue_of(shard: u32) -> String {
+    format!("outage-{shard}")
+}
+
+/// The current table of slots.
+fn table(world: &World) -> Placement {
+    let survivor = world.nodes.iter().find(|node| node.is_up());
+    slots::table(&survivor.expect("three survive").disk, world.shards)
+}
+
+/// A workflow id with this prefix that belongs to this shard.
+async fn workflow_id_in(probe: &Probe, table: &Placement, shard: u32, prefix: &str) -> String {
+    let namespace_id = probe.namespace_id().await;
+    let mut candidates = (0..).map(|number| format!("{prefix}-{number}"));
+    let found = candidates.find(|id| table.group_of(Slot::of(&namespace_id, id).get()) == shard);
+    found.expect("every shard has slots")
+}
+
+async fn leave_task(world: &World, shard: u32, queue: String) {
+    let table = table(world);
+    let probe = Probe::behind_balancer(0, &world.member_addresses(), &world.timeline);
+
+    let starting = world.clients.spawn(async move {
+        let workflow_id = workflow_id_in(&probe, &table, shard, &queue).await;
+        probe.leave_task(&workflow_id, queue).await;
+    });
+    starting.await.expect("the client lives");
+}
+
 /// A new client of the balancer runs a whole workflow in this shard.
 async fn check_is_served(world: &World, shard: u32) {
-    let survivor = world.nodes.iter().find(|node| node.is_up());
-    let table = slots::table(&survivor.expect("three survive").disk, world.shards);
+    let table = table(world);
     let probe = Probe::behind_balancer(shard as usize, &world.member_addresses(), &world.timeline);
 
     let running = probe.clone();
     let workflow = async move {
-        let namespace_id = running.namespace_id().await;
-        let workflow_id = (0..)
-            .map(|number| format!("outage-{number}"))
-            .find(|id| table.group_of(Slot::of(&namespace_id, id).get()) == shard);
-        running
-            .run_workflow(workflow_id.expect("every shard has slots"))
-            .await;
+        let workflow_id = workflow_id_in(&running, &table, shard, "served").await;
+        running.run_workflow(workflow_id, queue_of(shard)).await;
     };
     let ended = SimRuntime::timeout(availability::BOUND, world.clients.spawn(workflow)).await;
 

@@ -53,6 +53,13 @@ macro_rules! attempt {
     }};
 }
 
+fn task_queue(name: String) -> TaskQueue {
+    TaskQueue {
+        name,
+        ..TaskQueue::default()
+    }
+}
+
 /// The probe of one node. Clones share what it has observed.
 #[derive(Clone)]
 pub struct Probe {
@@ -89,7 +96,8 @@ impl Probe {
         let mut count = 0;
         while goes_on(count) {
             let workflow_id = format!("probe-{}-{:08x}", self.node, draw(0..1 << 32));
-            self.run_workflow(workflow_id).await;
+            let queue = format!("probe-{}-{}", self.node, draw(0..QUEUES));
+            self.run_workflow(workflow_id, queue).await;
             lock(&self.seen).waits = None;
             count += 1;
             SimRuntime::sleep(Duration::from_millis(draw(100..1_500))).await;
@@ -250,12 +258,14 @@ impl Probe {
         info.unwrap_or_default().id
     }
 
+    /// Starts a workflow, and leaves its task in the queue.
+    pub async fn leave_task(&self, workflow_id: &str, queue: String) {
+        self.start(workflow_id, &task_queue(queue)).await;
+    }
+
     /// Starts a workflow, completes its task, and reads its result.
-    pub async fn run_workflow(&self, workflow_id: String) {
-        let queue = TaskQueue {
-            name: format!("probe-{}-{}", self.node, draw(0..QUEUES)),
-            ..TaskQueue::default()
-        };
+    pub async fn run_workflow(&self, workflow_id: String, queue: String) {
+        let queue = task_queue(queue);
         let began = trace::now();
         self.begin("start a workflow");
         // The poll waits already when the task comes.

@@ -10,13 +10,19 @@ use crate::state::matching::matched_task::{MatchedTask, Weights};
 use crate::state::matching::{Dispatch, Inner};
 
 impl Dispatch {
-    /// The rows that wait in this node's queues, or whose start a poller has yet to report.
+    /// The rows that wait in this node's queues, are withheld from them, or whose start a poller has yet to report.
     pub(crate) fn queued_rows(&self) -> BTreeSet<(u32, u64)> {
-        let Inner { tasks, local, .. } = &*lock(&self.inner);
+        let Inner {
+            tasks,
+            local,
+            withheld,
+            ..
+        } = &*lock(&self.inner);
         tasks
             .by_row
             .keys()
             .chain(tasks.unstarted.keys())
+            .chain(withheld.rows.keys())
             .chain(&local.matched)
             .copied()
             .collect()

@@ -21,6 +21,7 @@ mod spilled;
 mod takeover;
 pub(crate) mod versions;
 mod waiting_poll;
+mod withheld;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -119,6 +120,7 @@ struct Inner {
     spilled: spilled::SpilledTasks,
     takeover: takeover::Takeover,
     local: local::LocalMatching,
+    withheld: withheld::WithheldTasks,
 }
 
 /// The task queues of this node, and the tasks that it offers to other nodes.
@@ -158,6 +160,7 @@ impl Dispatch {
             spilled: spilled::SpilledTasks::default(),
             takeover: takeover::Takeover::default(),
             local: local::LocalMatching::default(),
+            withheld: withheld::WithheldTasks::default(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -219,6 +222,8 @@ impl Dispatch {
         tasks
             .unstarted
             .retain(|_, (_, queue)| owners.is_mine(queue));
+        let withheld = &mut inner.withheld.rows;
+        withheld.retain(|_, (_, queue)| owners.is_mine(queue));
         self.outbox.clear(owners.epoch);
         inner.owners = owners;
         self.carry_out(&mut inner, outputs, now);
@@ -434,6 +439,9 @@ impl Dispatch {
         sticky: bool,
         now: Timestamp,
     ) {
+        if inner.withheld.withhold(&matched, &queue) {
+            return;
+        }
         let Some(choice) = versions::choose(&self.deployments, &queue, &matched, sticky) else {
             self.leave_sticky(inner, matched, now);
             return;
@@ -533,6 +541,7 @@ impl Dispatch {
         }
         if inner.clustered {
             inner.tasks.unstarted.remove(&(group, sequence));
+            inner.withheld.rows.remove(&(group, sequence));
         }
     }
 

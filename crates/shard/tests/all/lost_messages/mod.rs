@@ -473,6 +473,22 @@ fn a_lost_cancel_request_arrives() {
 }
 
 #[test]
+fn a_cancel_request_that_met_a_closed_run_is_not_missed_in_the_next_one() {
+    let (mut world, sender, receiver) = sender_and_receiver();
+    world.wake(&receiver);
+    world.work(&receiver, [complete()]);
+
+    // The sender's clock is ahead, so the next run seems to have begun before the request.
+    world.step_clock(60 * SECOND);
+    world.work(&sender, [cancel(&receiver)]);
+    world.step_clock(-60 * SECOND);
+    world.deliver();
+    world.start(&receiver);
+
+    world.assert_sound();
+}
+
+#[test]
 fn a_schedule_whose_start_was_lost_goes_on_by_itself() {
     let mut world = World::new();
     world.create_schedule(Overlap::Skip);

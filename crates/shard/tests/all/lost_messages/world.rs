@@ -210,6 +210,11 @@ impl World {
         }
     }
 
+    /// The next entries are stamped by a clock that differs by so much.
+    pub fn step_clock(&mut self, by_ns: i64) {
+        self.now_ns += by_ns;
+    }
+
     fn group_of(&self, workflow_id: &str) -> u32 {
         self.placement
             .group_of(Slot::of(NAMESPACE, workflow_id).get())
