@@ -4,9 +4,10 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST, MIGRATIONS, NEXUS,
-    OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
-    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
+    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST,
+    MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW,
+    OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION,
+    STANDALONE_ACTIVITIES,
 };
 
 use crate::log::command::Op;
@@ -200,6 +201,9 @@ fn row(op: &Op) -> OpSpec {
         Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
         Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
         Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::CommitSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::AbortSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().while_fenced(),
+        Op::UndoSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().while_fenced(),
     }
 }
 
