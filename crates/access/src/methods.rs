@@ -256,6 +256,7 @@ pub const ADMIN_SERVICE: Table = &[
     (
         Needs::Cluster(Rights::ADMIN),
         &[
+            "AbortSplit",
             "ChangeMember",
             "CreateBackup",
             "EndSessions",

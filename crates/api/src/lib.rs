@@ -10,6 +10,7 @@ pub mod migration;
 mod names;
 pub mod operations;
 mod raw_history;
+mod split;
 pub mod time;
 pub mod wire;
 

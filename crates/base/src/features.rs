@@ -212,6 +212,15 @@ pub const OPERATION_REPAIR_RELATION: u32 = 5;
 /// A shard creates no entity in a namespace that it knows as deleted, or has removed.
 pub const NO_STARTS_AFTER_DELETION: u32 = 5;
 
+/// A split compares its copy with a majority of the old replicas before the new shard serves.
+pub const VERIFIED_SPLITS: u32 = 5;
+
+/// A split can be aborted until it is committed: the operations `AbortSplit`, `CommitSplit` and `UndoSplit`.
+pub const ABORTABLE_SPLITS: u32 = 5;
+
+/// A lost member is replaced in both shards of a split that is under way.
+pub const REPLACEMENTS_DURING_SPLITS: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

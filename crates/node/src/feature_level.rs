@@ -75,6 +75,13 @@ impl FeatureLevel {
         }
     }
 
+    /// Of a node without a data directory, which knows the levels up to this one and is at it from the beginning.
+    #[must_use]
+    pub fn knowing(newest: u32) -> Self {
+        let record = Arc::new(Forgetful::default());
+        Self::new(env!("CARGO_PKG_VERSION"), newest, newest, record)
+    }
+
     /// How this binary describes itself to other nodes.
     #[must_use]
     pub fn binary(&self) -> String {
@@ -136,12 +143,7 @@ impl FeatureLevel {
 impl Default for FeatureLevel {
     /// Of a node without a data directory, at the newest level from the beginning.
     fn default() -> Self {
-        Self::new(
-            env!("CARGO_PKG_VERSION"),
-            features::NEWEST,
-            features::NEWEST,
-            Arc::new(Forgetful::default()),
-        )
+        Self::knowing(features::NEWEST)
     }
 }
 

@@ -367,8 +367,9 @@ impl<R: Runtime> Node<R> {
             split.phase() == Phase::Done
                 && serving.is_some_and(|serving| serving.has_dropped(split.target))
         };
+        let last_split = placement.splits().iter().rfind(|split| !split.is_aborted());
         RowOwnership {
-            is_whole: placement.splits().last().is_none_or(has_dropped),
+            is_whole: last_split.is_none_or(has_dropped),
             placement,
         }
     }

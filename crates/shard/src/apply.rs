@@ -30,6 +30,7 @@ use crate::isolation::{self, Discard};
 use crate::keys::Keys;
 use crate::overlay::Overlay;
 use crate::serving::{Admission, ServedSlots, leave_gaps};
+use crate::slot_digest::SlotDigests;
 use crate::slot_usage::CommandCounts;
 use crate::{corrupt, index, level, outcomes};
 
@@ -128,6 +129,7 @@ pub struct Shard {
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
     pub(crate) changed: Mutex<Option<ChangedKeys>>,
+    pub(crate) slot_digests: Mutex<SlotDigests>,
     pub(crate) commands: CommandCounts,
 }
 
@@ -155,6 +157,7 @@ impl Shard {
             known_discards: BTreeSet::new(),
             failpoint: Failpoint::default(),
             changed: Mutex::default(),
+            slot_digests: Mutex::default(),
             commands: CommandCounts::new(),
         }
     }

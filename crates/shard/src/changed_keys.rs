@@ -52,7 +52,7 @@ impl Shard {
             sometimes!("split: too many changed keys");
             *changed = None;
         }
-        self.store.write(batch)
+        self.write_digested(batch)
     }
 }
 

@@ -82,6 +82,18 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             _ => {}
         }
     }
+    if level < features::ABORTABLE_SPLITS
+        && let Some(Op::PutSplit(put)) = &mut command.op
+        && let Some(split) = &mut put.split
+    {
+        split.is_abortable = false;
+        split.abort = None;
+    }
+    if level < features::REPLACEMENTS_DURING_SPLITS
+        && let Some(Op::PutReplicas(put)) = &mut command.op
+    {
+        put.includes_split_target = false;
+    }
     if level < features::NEXUS
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {
@@ -180,6 +192,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::ChangeDeployment(_) => too_low("worker deployments need", needed),
         Op::ChangeNexusEndpoint(_) => too_low("Nexus needs", needed),
         Op::CompleteNexusOperation(_) | Op::StartNexusOperation(_) | Op::ImportCopy(_) => lagging(),
+        Op::CommitSplit(_) | Op::AbortSplit(_) | Op::UndoSplit(_) => lagging(),
         _ => Error::Unimplemented(
             "some nodes of the cluster have an older release, which does not know this operation"
                 .into(),

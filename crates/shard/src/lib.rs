@@ -24,9 +24,11 @@ mod overlay;
 mod pages;
 mod reader;
 mod reconcile;
+mod reconcile_splits;
 mod reindex;
 mod relatives;
 mod serving;
+mod slot_digest;
 mod slot_usage;
 
 pub use apply::{Effect, EntryOutcome, Shard};
@@ -46,12 +48,14 @@ pub use keys::is_looked_up;
 pub use kinds::kind_of_row;
 pub use level::fit;
 pub use lost_messages::{LocalReplicas, Loss, LostMessage, Remedy, Undecided, find_lost_messages};
-pub use moving::Differences;
+pub use moving::{Differences, dropped_for};
 pub use ordered::{OrderedPage, OrderedPosition, OrderedRows, PageError, SCANNED_MAX, SORTED_MAX};
 pub use outcomes::{KEPT_NS, command_id};
 pub use pages::{Page, PageLimit, PagePosition};
-pub use reconcile::{Reconciliation, RecoveredShard, is_torn, reconcile};
+pub use reconcile::{Reconciliation, RecoveredShard, reconcile};
+pub use reconcile_splits::{ReconciledSplits, SplitError, reconcile_splits};
 pub use serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
+pub use slot_digest::{DigestGeneration, DigestTicket};
 
 use bytes::Bytes;
 use mainstay_api::wire::{NamedMessage, decode_stored};

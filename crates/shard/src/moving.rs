@@ -10,10 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mainstay_api::log::{DropSlots, ImportRows, ImportedRow};
+use mainstay_api::log::{DropSlots, Entry, ImportRows, ImportedRow, command::Op};
 use mainstay_api::record::{NamespaceRecord, SlotsLeft, TaskRow, TimerRow, VisibilityRecord};
+use mainstay_api::wire::decode_stored;
 use mainstay_base::{Knob, sometimes};
-use mainstay_storage::StorageError;
+use mainstay_storage::{StateView, StorageError};
 
 use crate::apply::Effect;
 use crate::keys;
@@ -38,10 +39,10 @@ pub(crate) struct Slots {
 
 /// Some keys, in order.
 pub(crate) struct Section {
-    from: Vec<u8>,
-    to: Vec<u8>,
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Vec<u8>,
     /// Whether the target has exactly these rows in the end; else it has at least them.
-    is_exact: bool,
+    pub(crate) is_exact: bool,
 }
 
 impl Section {
@@ -94,7 +95,7 @@ impl Slots {
     }
 
     /// Whether a row of a section is of these slots.
-    fn has(self, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
+    pub(crate) fn has(self, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
         let slot = match key.first().copied() {
             Some(keys::TASK) => slot_of_task(&decode::<TaskRow>(WHAT, value)?),
             Some(keys::TIMER) => slot_of_timer(&decode::<TimerRow>(WHAT, value)?),
@@ -110,7 +111,7 @@ impl Slots {
 const WHAT: &str = "a row that moves";
 
 /// Is shown rows, and answers whether to go on.
-type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, StorageError> + 'a;
+pub(crate) type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, StorageError> + 'a;
 
 /// How two shards differ in a part of the rows that move.
 #[derive(Debug, Default)]
@@ -233,10 +234,21 @@ impl Shard {
 
     /// Visits rows by keys without the shard's number, until `visit` answers false.
     fn scan_rows(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StorageError> {
+        self.scan_rows_in(self.store(), from, to, visit)
+    }
+
+    /// The same in a view of the shard's store.
+    pub(crate) fn scan_rows_in(
+        &self,
+        view: &dyn StateView,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
         let mut failed = None;
         let number = self.keys().number();
         let (from, to) = ([&number, from].concat(), [&number, to].concat());
-        self.store().scan(&from, &to, &mut |key, value| {
+        view.scan(&from, &to, &mut |key, value| {
             visit(key.get(number.len()..).unwrap_or_default(), value).unwrap_or_else(|error| {
                 failed = Some(error);
                 false
@@ -300,6 +312,15 @@ fn unlist(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), StorageError> {
         return Ok(());
     };
     listed::remove(overlay, &decode(WHAT, &value)?)
+}
+
+/// If an encoded entry deletes rows that were handed off, returns the shard that took them over.
+#[must_use]
+pub fn dropped_for(entry: &[u8]) -> Option<u32> {
+    match decode_stored::<Entry>(entry).ok()?.command?.op? {
+        Op::DropSlots(drop_slots) => Some(drop_slots.target),
+        _ => None,
+    }
 }
 
 /// Removes some rows of the slots that were given to a shard.

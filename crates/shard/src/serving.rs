@@ -1,5 +1,5 @@
 //! Which slots a shard serves. It serves every slot that it is asked for, except those that a split handed off to another shard. A shard that
-//! a split creates serves nothing before it has imported all rows.
+//! a split creates serves nothing before it has imported all rows, and never if the split is aborted.
 //!
 //! A command for an entity of another slot changes nothing and is answered with [`Error::Moved`]: the node that sent it asks the metadata
 //! group for the right shard and tries again. Of a command about many entities, the shard carries out the part that concerns its own slots.
@@ -9,7 +9,7 @@ use mainstay_api::log::{
     BeginArrival, Command, EndArrival, HoldSlots, MessageOutcomes, Reply, command::Op, reply,
 };
 use mainstay_api::record::{
-    EntityMessage, MessageOutcome, SlotsRecord, TaskRow, TimerRow, VisibilityRecord,
+    EntityMessage, MessageOutcome, SlotsLeft, SlotsRecord, TaskRow, TimerRow, VisibilityRecord,
 };
 use mainstay_base::{EntityKind, SLOT_COUNT, Slot, sometimes};
 use mainstay_engine::Error;
@@ -19,7 +19,7 @@ use prost::Message;
 use crate::apply::Effect;
 use crate::index::ListSpace;
 use crate::overlay::Overlay;
-use crate::{Shard, decode_or_default};
+use crate::{METADATA_GROUP, Shard, decode_or_default};
 
 /// The slots that a shard serves.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -120,6 +120,29 @@ impl ServedSlots {
             .any(|left| left.target == target && left.dropped)
     }
 
+    /// Whether it has deleted any of the rows that it handed off to this shard.
+    #[must_use]
+    pub fn has_begun_to_drop(&self, target: u32) -> bool {
+        let has_begun = |left: &SlotsLeft| left.dropped || !left.position.is_empty();
+        self.0
+            .left
+            .iter()
+            .any(|left| left.target == target && has_begun(left))
+    }
+
+    /// As the source of the split with this target: whether it has carried out its abort, and keeps the slots.
+    #[must_use]
+    pub fn has_undone(&self, target: u32) -> bool {
+        // Splits come one after the other, so each earlier one has ended in one way or the other.
+        (1..=self.0.aborted_through).contains(&target) && !self.has_left_to(target)
+    }
+
+    /// Whether it is the target of an aborted split, and so will never serve a slot.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.0.is_retired
+    }
+
     /// Whether the import of a split is complete.
     #[must_use]
     pub fn has_arrived(&self) -> bool {
@@ -204,7 +227,7 @@ impl ServedSlots {
 
     /// An import begins.
     pub(crate) fn begin(&mut self, begin: &BeginArrival) -> bool {
-        if self.has_arrived() || self.0.session == begin.session {
+        if self.has_arrived() || self.is_retired() || self.0.session == begin.session {
             return false;
         }
         sometimes!(self.0.arriving, "split: copy restarted in a new session");
@@ -234,11 +257,10 @@ impl ServedSlots {
 
     /// The shard stops serving slots, which it hands off.
     pub(crate) fn freeze(&mut self, hold: &HoldSlots) -> bool {
-        let Some(slots) = hold
-            .slots
-            .clone()
-            .filter(|slots| !self.has_left_to(slots.target))
-        else {
+        // A leader may not have heard of the abort yet, and nothing would end its freeze.
+        let is_new =
+            |slots: &SlotsLeft| !self.has_left_to(slots.target) && !self.has_undone(slots.target);
+        let Some(slots) = hold.slots.clone().filter(is_new) else {
             return false;
         };
         debug_assert!(
@@ -253,6 +275,47 @@ impl ServedSlots {
             "two shards would have the same slots"
         );
         self.0.left.push(slots);
+        true
+    }
+
+    /// Carries out the abort of the split with this target, in its source or in the target itself. `group` is this shard's number.
+    pub(crate) fn undo(&mut self, group: u32, target: u32) -> bool {
+        if group == target {
+            self.retire(target)
+        } else {
+            self.unfreeze(target)
+        }
+    }
+
+    /// The shard keeps the slots that it was about to hand off.
+    fn unfreeze(&mut self, target: u32) -> bool {
+        if target <= self.0.aborted_through || self.has_begun_to_drop(target) {
+            return false;
+        }
+
+        sometimes!(self.has_left_to(target), "split: freeze ended by an abort");
+        self.0.left.retain(|left| left.target != target);
+        self.0.aborted_through = target;
+        true
+    }
+
+    /// The shard gives up all slots, so that its rows are dropped like those of a split's source.
+    fn retire(&mut self, group: u32) -> bool {
+        if group == METADATA_GROUP || self.is_retired() || self.has_arrived() {
+            return false;
+        }
+
+        let all_slots = SlotsLeft {
+            target: group,
+            from: 0,
+            to: u32::from(SLOT_COUNT),
+            ..SlotsLeft::default()
+        };
+        self.0 = SlotsRecord {
+            is_retired: true,
+            left: vec![all_slots],
+            ..SlotsRecord::default()
+        };
         true
     }
 

@@ -79,6 +79,12 @@ class Nodes:
         return json.loads(asked.stdout)
 
 
+class OneShard(Nodes):
+    """The same with a single shard at first."""
+
+    variables = (("MAINSTAY_SHARDS", "1"),)
+
+
 class Balancer:
     """Connects each client to a node that takes connections, as a load balancer does; a context manager."""
 

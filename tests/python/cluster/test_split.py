@@ -7,6 +7,7 @@ import asyncio
 import os
 import uuid
 from datetime import timedelta
+from pathlib import Path
 
 from temporalio import activity, workflow
 from temporalio.api.common.v1 import Payload, Payloads, WorkflowType
@@ -17,7 +18,8 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from support import eventually
 
-from .nodes import Nodes
+from .nodes import Nodes, OneShard
+from .test_backups import backup
 from .test_members import done, refused
 
 SPLITS = int(os.environ.get("MAINSTAY_SPLITS", 2))
@@ -109,4 +111,37 @@ async def test_shards_are_split_under_load(tmp_path):
             assert counted.count == 2 * sum(numbers)
         assert done(nodes.command("check")) == "nothing is wrong\n"
     finally:
+        nodes.kill()
+
+
+async def test_split_is_aborted_and_the_shard_is_split_later(tmp_path: Path) -> None:
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    old, nodes = OneShard(1, tmp_path / "old"), OneShard(1, tmp_path / "new")
+    try:
+        old.start()
+        client = await Client.connect(old.servers[0].address)
+        for number in range(20):
+            await client.start_workflow("Any", id=f"w-{number}", task_queue="nobody")
+        assert "shard 1 is not being split" in refused(old.command("abort-split", "1"))
+
+        # A restored cluster copies no rows until it is released, so its split can be aborted at leisure.
+        backup("create", tmp_path / "copy", "--address", old.servers[0].address)
+        backup("restore", tmp_path / "copy", "--data-dir", nodes.directory("node-1"), "--node-name", "node-1")
+        nodes.start()
+        splitting = asyncio.create_task(asyncio.to_thread(nodes.command, "split-shard", "1"))
+        await eventually(lambda: asyncio.to_thread(nodes.status), lambda status: bool(status["splits"]))
+
+        assert "shard 1 keeps slots 8192 to 16383 (aborted: an operator asked for it)" in done(nodes.command("abort-split", "1"))
+        assert "the split of shard 1 was aborted" in refused(await splitting)
+        [split] = nodes.status()["splits"]
+        assert (split["phase"], split["abort_reason"]) == ("PHASE_ABORTED", "an operator asked for it")
+
+        done(nodes.command("release"))
+        assert "shard 3 serves slots 8192 to 16383" in done(nodes.command("split-shard", "1"))
+        assert "cannot be aborted" in refused(nodes.command("abort-split", "1"))
+        client = await Client.connect(nodes.servers[0].address)
+        assert (await client.count_workflows()).count == 20
+    finally:
+        old.kill()
         nodes.kill()

@@ -171,6 +171,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(self.0.service.split_shard(request).await?)
     }
 
+    async fn abort_split(
+        &self,
+        _: &Caller,
+        request: AbortSplitRequest,
+    ) -> CallResult<AbortSplitResponse> {
+        Ok(self.0.service.abort_split(request).await?)
+    }
+
     async fn move_shard(
         &self,
         _: &Caller,
@@ -242,6 +250,7 @@ register! {
     set_nexus_callers(SetNexusCallersRequest) -> SetNexusCallersResponse,
     set_task_queue_limits(SetTaskQueueLimitsRequest) -> TaskQueueLimits,
     split_shard(SplitShardRequest) -> SplitShardResponse,
+    abort_split(AbortSplitRequest) -> AbortSplitResponse,
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse,
     who_am_i(WhoAmIRequest) -> WhoAmIResponse,
 }

@@ -3,10 +3,10 @@
 use std::any::Any;
 
 use mainstay_api::admin::{
-    ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest, EnforceAccessRequest, MemberChange,
-    MoveShardRequest, PutMigrationRequest, RevokeKeyRequest, RotateKeyRequest,
-    SetNexusCallersRequest, SetTaskQueueLimitsRequest, SplitShardRequest, UpgradeAction,
-    UpgradeClusterRequest,
+    AbortSplitRequest, ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest,
+    EnforceAccessRequest, MemberChange, MoveShardRequest, PutMigrationRequest, RevokeKeyRequest,
+    RotateKeyRequest, SetNexusCallersRequest, SetTaskQueueLimitsRequest, SplitShardRequest,
+    UpgradeAction, UpgradeClusterRequest,
 };
 use mainstay_api::temporal::nexus::v1::endpoint_target::Variant;
 use mainstay_api::temporal::operatorservice::v1::{
@@ -116,6 +116,9 @@ fn of_cluster(request: &dyn Any) -> Option<Subject> {
         ));
     }
     if let Some(SplitShardRequest { shard, .. }) = request.downcast_ref() {
+        return Some(Subject::new(format!("shard {shard}"), ""));
+    }
+    if let Some(AbortSplitRequest { shard, .. }) = request.downcast_ref() {
         return Some(Subject::new(format!("shard {shard}"), ""));
     }
     let action = match request.downcast_ref::<UpgradeClusterRequest>()?.action() {

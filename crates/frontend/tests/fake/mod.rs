@@ -682,6 +682,13 @@ impl Service for Fake {
         Ok(Default::default())
     }
 
+    async fn abort_split(
+        &self,
+        _: mainstay_api::admin::AbortSplitRequest,
+    ) -> Result<mainstay_api::admin::AbortSplitResponse, Error> {
+        Ok(Default::default())
+    }
+
     async fn move_shard(
         &self,
         _: mainstay_api::admin::MoveShardRequest,

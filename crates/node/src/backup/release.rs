@@ -6,7 +6,7 @@ use mainstay_api::admin::{DueWork, MissedActions, ReleaseClusterRequest, Release
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Empty, FireTimers};
 use mainstay_api::peer::{self, call};
-use mainstay_api::record::{TimerRow, split_record::Phase, timer_row::Kind};
+use mainstay_api::record::{TimerRow, timer_row::Kind};
 use mainstay_base::Knob;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -51,9 +51,10 @@ impl LeaderCall for CountDue {
             node.state().slots.placement(),
             node.state().serving(attempt.group),
         );
-        if placement.under_way().is_some_and(|split| {
-            split.phase() == Phase::Copying && serving.has_left_to(split.target)
-        }) {
+        if placement
+            .under_way()
+            .is_some_and(|split| !split.is_published() && serving.has_left_to(split.target))
+        {
             return Err(Error::Unavailable(format!(
                 "shard {} is handing slots over in a split; try again",
                 attempt.group

@@ -15,6 +15,7 @@ use crate::backup::archived_log::ReadLog;
 use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
 use crate::backup::write_barrier::BarrierCall;
+use crate::cluster::splits::verify;
 use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches::operations::FindResetPoint;
@@ -141,6 +142,7 @@ pub(crate) fn answer<R: Runtime>(
             at_once(Ok(()))
         }
         C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
+        C::ReadSlotDigest(asked) => at_once(verify::read_slot_digest(&node, &asked)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),
         C::ForgetPoller(forget) => {

@@ -7,6 +7,9 @@
 //! their shards. A member that leaves or lost its disk is replaced in every shard, but one that is only
 //! down keeps its replicas. What an operator decided stays while its nodes are members.
 //!
+//! The two shards of a split stay on the same nodes. While it runs, they only get the replicas that they lack, by a decision
+//! about the old shard that holds for both.
+//!
 //! The leaders of the shards carry the decisions out step by step ([`crate::cluster::replica_reconciler`]) and report.
 //! Only then comes the next decision, so that no more than one shard is copied at a time.
 
@@ -17,7 +20,7 @@ use mainstay_api::admin::{MoveShardRequest, MoveShardResponse};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutReplicas};
 use mainstay_api::record::{ClusterRecord, MemberRecord, ReplicasRecord, ShardReplicas};
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, features, sometimes};
 use mainstay_consensus::Members;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
@@ -65,7 +68,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             "decided"
         );
         // If this fails, the next look decides again.
-        let _decided = put_replicas(&node, replicas).await;
+        let _decided = put_for_both_halves(&node, replicas).await;
     }
 }
 
@@ -77,6 +80,7 @@ pub(crate) fn next_decision<R: Runtime>(node: &Node<R>) -> Option<ShardReplicas>
         record: &state.replica_assignments.now(),
         placement: &state.slots.placement(),
         replicas: node.replicas(),
+        level: node.level().now(),
     };
     seen.next()
 }
@@ -94,10 +98,24 @@ pub(crate) async fn decide_first<R: Runtime>(
     group: u32,
     members: &Members,
 ) -> Result<(), Error> {
-    if is_splitting(&node.state().slots.placement(), group) || members.voters.is_empty() {
+    let placement = node.state().slots.placement();
+    if is_pinned_by_split(&placement, node.level().now(), group) || members.voters.is_empty() {
         return Ok(());
     }
-    put_replicas(node, first(group, members.voters.iter().copied())).await
+    put_for_both_halves(node, first(group, members.voters.iter().copied())).await
+}
+
+/// Proposes a decision. If its shard is being split, it holds for the new shard too.
+async fn put_for_both_halves<R: Runtime>(
+    node: &Node<R>,
+    replicas: ShardReplicas,
+) -> Result<(), Error> {
+    let includes_split_target = is_splitting(&node.state().slots.placement(), replicas.group);
+    sometimes!(
+        includes_split_target,
+        "replica move: decided during a split"
+    );
+    put(node, replicas, includes_split_target).await
 }
 
 /// Proposes a decision, or the report that the last one was carried out.
@@ -105,12 +123,21 @@ pub(crate) async fn put_replicas<R: Runtime>(
     node: &Node<R>,
     replicas: ShardReplicas,
 ) -> Result<(), Error> {
+    put(node, replicas, false).await
+}
+
+async fn put<R: Runtime>(
+    node: &Node<R>,
+    replicas: ShardReplicas,
+    includes_split_target: bool,
+) -> Result<(), Error> {
     debug_assert!(
         !replicas.nodes.is_empty(),
         "a shard without replicas is lost"
     );
     let put = PutReplicas {
         replicas: Some(replicas),
+        includes_split_target,
     };
     let command = Command {
         op: Some(Op::PutReplicas(put)),
@@ -252,6 +279,15 @@ fn is_splitting(placement: &Placement, group: u32) -> bool {
         .is_some_and(|split| split.source == group || split.target == group)
 }
 
+/// Whether a split forbids even the decisions that keep a shard at its number of replicas. Its target follows its source.
+fn is_pinned_by_split(placement: &Placement, level: u32, group: u32) -> bool {
+    let is_source = placement
+        .under_way()
+        .is_some_and(|split| split.source == group);
+    let may_change = is_source && level >= features::REPLACEMENTS_DURING_SPLITS;
+    is_splitting(placement, group) && !may_change
+}
+
 pub(super) fn decision(
     group: u32,
     known: Option<&ShardReplicas>,
@@ -276,6 +312,8 @@ struct PlannerInput<'a> {
     placement: &'a Placement,
     /// Replicas of each shard.
     replicas: usize,
+    /// The cluster's feature level.
+    level: u32,
 }
 
 impl PlannerInput<'_> {
@@ -335,7 +373,7 @@ impl PlannerInput<'_> {
 
     /// Replaces a member that is gone for good.
     fn replace(&self, known: &ShardReplicas) -> Option<ShardReplicas> {
-        if is_splitting(self.placement, known.group) {
+        if is_pinned_by_split(self.placement, self.level, known.group) {
             return None;
         }
         let is_gone = |id: &u64| {
@@ -382,7 +420,9 @@ impl PlannerInput<'_> {
 
     /// Adds a replica to a shard that has too few.
     fn fill(&self, known: &ShardReplicas) -> Option<ShardReplicas> {
-        if known.nodes.len() >= self.replicas || is_splitting(self.placement, known.group) {
+        if known.nodes.len() >= self.replicas
+            || is_pinned_by_split(self.placement, self.level, known.group)
+        {
             return None;
         }
         let new = self.least_loaded(&known.nodes)?;
@@ -505,6 +545,7 @@ mod tests {
             record,
             placement: &placement,
             replicas: 3,
+            level: features::NEWEST,
         }
         .next()
     }
@@ -606,6 +647,7 @@ mod tests {
                 record: &record,
                 placement: &placement,
                 replicas: 3,
+                level: features::NEWEST,
             }
             .next();
             let Some(decided) = next else { break };

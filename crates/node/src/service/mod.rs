@@ -531,6 +531,12 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         request: mainstay_api::admin::SplitShardRequest,
     ) -> impl Future<Output = Result<mainstay_api::admin::SplitShardResponse, Error>> + Send;
 
+    /// Aborts the split of a shard, which keeps all its slots.
+    fn abort_split(
+        &self,
+        request: mainstay_api::admin::AbortSplitRequest,
+    ) -> impl Future<Output = Result<mainstay_api::admin::AbortSplitResponse, Error>> + Send;
+
     /// Moves a replica of a shard from one node to another.
     fn move_shard(
         &self,

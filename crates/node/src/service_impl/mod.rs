@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mainstay_api::admin::{
-    ChangeMemberRequest, ChangeMemberResponse, GetClusterStatusResponse, MoveShardRequest,
-    MoveShardResponse, ReleaseClusterRequest, ReleaseClusterResponse, SplitShardRequest,
-    SplitShardResponse, UpgradeAction,
+    AbortSplitRequest, AbortSplitResponse, ChangeMemberRequest, ChangeMemberResponse,
+    GetClusterStatusResponse, MoveShardRequest, MoveShardResponse, ReleaseClusterRequest,
+    ReleaseClusterResponse, SplitShardRequest, SplitShardResponse, UpgradeAction,
 };
 use mainstay_api::log::{
     ActivityTaskStarted, ChangeDeployment, Command, DeploymentChanged, InvalidInput, PutAccess,
@@ -575,6 +575,10 @@ impl<R: Runtime> Service for Node<R> {
 
     async fn split_shard(&self, request: SplitShardRequest) -> Result<SplitShardResponse, Error> {
         splits::decide_split(self, request.shard, "an operator asked for it".into()).await
+    }
+
+    async fn abort_split(&self, request: AbortSplitRequest) -> Result<AbortSplitResponse, Error> {
+        splits::abort::decide_abort(self, request.shard).await
     }
 
     async fn move_shard(&self, request: MoveShardRequest) -> Result<MoveShardResponse, Error> {

@@ -356,13 +356,12 @@ mod tests {
     fn lists_show_a_new_shard_when_its_replica_here_has_everything() {
         let state = NodeState::new(4, 2, 1, false, Arc::default());
         let split = SplitRecord {
-            reason: String::new(),
             source: 1,
             target: 3,
             from: 4_096,
             to: 8_192,
             phase: Phase::Served as i32,
-            voters: Vec::new(),
+            ..SplitRecord::default()
         };
         state.slots.applied(&SplitsRecord {
             shards: 2,

@@ -14,7 +14,7 @@ use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution, Workfl
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Failpoint, Live};
+use mainstay_base::{Failpoint, Live, features};
 use mainstay_consensus::Peers;
 use mainstay_node::service::{HistoryQuery, Namespace, WorkflowTask};
 use mainstay_node::{
@@ -30,7 +30,7 @@ pub(crate) const WAIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Host {
     id: u64,
-    log: Arc<MemoryLog>,
+    pub(crate) log: Arc<MemoryLog>,
     pub(crate) state: Arc<MemoryState>,
     pub(crate) damage: Damage,
     pub(crate) hidden: Hidden,
@@ -61,6 +61,8 @@ pub(crate) struct Cluster {
     founders: Vec<MemberRecord>,
     replicas: u32,
     row_takes: Duration,
+    /// The newest feature level that the nodes know.
+    level: u32,
     /// Of each node that was started, by id.
     peers: BTreeMap<u64, Peers<Rt>>,
 }
@@ -72,15 +74,20 @@ impl Cluster {
 
     /// `replicas`: how many each shard has.
     pub(crate) async fn with_replicas(size: u64, replicas: u32) -> Self {
-        Self::start(size, replicas, Duration::ZERO).await
+        Self::start(size, replicas, Duration::ZERO, features::NEWEST).await
     }
 
     /// `row_takes`: how long its stores take to write a row.
     pub(crate) async fn slow(size: u64, row_takes: Duration) -> Self {
-        Self::start(size, REPLICAS, row_takes).await
+        Self::start(size, REPLICAS, row_takes, features::NEWEST).await
     }
 
-    async fn start(size: u64, replicas: u32, row_takes: Duration) -> Self {
+    /// `level`: the newest feature level that its nodes know.
+    pub(crate) async fn at_level(size: u64, level: u32) -> Self {
+        Self::start(size, REPLICAS, Duration::ZERO, level).await
+    }
+
+    async fn start(size: u64, replicas: u32, row_takes: Duration, level: u32) -> Self {
         let mut hosts = Vec::new();
         let mut listeners = Vec::new();
         let mut founders = Vec::new();
@@ -99,6 +106,7 @@ impl Cluster {
             founders,
             replicas,
             row_takes,
+            level,
             peers: BTreeMap::new(),
         };
         let mut starting = Vec::new();
@@ -125,8 +133,10 @@ impl Cluster {
             peers.set_address(founder.node_id, founder.peer_address.clone());
         }
         let name = format!("node-{}", at + 1);
+        let level = Arc::new(FeatureLevel::knowing(self.level));
         let member = MemberRecord {
             name,
+            version: level.binary(),
             ..member(id, &host.address.to_string(), incarnation)
         };
         let clustering = ClusterContext {
@@ -153,6 +163,7 @@ impl Cluster {
             writes_back,
             failpoint,
             scaling,
+            level,
             ..Config::default()
         };
         async move {

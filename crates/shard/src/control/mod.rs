@@ -37,6 +37,13 @@ pub(crate) fn apply(
         Some(Op::PutMember(put)) => effects.extend(members::put(overlay, put)?),
         Some(Op::PutReplicas(put)) => effects.extend(replicas::put(overlay, put)?),
         Some(Op::PutSplit(put)) => effects.extend(splits::put(overlay, put)?),
+        Some(Op::CommitSplit(commit)) => {
+            outcome = splits::commit(overlay, commit)?.map(|changed| (empty(), changed))
+        }
+        Some(Op::AbortSplit(abort)) => {
+            outcome = splits::abort(overlay, abort)?.map(|changed| (empty(), changed))
+        }
+        Some(Op::UndoSplit(undo)) => is_serving_changed = serving.undo(overlay.keys.0, undo.target),
         Some(Op::ImportRows(import)) => effects.extend(moving::import(overlay, serving, import)?),
         Some(Op::DropSlots(dropped)) => moving::drop_some(overlay, serving, dropped)?,
         Some(Op::BeginArrival(begin)) => is_serving_changed = serving.begin(begin),

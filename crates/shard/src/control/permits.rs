@@ -62,6 +62,12 @@ pub(crate) fn fence(
             "the shard does not have all of its rows yet".into(),
         )));
     }
+    if serving.is_retired() {
+        // The caller heard of this shard during a freeze. It asks the split's source again, which has the slots.
+        return Ok(Err(Error::Unavailable(
+            "the split that made the shard was aborted".into(),
+        )));
+    }
     let key = overlay.keys.permit_fence(namespace_id, &command.task_queue);
     let (stored, wanted) = (
         overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default(),

@@ -27,15 +27,40 @@ pub(crate) fn put(
     let mut record = decode_or_default(WHAT, overlay.value(&key)?)?;
     let begins = put.replicas.as_ref().is_some_and(|new| !new.placed);
     let group = put.replicas.as_ref().map_or(0, |new| new.group);
-    // Who leads the old shard of a split has to have the new one, too.
-    if begins && splits::is_under_way(overlay, group)? {
+
+    // The leader of a split's source needs a replica of its target. So the two move together, or not at all.
+    let split = if begins {
+        splits::under_way(overlay, group)?
+    } else {
+        None
+    };
+    let moves_both = |split: &SplitRecord| put.includes_split_target && split.source == group;
+    if !split.as_ref().is_none_or(moves_both) || !change(&mut record, put) {
         return Ok(None);
     }
-    if !change(&mut record, put) {
-        return Ok(None);
+    if let Some(split) = split {
+        move_target_along(&mut record, &split);
     }
+
     overlay.put(key, record.encode_to_vec().into());
     Ok(Some(Effect::ReplicasChanged(Box::new(record))))
+}
+
+/// Repeats the last decision about a split's source for its target.
+fn move_target_along(record: &mut ReplicasRecord, split: &SplitRecord) {
+    let last_version = replicas_of(record, split.target).map_or(0, |known| known.version);
+    let replicas = replicas_of(record, split.source).map(|source| ShardReplicas {
+        group: split.target,
+        version: last_version + 1,
+        ..source.clone()
+    });
+
+    let put = PutReplicas {
+        replicas,
+        ..PutReplicas::default()
+    };
+    let is_changed = change(record, &put);
+    debug_assert!(is_changed, "the same decision was just accepted");
 }
 
 fn change(record: &mut ReplicasRecord, put: &PutReplicas) -> bool {
@@ -141,6 +166,7 @@ mod tests {
                 nodes,
                 ..ShardReplicas::default()
             }),
+            ..PutReplicas::default()
         }
     }
 
@@ -152,6 +178,7 @@ mod tests {
                 placed: true,
                 ..ShardReplicas::default()
             }),
+            ..PutReplicas::default()
         }
     }
 

@@ -5,9 +5,10 @@
 //! tries again.
 
 use mainstay_api::admin::ShardSlots;
-use mainstay_api::log::PutSplit;
+use mainstay_api::log::{AbortSplit, CommitSplit, PutSplit};
 use mainstay_api::record::{SplitRecord, SplitsRecord, split_record::Phase};
 use mainstay_base::SLOT_COUNT;
+use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 use prost::Message;
 
@@ -61,10 +62,7 @@ fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
         return false;
     };
     if at == record.splits.len() {
-        let one_at_a_time = record
-            .splits
-            .iter()
-            .all(|known| known.phase() == Phase::Done);
+        let one_at_a_time = record.splits.iter().all(SplitRecord::is_over);
         let is_new = split.phase() == Phase::Copying
             && split.from < split.to
             && split.to <= u32::from(SLOT_COUNT);
@@ -79,23 +77,88 @@ fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
         return false;
     };
     let is_same = (known.source, known.from, known.to) == (split.source, split.from, split.to);
-    if !is_same || split.phase <= known.phase {
+    let is_next = match (known.phase(), split.phase()) {
+        (Phase::Copying, Phase::Served | Phase::Done) => !known.is_abortable,
+        (Phase::Served, Phase::Done) | (Phase::Aborting, Phase::Aborted) => true,
+        _ => false,
+    };
+    if !is_same || !is_next {
         return false;
     }
     known.phase = split.phase;
     true
 }
 
-/// Whether a shard is being split, or is split off.
-pub(crate) fn is_under_way(overlay: &Overlay<'_>, group: u32) -> Result<bool, StorageError> {
-    let record: SplitsRecord = decode_or_default(WHAT, overlay.value(&overlay.keys.splits())?)?;
-    let under_way = record
+/// Decides that a split can only go forward. Its target acts on the copy as soon as it serves, so this comes first.
+pub(crate) fn commit(
+    overlay: &mut Overlay<'_>,
+    commit: &CommitSplit,
+) -> Result<Result<Vec<Effect>, Error>, StorageError> {
+    decide(overlay, commit.target, |split| {
+        if split.is_aborted() {
+            return Err(format!("the split of shard {} was aborted", split.source));
+        }
+
+        split.is_abortable = false;
+        Ok(())
+    })
+}
+
+/// Decides that a split is given up.
+pub(crate) fn abort(
+    overlay: &mut Overlay<'_>,
+    abort: &AbortSplit,
+) -> Result<Result<Vec<Effect>, Error>, StorageError> {
+    decide(overlay, abort.target, |split| {
+        if split.is_aborted() {
+            return Ok(());
+        }
+        if !split.is_abortable {
+            return Err(format!(
+                "the split of shard {} can only go forward: shard {} may serve its slots already",
+                split.source, split.target
+            ));
+        }
+
+        split.set_phase(Phase::Aborting);
+        split.is_abortable = false;
+        split.abort.clone_from(&abort.abort);
+        Ok(())
+    })
+}
+
+/// Changes the record of the split with this target, unless `change` says why that is refused.
+fn decide(
+    overlay: &mut Overlay<'_>,
+    target: u32,
+    change: impl FnOnce(&mut SplitRecord) -> Result<(), String>,
+) -> Result<Result<Vec<Effect>, Error>, StorageError> {
+    let key = overlay.keys.splits();
+    let mut record: SplitsRecord = decode_or_default(WHAT, overlay.value(&key)?)?;
+
+    let split = record
         .splits
-        .iter()
-        .filter(|split| split.phase() != Phase::Done);
-    Ok(under_way
-        .into_iter()
-        .any(|split| split.source == group || split.target == group))
+        .iter_mut()
+        .find(|split| split.target == target);
+    let changed = split
+        .ok_or_else(|| format!("no split makes a shard {target}"))
+        .and_then(change);
+    if let Err(refusal) = changed {
+        return Ok(Err(Error::FailedPrecondition(refusal)));
+    }
+
+    overlay.put(key, record.encode_to_vec().into());
+    Ok(Ok(vec![Effect::SplitsChanged(Box::new(record))]))
+}
+
+/// The split that is under way, if this shard is its source or its target.
+pub(crate) fn under_way(
+    overlay: &Overlay<'_>,
+    group: u32,
+) -> Result<Option<SplitRecord>, StorageError> {
+    let record: SplitsRecord = decode_or_default(WHAT, overlay.value(&overlay.keys.splits())?)?;
+    let mut unfinished = record.splits.into_iter().filter(|split| !split.is_over());
+    Ok(unfinished.find(|split| split.source == group || split.target == group))
 }
 
 impl Shard {
@@ -128,11 +191,7 @@ impl Placement {
         );
         let first = |slot: u16| 1 + u32::from(slot) * shards / u32::from(SLOT_COUNT);
         let mut groups: Vec<u32> = (0..SLOT_COUNT).map(first).collect();
-        for split in record
-            .splits
-            .iter()
-            .filter(|split| split.phase() >= Phase::Served)
-        {
+        for split in record.splits.iter().filter(|split| split.is_published()) {
             for group in groups
                 .get_mut(split.from as usize..split.to as usize)
                 .unwrap_or_default()
@@ -191,7 +250,7 @@ impl Placement {
         self.shards
     }
 
-    /// Shards that exist, also one that serves nothing yet.
+    /// Shards that exist, also one that serves nothing yet, and those of aborted splits.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards + self.splits.len() as u32
@@ -200,13 +259,13 @@ impl Placement {
     /// The groups that serve slots.
     #[must_use]
     pub fn serving(&self) -> Vec<u32> {
-        let arriving = |group: &u32| {
+        let has_no_slots = |group: &u32| {
             self.splits
                 .iter()
-                .any(|split| split.target == *group && split.phase() == Phase::Copying)
+                .any(|split| split.target == *group && !split.is_published())
         };
         (1..=self.shards())
-            .filter(|group| !arriving(group))
+            .filter(|group| !has_no_slots(group))
             .collect()
     }
 
@@ -219,9 +278,7 @@ impl Placement {
     /// The split that is under way. Meanwhile two shards may have rows of the same slots.
     #[must_use]
     pub fn under_way(&self) -> Option<&SplitRecord> {
-        self.splits
-            .iter()
-            .find(|split| split.phase() != Phase::Done)
+        self.splits.iter().find(|split| !split.is_over())
     }
 
     /// The ranges of slots, in order.
@@ -244,6 +301,13 @@ impl Placement {
     /// # Errors
     /// A sentence that says why it cannot be split.
     pub fn half_of(&self, shard: u32) -> Result<(u32, u32), String> {
+        let is_retired = |split: &SplitRecord| split.target == shard && split.is_aborted();
+        if self.splits.iter().any(is_retired) {
+            return Err(format!(
+                "shard {shard} has no slots, since the split that made it was aborted"
+            ));
+        }
+
         let Some(range) = self.ranges.iter().find(|range| range.group == shard) else {
             return Err(format!(
                 "there is no shard {shard}; the shards are 1 to {}",
@@ -275,13 +339,13 @@ mod tests {
     fn split(source: u32, target: u32, slots: (u32, u32), phase: Phase) -> PutSplit {
         let (from, to) = slots;
         let split = SplitRecord {
-            reason: String::new(),
             source,
             target,
             from,
             to,
             phase: phase as i32,
             voters: vec![SplitVoter::default()],
+            ..SplitRecord::default()
         };
         PutSplit {
             split: Some(split),
@@ -355,13 +419,12 @@ mod tests {
                 break;
             };
             let split = SplitRecord {
-                reason: String::new(),
                 source: widest.group,
                 target,
                 from,
                 to,
                 phase: 3,
-                voters: Vec::new(),
+                ..SplitRecord::default()
             };
             record.splits.push(split);
         }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::log::{self, Command, Entry, Reply, TaskToken, command::Op, reply};
+use mainstay_api::operations::OpSpec;
+use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{
     NamespaceRecord, SlotsLeft, SplitRecord, SplitVoter, SplitsRecord, TaskRow, TimerRow,
     VisibilityRecord,
@@ -17,7 +19,10 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::{Prng, Slot};
 use mainstay_engine::{EntityKey, Error};
-use mainstay_shard::{ListSpace, Placement, Shard, slot_of_row, slot_of_task, slot_of_timer};
+use mainstay_shard::{
+    DigestGeneration, ListSpace, Placement, RecoveredShard, Shard, SplitError, reconcile_splits,
+    slot_of_row, slot_of_task, slot_of_timer,
+};
 use mainstay_storage::{MemoryState, StateView};
 use prost::Message;
 
@@ -56,7 +61,7 @@ impl Host {
             now_ns,
             seed_low: index,
             seed_high: u64::from(self.number),
-            version: 1,
+            version: OpSpec::of(op.op.as_ref()).level,
             command: Some(op),
             ..Entry::default()
         };
@@ -67,6 +72,21 @@ impl Host {
             .expect("applies")
             .remove(0)
             .reply
+    }
+
+    /// A replica whose log ends after so many entries.
+    fn recovered_at(&self, count: usize) -> (Self, RecoveredShard) {
+        let mut host = Self::new(self.number);
+        host.log = self.log[..count].to_vec();
+        let mark = Bytes::from_static(b"mark");
+        host.shard.apply(&host.log, mark).expect("applies");
+
+        let recovered = RecoveredShard {
+            shard: Shard::new(self.number, host.store.clone()),
+            applied: count as u64,
+            end_ns: host.shard.now().expect("reads"),
+        };
+        (host, recovered)
     }
 
     /// Rows by keys without the shard's number, of the spaces that are split.
@@ -456,13 +476,13 @@ impl World {
     fn begin(&mut self) -> SplitRecord {
         let (from, to) = self.placement.half_of(SOURCE).expect("can be split");
         SplitRecord {
-            reason: String::new(),
             source: SOURCE,
             target: TARGET,
             from,
             to,
             phase: 1,
             voters: vec![SplitVoter::default()],
+            ..SplitRecord::default()
         }
     }
 
@@ -735,4 +755,293 @@ fn nothing_is_lost_or_done_twice_while_commands_go_on() {
         (0..200).for_each(|_| world.step());
         world.check();
     }
+}
+
+/// Begins a digest of a split's slots, and scans for it.
+fn digest_after_scan(shard: &Shard, split: &SplitRecord, session: u64) -> DigestGeneration {
+    let generation = DigestGeneration {
+        session,
+        installs: 0,
+    };
+    let ticket = shard.begin_slot_digest((split.from, split.to), generation);
+    let ticket = ticket.expect("they are slots").expect("it is new");
+
+    assert_eq!(shard.slot_digest(generation), None, "nothing is read yet");
+    shard.scan_for_slot_digest(ticket).expect("scans");
+    generation
+}
+
+#[test]
+fn digest_that_follows_writes_is_that_of_a_scan_and_of_the_complete_copy() {
+    let mut world = World::new(2);
+    (0..200).for_each(|_| world.step());
+    let split = world.begin();
+    let begin = Op::BeginArrival(log::BeginArrival { session: 1 });
+    world.at(TARGET, begin).expect("begins");
+    let mut number = 0;
+    world.copy_all(&split, 1, &mut number);
+
+    let generation = digest_after_scan(&world.hosts[&SOURCE].shard, &split, 1);
+    digest_after_scan(&world.hosts[&TARGET].shard, &split, 1);
+    let digest = |world: &World, group| world.hosts[&group].shard.slot_digest(generation);
+    (0..200).for_each(|_| world.step());
+    world.hold(&split);
+    let frozen = digest(&world, SOURCE).expect("is scanned");
+    assert_ne!(digest(&world, TARGET), Some(frozen), "changes are missing");
+
+    // The other slots go on.
+    (0..50).for_each(|_| world.step());
+    world.copy_all(&split, 1, &mut number);
+    assert_eq!(digest(&world, SOURCE), Some(frozen));
+    assert_eq!(digest(&world, TARGET), Some(frozen));
+
+    let source = &world.hosts[&SOURCE].shard;
+    let next_generation = digest_after_scan(source, &split, 2);
+    assert_eq!(source.slot_digest(next_generation), Some(frozen));
+    assert_eq!(source.slot_digest(generation), None, "it has ended");
+}
+
+fn undo() -> Op {
+    Op::UndoSplit(log::UndoSplit { target: TARGET })
+}
+
+fn drop_copy(world: &mut World) {
+    let has_dropped = |world: &World| {
+        let serving = world.hosts[&TARGET].shard.serving().expect("reads");
+        serving.has_dropped(TARGET)
+    };
+    while !has_dropped(world) {
+        let some_rows = log::DropSlots {
+            target: TARGET,
+            rows_max: 50,
+        };
+        world.at(TARGET, Op::DropSlots(some_rows)).expect("drops");
+    }
+}
+
+#[test]
+fn after_an_abort_the_source_serves_all_slots_whatever_comes_late() {
+    let mut world = World::new(3);
+    (0..200).for_each(|_| world.step());
+    let split = world.begin();
+    let begin = |session| Op::BeginArrival(log::BeginArrival { session });
+    world.at(TARGET, begin(1)).expect("begins");
+    world.hold(&split);
+    world.copy_all(&split, 1, &mut 0);
+    (0..50).for_each(|_| world.step());
+
+    world.at(SOURCE, undo()).expect("is kept");
+    world.at(TARGET, undo()).expect("is kept");
+
+    // A leader that has not heard of the abort goes through all steps.
+    world.at(TARGET, begin(2)).expect("is refused");
+    world.hold(&split);
+    world.copy_all(&split, 2, &mut 0);
+    world.end(2);
+    drop_copy(&mut world);
+
+    let serving = |group| world.hosts[&group].shard.serving().expect("reads");
+    assert!(serving(SOURCE).serves_all());
+    assert!(!serving(TARGET).has_arrived() && !serving(TARGET).serves(split.from as u16));
+    assert_eq!(world.hosts[&TARGET].rows(), BTreeMap::new());
+    (0..200).for_each(|_| world.step());
+    world.check();
+}
+
+/// The entries of the metadata group about the split of a single shard.
+struct Decisions {
+    host: Host,
+    split: SplitRecord,
+}
+
+impl Decisions {
+    fn begin(split: &SplitRecord) -> Self {
+        let mut decisions = Self {
+            host: Host::new(0),
+            split: SplitRecord {
+                is_abortable: true,
+                ..split.clone()
+            },
+        };
+        decisions.put(Phase::Copying);
+        decisions
+    }
+
+    fn propose(&mut self, op: Op) -> Result<Reply, Error> {
+        let command = Command {
+            op: Some(op),
+            ..Command::default()
+        };
+        self.host.apply(SECOND, command)
+    }
+
+    /// Returns the phase that the split has afterwards.
+    fn put(&mut self, phase: Phase) -> Phase {
+        let split = SplitRecord {
+            phase: phase as i32,
+            ..self.split.clone()
+        };
+        let put = log::PutSplit {
+            split: Some(split),
+            shards: 1,
+        };
+        self.propose(Op::PutSplit(put)).expect("is kept");
+        self.host.shard.splits().expect("reads").splits[0].phase()
+    }
+
+    fn commit(&mut self) -> Result<Reply, Error> {
+        self.propose(Op::CommitSplit(log::CommitSplit { target: TARGET }))
+    }
+
+    fn abort(&mut self) -> Result<Reply, Error> {
+        self.propose(Op::AbortSplit(log::AbortSplit {
+            target: TARGET,
+            abort: None,
+        }))
+    }
+}
+
+#[test]
+fn of_commit_and_abort_only_the_first_succeeds() {
+    let split = World::new(1).begin();
+
+    let mut committed = Decisions::begin(&split);
+    assert_eq!(committed.put(Phase::Served), Phase::Copying, "too early");
+    committed.commit().expect("is first");
+    committed.commit().expect("can be repeated");
+    assert_eq!(committed.put(Phase::Copying), Phase::Copying);
+    committed.abort().expect_err("is too late");
+    assert_eq!(committed.put(Phase::Aborted), Phase::Copying);
+    assert_eq!(committed.put(Phase::Served), Phase::Served);
+
+    let mut aborted = Decisions::begin(&split);
+    aborted.abort().expect("is first");
+    aborted.abort().expect("can be repeated");
+    aborted.commit().expect_err("is too late");
+    assert_eq!(aborted.put(Phase::Served), Phase::Aborting);
+    assert_eq!(aborted.put(Phase::Aborted), Phase::Aborted);
+    assert_eq!(aborted.put(Phase::Done), Phase::Aborted);
+}
+
+/// Lets the logs of metadata group, source and target end at every combination of their entries since the split began. Each
+/// workflow must then be whole in the one shard that serves it. Returns the phases that the split was brought to.
+fn recover_everywhere(world: &World, decisions: &Decisions, split_from: usize) -> Vec<Phase> {
+    let (source, target) = (&world.hosts[&SOURCE], &world.hosts[&TARGET]);
+    let entity_rows = |host: &Host| host.rows().into_iter().filter(|(key, _)| key[0] == 1);
+    let expected = BTreeMap::from_iter(entity_rows(&source.recovered_at(split_from).0));
+
+    let mut ends = Vec::new();
+    for metadata_end in 0..=decisions.host.log.len() {
+        for source_end in split_from..=source.log.len() {
+            ends.extend((0..=target.log.len()).map(|end| (metadata_end, source_end, end)));
+        }
+    }
+
+    let mut phases = Vec::new();
+    for ends @ (metadata_end, source_end, target_end) in ends {
+        let (source, recovered_source) = source.recovered_at(source_end);
+        let mut groups = vec![
+            decisions.host.recovered_at(metadata_end).1,
+            recovered_source,
+        ];
+        let mut has_arrived = false;
+        if metadata_end > 0 {
+            let (target, recovered_target) = target.recovered_at(target_end);
+            has_arrived = target.shard.serving().expect("reads").has_arrived();
+            groups.push(recovered_target);
+        }
+        let source_slots = source.shard.serving().expect("reads");
+
+        let reconciled = reconcile_splits(&mut groups, 1);
+
+        if source_slots.has_begun_to_drop(TARGET) && !has_arrived {
+            let lost = SplitError::RowsLost {
+                source: SOURCE,
+                target: TARGET,
+            };
+            assert_eq!(reconciled.expect_err("rows are lost"), lost, "{ends:?}");
+            continue;
+        }
+        let placement = reconciled.expect("reconciles").placement;
+        phases.extend(placement.splits().first().map(SplitRecord::phase));
+
+        let mut found = BTreeMap::new();
+        for group in placement.serving() {
+            let shard = &groups[group as usize].shard;
+            let serving = shard.serving().expect("reads");
+            let (store, from, to, _) = shard.range();
+            let visit = &mut |key: &[u8], value: &[u8]| {
+                if key[4] == 1 {
+                    let slot = u16::from_be_bytes([key[5], key[6]]);
+                    let is_own = placement.group_of(slot) == group;
+                    assert_eq!(serving.serves(slot), is_own, "{ends:?}");
+                    found.extend(is_own.then(|| (key[4..].to_vec(), value.to_vec())));
+                }
+                true
+            };
+            store.scan(&from, &to, visit).expect("scans");
+        }
+        assert!(found == expected, "{ends:?}");
+    }
+
+    phases.sort();
+    phases.dedup();
+    phases
+}
+
+/// A world whose slots are frozen and copied, and the length of the source's log before that.
+fn copied_world() -> (World, SplitRecord, usize) {
+    let mut world = World::new(4);
+    (0..40).for_each(|_| world.step());
+    let split_from = world.hosts[&SOURCE].log.len();
+
+    let split = world.begin();
+    let begin = Op::BeginArrival(log::BeginArrival { session: 1 });
+    world.at(TARGET, begin).expect("begins");
+    world.hold(&split);
+    world.copy_all(&split, 1, &mut 0);
+    (world, split, split_from)
+}
+
+#[test]
+fn recovery_works_wherever_the_logs_of_a_split_end() {
+    let (mut world, split, split_from) = copied_world();
+    let mut decisions = Decisions::begin(&split);
+    decisions.commit().expect("is first");
+    world.end(1);
+    decisions.put(Phase::Served);
+    for rows_max in [5, 10_000] {
+        let some_rows = log::DropSlots {
+            target: TARGET,
+            rows_max,
+        };
+        world.at(SOURCE, Op::DropSlots(some_rows)).expect("drops");
+    }
+    decisions.put(Phase::Done);
+
+    let phases = recover_everywhere(&world, &decisions, split_from);
+
+    assert_eq!(phases, [Phase::Copying, Phase::Served, Phase::Done]);
+}
+
+#[test]
+fn recovery_works_wherever_the_logs_of_an_aborted_split_end() {
+    let (mut world, split, split_from) = copied_world();
+    let mut decisions = Decisions::begin(&split);
+    decisions.abort().expect("is first");
+    world.at(SOURCE, undo()).expect("is kept");
+    world.at(TARGET, undo()).expect("is kept");
+    drop_copy(&mut world);
+    decisions.put(Phase::Aborted);
+
+    let phases = recover_everywhere(&world, &decisions, split_from);
+
+    // Where nothing is left of the abort, a freeze is completed.
+    let expected = [
+        Phase::Copying,
+        Phase::Served,
+        Phase::Aborting,
+        Phase::Aborted,
+    ];
+    assert_eq!(phases, expected);
 }

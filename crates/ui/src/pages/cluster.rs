@@ -221,15 +221,16 @@ impl<'a> Map<'a> {
     /// Why shards were split, newest first, and why each was last moved.
     fn decisions(&self) -> Markup {
         let splits = self.status.splits.iter().rev().map(|split| {
-            let what = if split.phase() == Phase::Done {
-                "Split"
-            } else {
-                "Splitting"
+            let what = match split.phase() {
+                Phase::Done => "Split",
+                Phase::Aborting | Phase::Aborted => "Aborted split",
+                Phase::Unspecified | Phase::Copying | Phase::Served => "Splitting",
             };
+            let abort_reason = split.abort.as_ref().map(|abort| &abort.reason);
             (
                 split.source,
                 format!("{what} into shard {}", split.target),
-                &split.reason,
+                abort_reason.unwrap_or(&split.reason),
             )
         });
         let moves = self

@@ -1,6 +1,6 @@
 //! Splits shards, and takes work from busy nodes, without an operator. The metadata group's leader decides, one change at a time.
 //!
-//! Splits cannot be undone, so each trigger must hold in every sample for minutes. A new leader begins to wait anew.
+//! Shards are never merged, so each trigger must hold in every sample for minutes. A new leader begins to wait anew.
 
 mod load_moves;
 mod observation;

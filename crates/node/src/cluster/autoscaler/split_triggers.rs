@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use mainstay_api::admin::ShardLoad;
+use mainstay_api::record::SplitRecord;
 use mainstay_base::Knob;
+use mainstay_shard::SPLITS_MAX;
 
 use super::observation::{Observation, Report};
 use super::{Change, Trigger};
@@ -16,6 +18,8 @@ const BUSY_FROM: Knob<f64> = Knob::new("autoscaler: a shard is busy from", 0.6, 
 const CPU_MAX: f64 = 0.75;
 /// A split helps if it moves such a part. One workflow with more than half of the whole puts it outside.
 const EVEN: Range<f64> = 0.25..0.75;
+/// After so many of a shard's splits in a row have aborted themselves, the next one is left to an operator.
+const ABORTS_MAX: usize = 3;
 
 pub(super) fn all(seen: &Observation<'_>) -> Vec<(Trigger, Change)> {
     let led = seen.reports().flat_map(|node| {
@@ -41,10 +45,10 @@ fn for_nodes(seen: &Observation<'_>) -> Option<(Trigger, Change)> {
         members
             .filter(|member| member.alive && !member.leaving)
             .count() as u32,
-        seen.placement.shards(),
+        seen.placement.serving().len() as u32,
     );
     let wanted = Scaling::shards_for_nodes(nodes, seen.status.replicas_per_shard);
-    let shard = (1..=shards)
+    let shard = (1..=seen.placement.shards())
         .max_by_key(|shard| (seen.placement.slots_of(*shard).len(), Reverse(*shard)))?;
     let reason = format!("{nodes} nodes need {wanted} shards, and had {shards}");
     (shards < wanted).then_some((
@@ -90,11 +94,14 @@ fn for_shard(
 
 /// What keeps a shard from being split until an operator acts.
 pub(super) fn obstacle(seen: &Observation<'_>, shard: u32) -> Option<String> {
-    if seen.placement.shards() >= seen.scaling.shards_max {
+    if seen.placement.serving().len() as u32 >= seen.scaling.shards_max {
         return Some(format!(
             "automatic splits stop at {} shards",
             seen.scaling.shards_max
         ));
+    }
+    if let Some(aborts) = earlier_aborts(seen.placement.splits(), shard) {
+        return Some(aborts);
     }
     let is_full = |node: &Report<'_>| {
         node.replica(shard)
@@ -105,4 +112,68 @@ pub(super) fn obstacle(seen: &Observation<'_>, shard: u32) -> Option<String> {
         .any(|node| is_full(&node))
         .then(|| "a disk lacks room for twice its size".to_owned());
     seen.placement.half_of(shard).err().or(full)
+}
+
+/// Why aborted splits keep a shard from being split automatically. Each of them leaves an empty shard behind.
+fn earlier_aborts(splits: &[SplitRecord], shard: u32) -> Option<String> {
+    if splits.len() >= SPLITS_MAX as usize {
+        return Some(format!(
+            "a cluster can have {SPLITS_MAX} splits, aborted ones included"
+        ));
+    }
+
+    let newest_first = splits.iter().rev().filter(|split| split.source == shard);
+    let aborted = Vec::from_iter(newest_first.take_while(|split| split.is_aborted()));
+    let last_abort = aborted.first()?.abort.as_ref();
+    let by_operator = last_abort.is_some_and(|abort| abort.by_operator);
+
+    let cause = if by_operator {
+        "an operator aborted its last split".to_owned()
+    } else if aborted.len() >= ABORTS_MAX {
+        format!("its last {} splits were aborted", aborted.len())
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{cause}; `mainstay cluster split-shard {shard}` tries again"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstay_api::record::SplitAbort;
+    use mainstay_api::record::split_record::Phase;
+
+    use super::*;
+
+    fn split(source: u32, phase: Phase, by_operator: bool) -> SplitRecord {
+        SplitRecord {
+            source,
+            phase: phase as i32,
+            abort: (phase == Phase::Aborted).then(|| SplitAbort {
+                by_operator,
+                ..SplitAbort::default()
+            }),
+            ..SplitRecord::default()
+        }
+    }
+
+    #[test]
+    fn a_split_that_timed_out_is_tried_three_times_and_one_that_an_operator_aborted_is_not() {
+        let timed_out = vec![split(1, Phase::Aborted, false); 3];
+        assert_eq!(earlier_aborts(&timed_out[..2], 1), None);
+        assert_eq!(earlier_aborts(&timed_out, 2), None);
+        let obstacle = earlier_aborts(&timed_out, 1).expect("three are enough");
+        assert!(
+            obstacle.contains("last 3 splits were aborted"),
+            "{obstacle}"
+        );
+
+        let mut splits = vec![split(1, Phase::Aborted, true)];
+        let obstacle = earlier_aborts(&splits, 1).expect("the operator is obeyed");
+        assert!(obstacle.contains("cluster split-shard 1"), "{obstacle}");
+
+        splits.push(split(1, Phase::Done, false));
+        assert_eq!(earlier_aborts(&splits, 1), None);
+    }
 }

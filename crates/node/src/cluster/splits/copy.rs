@@ -1,6 +1,7 @@
 //! Copies the rows of a split to its new shard, and hands their slots over.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{BeginArrival, EndArrival, HoldSlots, ImportRows, ImportedRow};
@@ -8,11 +9,12 @@ use mainstay_api::record::{SlotsLeft, SplitRecord};
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Leadership;
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use mainstay_shard::{ChangeTracker, ServedSlots, Shard};
 use mainstay_storage::StorageError;
 
-use super::{LOOK_EVERY, command};
+use super::verify::Verifier;
+use super::{LOOK_EVERY, abort, command};
 use crate::groups::UnchangedReplica;
 use crate::node::Node;
 use crate::routing::propose::{self, Proposal};
@@ -75,24 +77,19 @@ pub(super) async fn move_slots<R: Runtime>(
     // Tracking ends here. The other slots go on writing, and must not make a frozen split begin again.
     let last_keys = changes.and_then(|changes| changes.take());
     session.await_verdicts().await?;
-    sometimes!(
-        last_keys.is_none(),
-        "split: all rows compared during the freeze"
-    );
+    let compares_all = last_keys.is_none();
+    sometimes!(compares_all, "split: all rows compared during the freeze");
     let last_rows = match last_keys {
         Some(keys) => session.copy_keys(keys).await?,
-        None => session.copy_all(None).await?,
+        None => session.copy_all_frozen().await?,
     };
     sometimes!(
         last_rows > 0,
         "split: changed rows copied during the freeze"
     );
     session.ensure_imported().await?;
-    debug_assert_ne!(
-        session.has_differences(),
-        Some(true),
-        "a row has changed whose key was not tracked"
-    );
+    session.verify(compares_all).await?;
+    abort::commit(node, split).await?;
     let end = EndArrival {
         session: session.id,
         now_ns: source.now().map_err(unreadable)?,
@@ -122,7 +119,15 @@ fn highest_sequence_index(source: &Shard) -> Result<u64, StorageError> {
     Ok(source.serving()?.sequence_base() + groups::applied_position(source.applied())?)
 }
 
-impl<R: Runtime> Session<'_, R> {
+impl<'a, R: Runtime> Session<'a, R> {
+    fn verifier(&self) -> Verifier<'a, R> {
+        Verifier {
+            node: self.node,
+            split: self.split,
+            session: self.id,
+        }
+    }
+
     fn slots(&self) -> (u32, u32) {
         (self.split.from, self.split.to)
     }
@@ -211,6 +216,12 @@ impl<R: Runtime> Session<'_, R> {
             return Err(Error::Moved);
         }
         sometimes!("split: slots frozen");
+        tracing::info!(
+            component = "splits",
+            "shard-id" = source,
+            target,
+            "the slots are frozen"
+        );
         Ok(())
     }
 
@@ -230,6 +241,7 @@ impl<R: Runtime> Session<'_, R> {
     /// Copies while the slots are served, until few rows are left.
     async fn copy_ahead(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
         self.copy_all(Some(changes)).await?;
+        self.await_scans(changes).await?;
         // Also before the freeze, since a verdict may have to wait for a node that is down.
         self.await_verdicts().await?;
         for _ in 0..ROUNDS_MAX {
@@ -238,6 +250,47 @@ impl<R: Runtime> Session<'_, R> {
             }
         }
         Ok(())
+    }
+
+    /// Waits until the replicas have digests of their rows. The changes are copied meanwhile, or they would become too many.
+    async fn await_scans(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
+        let node = self.node;
+        let verifier = self.verifier();
+        let mut scans = pin!(verifier.await_scans());
+
+        let next_look = || R::Instant::now() + LOOK_EVERY.get();
+        while node.within(next_look(), &mut scans).await.is_none() {
+            self.ensure_leads()?;
+            self.copy_changes(changes).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares all rows while calls wait. The replicas scan theirs at the same time, to keep the freeze short.
+    async fn copy_all_frozen(&mut self) -> Result<usize, Error> {
+        let verifier = self.verifier();
+        let scans = async {
+            verifier.await_scans().await;
+            std::future::pending().await
+        };
+
+        match select2(self.copy_all(None), scans).await {
+            Select2::First(count) | Select2::Second(count) => count,
+        }
+    }
+
+    /// Fails unless the copy has the rows of a majority of the source's replicas.
+    async fn verify(&self, has_compared_all: bool) -> Result<(), Error> {
+        let verifier = self.verifier();
+        let mut verified = pin!(verifier.verify(has_compared_all));
+
+        loop {
+            self.ensure_leads()?;
+            let next_look = R::Instant::now() + LOOK_EVERY.get();
+            if let Some(verified) = self.node.within(next_look, &mut verified).await {
+                return verified;
+            }
+        }
     }
 
     /// Compares all rows once, and sends those that differ. Returns their number.
@@ -298,20 +351,5 @@ impl<R: Runtime> Session<'_, R> {
             self.import(rows).await?;
         }
         Ok(count)
-    }
-
-    /// By a full comparison. None if a replica cannot be read.
-    fn has_differences(&self) -> Option<bool> {
-        self.node.group(self.split.target).ok()?.installs()?;
-        let (source, target) = (
-            self.node.shard(self.split.source).ok()?,
-            self.node.shard(self.split.target).ok()?,
-        );
-        let (mut next, mut count) = (Some(Vec::new()), 0);
-        while let Some(position) = next {
-            let found = source.differences(target, self.slots(), &position).ok()?;
-            (next, count) = (found.next, count + found.exact);
-        }
-        Some(count > 0)
     }
 }

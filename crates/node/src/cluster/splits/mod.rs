@@ -5,17 +5,21 @@
 //!
 //! 1. Copy all rows, and then those that changed meanwhile, until they are few.
 //! 2. Freeze the slots at the source. From here on calls for them wait.
-//! 3. Copy the last changes.
-//! 4. Let the target serve the slots.
-//! 5. Change the table of slots, which sends the calls to the target.
-//! 6. Delete the source's rows, after a while, because lists may still read by the old table.
+//! 3. Copy the last changes, and compare the copy with a majority of the source's replicas ([`verify`]).
+//! 4. Commit the split in the metadata group. Until then it can be aborted ([`abort`]).
+//! 5. Let the target serve the slots.
+//! 6. Change the table of slots, which sends the calls to the target.
+//! 7. Delete the source's rows, after a while, because lists may still read by the old table.
 //!
 //! Only one leader copies at a time: the target's log names the session that may copy, and refuses others.
 
+pub(crate) mod abort;
 mod copy;
+pub(crate) mod verify;
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use mainstay_api::admin::SplitShardResponse;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, DropSlots, PutSplit};
@@ -23,9 +27,8 @@ use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{SplitRecord, SplitVoter};
 use mainstay_base::{Knob, features, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
-use mainstay_shard::METADATA_GROUP;
-use mainstay_shard::replicas_of;
+use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use mainstay_shard::{METADATA_GROUP, SPLITS_MAX, replicas_of};
 
 use crate::cluster::replica_planner;
 use crate::node::Node;
@@ -55,6 +58,11 @@ const DROPPED_TOGETHER: Knob<u32> = Knob::new("split: rows dropped by an entry",
 
 /// Carries splits out until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
+    join(lead_splits(&node), abort::limit_freezes(&node)).await;
+}
+
+/// Takes the steps of each split whose source this node leads.
+async fn lead_splits<R: Runtime>(node: &Node<R>) {
     // The target of the last split that this node saw served, and since when. Followers note it too, or each change of leaders would
     // delay the end of the split, and with it moves and removals.
     let mut served: Option<(u32, R::Instant)> = None;
@@ -69,19 +77,27 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             served.get_or_insert_with(|| (split.target, R::Instant::now()));
         }
         let mut rest = LOOK_EVERY.get();
-        // A release must find each schedule in one shard, so a held cluster only ends a freeze.
+        // A release must find each schedule in one shard, so a held cluster only ends a freeze or carries out an abort.
         let is_held = node.state().restored.is_held()
+            && !split.is_aborted()
             && !node.state().serving(split.source).has_left_to(split.target);
         if node.state().leads(split.source)
             && !is_held
-            && let Err(error) = go_on_with(&node, &split, served.map(|(_, since)| since)).await
+            && let Err(error) = go_on_with(node, &split, served.map(|(_, since)| since)).await
         {
             let (shard, target) = (split.source, split.target);
             tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
             sometimes!("split: attempt failed");
             rest = RETRY_AFTER.get();
         }
-        node.sleep(rest).await;
+
+        // Calls may be waiting for the end of a freeze, so an abort is carried out at once.
+        if split.is_aborted() {
+            node.sleep(rest).await;
+        } else {
+            node.sleep_or_wake(rest, abort::aborted(node, split.target))
+                .await;
+        }
     }
 }
 
@@ -124,6 +140,11 @@ pub(crate) async fn decide_split<R: Runtime>(
         Ok(half) => half,
         Err(reason) => return refused(reason),
     };
+    if placement.splits().len() >= SPLITS_MAX as usize {
+        return refused(format!(
+            "a cluster can have {SPLITS_MAX} splits, aborted ones included, and this one has had them"
+        ));
+    }
     if replica_planner::is_undecided(node, shard) {
         return refused(format!(
             "which nodes have replicas of shard {shard} is about to be decided; try again in a moment"
@@ -139,6 +160,8 @@ pub(crate) async fn decide_split<R: Runtime>(
         phase: Phase::Copying as i32,
         voters,
         reason,
+        is_abortable: node.level().now() >= features::ABORTABLE_SPLITS,
+        abort: None,
     };
     let shards = placement.first_shards();
     propose::propose(
@@ -203,9 +226,17 @@ async fn go_on_with<R: Runtime>(
     split: &SplitRecord,
     served_since: Option<R::Instant>,
 ) -> Result<(), Error> {
+    if split.is_aborted() {
+        return abort::undo(node, split).await;
+    }
+
     let begun = R::Instant::now();
     if split.phase() == Phase::Copying {
-        copy::move_slots(node, split).await?;
+        let copy = Box::pin(copy::move_slots(node, split));
+        match select2(abort::aborted(node, split.target), copy).await {
+            Select2::First(()) => return Ok(()),
+            Select2::Second(copied) => copied?,
+        }
         sometimes!("split: new shard ready but not yet published");
         put_phase(node, split, Phase::Served).await?;
         let took_ms = (R::Instant::now() - begun).as_millis() as u64;
@@ -229,12 +260,26 @@ async fn go_on_with<R: Runtime>(
         return Ok(());
     }
 
-    while !node
-        .shard(split.source)?
-        .serving()
-        .map_err(unreadable)?
-        .has_dropped(split.target)
-    {
+    drop_rows(node, split, split.source).await?;
+    put_phase(node, split, Phase::Done).await
+}
+
+/// Deletes the rows of a split's slots in the shard that does not serve them: the source, or the target after an abort.
+async fn drop_rows<R: Runtime>(
+    node: &Node<R>,
+    split: &SplitRecord,
+    group: u32,
+) -> Result<(), Error> {
+    loop {
+        // Another node may lead the target.
+        if group != split.source {
+            reads::catch_up(node, group).await?;
+        }
+        let serving = node.shard(group)?.serving().map_err(unreadable)?;
+        if serving.has_dropped(split.target) {
+            return Ok(());
+        }
+
         let began = R::Instant::now();
         let some = DropSlots {
             target: split.target,
@@ -243,13 +288,12 @@ async fn go_on_with<R: Runtime>(
         leader_calls::led(
             node,
             split.source,
-            propose::propose(node, split.source, command(Op::DropSlots(some))),
+            propose::propose(node, group, command(Op::DropSlots(some))),
         )
         .await?;
         // Leaves half of the time to others.
         node.sleep(began.elapsed()).await;
     }
-    put_phase(node, split, Phase::Done).await
 }
 
 async fn put_phase<R: Runtime>(

@@ -36,6 +36,8 @@ pub enum ClusterCommand {
     Resume(MemberFlags),
     /// Splits a shard online: a new shard takes over half of its slots.
     SplitShard(SplitShard),
+    /// Aborts the split of a shard before the new shard serves. The old shard keeps all its slots.
+    AbortSplit(SplitShard),
     /// Moves a shard's replica to another node, online.
     MoveShard(MoveShard),
     /// Shows and controls a rolling upgrade: the release of each node, and when the new feature level takes effect.
@@ -77,7 +79,7 @@ pub struct MemberFlags {
     pub client: ClientFlags,
 }
 
-/// Flags of `cluster split-shard`.
+/// Flags of `cluster split-shard` and `cluster abort-split`.
 #[derive(Debug, Args)]
 pub struct SplitShard {
     /// The shard's number, as `cluster shards` shows it.

@@ -39,6 +39,7 @@ struct Split {
     to: u32,
     phase: &'static str,
     reason: String,
+    abort_reason: String,
 }
 
 #[derive(Serialize)]
@@ -114,6 +115,7 @@ fn split(split: &SplitRecord) -> Split {
         to,
         phase: split.phase().as_str_name(),
         reason: split.reason.clone(),
+        abort_reason: split.abort.clone().unwrap_or_default().reason,
     }
 }
 

@@ -51,6 +51,7 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Release(flags) => release::run(&flags),
         ClusterCommand::Recover(flags) => recover::run(&flags),
         ClusterCommand::SplitShard(flags) => split_shard::run(&flags),
+        ClusterCommand::AbortSplit(flags) => split_shard::abort(&flags),
         ClusterCommand::MoveShard(flags) => move_shard::run(&flags),
     }
 }

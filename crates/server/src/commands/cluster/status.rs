@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use mainstay_api::admin::{
     GetClusterStatusRequest, GetClusterStatusResponse, GroupStatus, NodeStatus,
 };
-use mainstay_api::record::split_record::Phase;
 use mainstay_base::Reason;
 use mainstay_node::{lost_majority, without_usable_replica};
 use mainstay_runtime::AsyncRuntime;
@@ -171,11 +170,7 @@ pub fn shards(status: &GetClusterStatusResponse) -> String {
     if !status.next_move.is_empty() {
         text += &format!("next: {}\n", status.next_move);
     }
-    for split in status
-        .splits
-        .iter()
-        .filter(|split| split.phase() != Phase::Done)
-    {
+    for split in status.splits.iter().filter(|split| !split.is_over()) {
         text += &format!("{}\n", split_shard::progress(split));
     }
     text + &decisions(status, usize::MAX) + &unusable(status)
@@ -224,8 +219,11 @@ fn decisions(status: &GetClusterStatusResponse, splits_max: usize) -> String {
         .filter(|it| !it.reason.is_empty());
     let splits = splits.map(|it| {
         format!(
-            "split of shard {} into shard {}: {}\n",
-            it.source, it.target, it.reason
+            "split of shard {} into shard {}: {}{}\n",
+            it.source,
+            it.target,
+            it.reason,
+            split_shard::abort_note(it)
         )
     });
     let moves = status

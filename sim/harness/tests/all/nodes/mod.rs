@@ -19,5 +19,7 @@ mod leader_cache;
 mod namespaces;
 mod overtaking;
 mod queries;
+mod recovery;
 mod shutdown;
+mod splits;
 mod update_with_start;
