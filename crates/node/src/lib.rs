@@ -57,9 +57,8 @@ mod upkeep;
 pub use backup::expired_runs::{ExpiredRun, ExpiredRuns};
 pub use backup::first_node::FirstNode;
 pub use backup::replay::Replay;
-pub use backup::surviving_replicas::{
-    RecoveryError, Replica, SurvivingReplicas, Survivor, follow_log, range_of,
-};
+pub use backup::surviving_logs::{LeftOutLog, Survivor, range_of};
+pub use backup::surviving_replicas::{RecoveryError, Replica, SurvivingReplicas, follow_log};
 pub use clock::jumps::{ClockHistory, ClockHistoryStore, ClockJump, RETENTION_GRACE};
 pub use cluster::forming::Bootstrap;
 pub use cluster::joining::{JoinConfig, JoinError};

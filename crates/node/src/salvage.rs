@@ -6,7 +6,7 @@ use mainstay_consensus::Salvage;
 use mainstay_shard::{SPLITS_MAX, Shard};
 use mainstay_storage::{StateStore, StorageError};
 
-use crate::backup::surviving_replicas::range_of;
+use crate::backup::surviving_logs::range_of;
 
 /// Copies every group that a cluster founded with so many shards can have. Returns those that were quarantined.
 ///

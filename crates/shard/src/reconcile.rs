@@ -11,8 +11,9 @@
 //! What was deleted is told from what was lost by time: lost is only what began after the end of the log that should
 //! have it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
 use mainstay_api::temporal::enums::v1::{
     ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
@@ -22,8 +23,7 @@ use mainstay_engine::{
     self as engine, Context, EntityKey, Repair, Row, Table, child_row, details_row,
     request_id_of_child,
 };
-use mainstay_storage::{StateBatch, StorageError};
-use prost::Message;
+use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use crate::overlay::Overlay;
 use crate::relatives::{
@@ -38,6 +38,29 @@ pub struct RecoveredShard {
     pub shard: Shard,
     /// The last index of its log. Repairs take the next ones.
     pub applied: u64,
+    /// The time up to which it has what happened in its slots, in nanoseconds. What began later may have been lost.
+    pub end_ns: i64,
+}
+
+impl RecoveredShard {
+    /// A shard without rows, in place of what the store has under this number.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn empty(group: u32, store: Arc<dyn StateStore>) -> Result<Self, StorageError> {
+        let shard = Shard::new(group, store);
+        let (from, to) = shard.keys().whole();
+
+        let mut batch = StateBatch::new();
+        batch.delete_range(from, to);
+        shard.store().write(batch)?;
+
+        Ok(Self {
+            shard,
+            applied: 0,
+            end_ns: 0,
+        })
+    }
 }
 
 /// The inconsistencies that were found, by ids of workflows.
@@ -53,7 +76,8 @@ pub struct Reconciliation {
     pub messages: usize,
 }
 
-/// Makes the shards consistent with each other. The first is the metadata group, and the others are in order.
+/// Makes the shards consistent with each other. The first is the metadata group, and the others are in order. The table is
+/// that of [`crate::reconcile_splits`], which comes first.
 ///
 /// # Errors
 /// If a store fails or holds bytes that do not decode. Then the rows are of no use.
@@ -81,55 +105,7 @@ pub fn reconcile(
     shards
         .iter()
         .try_for_each(|recovered| recovered.shard.forget_received())?;
-    reopen_splits(shards)?;
     Ok(found)
-}
-
-/// A split is done for the metadata group, but its source may have lost the entries that delete the moved rows. Then the recovered
-/// cluster must repeat that step, or lists would show the old copies for ever.
-fn reopen_splits(shards: &[RecoveredShard]) -> Result<(), StorageError> {
-    let Some(RecoveredShard {
-        shard: metadata, ..
-    }) = shards.first()
-    else {
-        return Ok(());
-    };
-    let (mut record, mut batch) = (metadata.splits()?, StateBatch::new());
-    let before = record.clone();
-    for split in record
-        .splits
-        .iter_mut()
-        .filter(|split| split.phase() == Phase::Done)
-    {
-        if let Some(source) = shards.get(split.source as usize)
-            && !source.shard.serving()?.has_dropped(split.target)
-        {
-            split.set_phase(Phase::Served);
-        }
-    }
-    if record != before {
-        batch.put(metadata.keys().splits(), record.encode_to_vec());
-    }
-    metadata.store().write(batch)
-}
-
-/// Whether a shard and the metadata group are on different sides of a split's freeze: then some slots are with two shards, or with none.
-/// Before and after it, the recovered cluster goes on with the split.
-///
-/// # Errors
-/// If the store fails or holds bytes that do not decode.
-pub fn is_torn(group: u32, shard: &Shard, placement: &Placement) -> Result<bool, StorageError> {
-    let serving = shard.serving()?;
-    let served = || {
-        placement
-            .splits()
-            .iter()
-            .filter(|split| split.phase() != Phase::Copying)
-    };
-    Ok(
-        serving.0.left.len() != served().filter(|split| split.source == group).count()
-            || serving.has_arrived() != served().any(|split| split.target == group),
-    )
 }
 
 struct Comparison<'a> {
@@ -203,6 +179,13 @@ impl<'a> Comparison<'a> {
         })
     }
 
+    /// The time up to which an entity's shard has what happened to it.
+    fn end_ns(&self, home: &Home<'_>) -> i64 {
+        self.shards
+            .get(home.group)
+            .map_or(0, |recovered| recovered.end_ns)
+    }
+
     fn repair(&mut self, home: &Home<'_>, repair: Repair) {
         if !matches!(
             repair,
@@ -250,7 +233,7 @@ impl<'a> Comparison<'a> {
         match last {
             None if is_withdrawn || child.closed.is_some() => {}
             None if lives_on
-                && there.shard.now()? <= heard_of_start(home, &parent, run, child)? =>
+                && self.end_ns(&there) <= heard_of_start(home, &parent, run, child)? =>
             {
                 sometimes!("recovery: lost child started again");
                 self.found.started_again.push(child.workflow_id.clone());
@@ -320,7 +303,7 @@ impl<'a> Comparison<'a> {
             .shard
             .run(&home.entity, first)?
             .map_or(i64::MIN, |record| record.start_ns);
-        let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= parent.shard.now()?;
+        let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
         let known = parent.shard.run(&parent.entity, parent_run)?;
         if is_recent
             && known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id)
@@ -361,7 +344,9 @@ impl<'a> Comparison<'a> {
                 .iter()
                 .any(|running| running.number == action.number);
             match last_of_chain(&there, first)? {
-                None if there.shard.now()? <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS) => {
+                None if self.end_ns(&there)
+                    <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS) =>
+                {
                     self.found.started_again.push(action.workflow_id.clone());
                     self.repair(
                         home,
@@ -445,64 +430,5 @@ impl Shard {
         let (from, to) = self.keys().received();
         batch.delete_range(from, to);
         self.store().write(batch)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use mainstay_api::record::{SlotsLeft, SlotsRecord, SplitRecord, SplitsRecord};
-    use mainstay_storage::{MemoryState, StateStore};
-
-    use super::*;
-    use crate::keys::Keys;
-
-    #[test]
-    fn a_finished_split_is_reopened_if_its_source_still_has_the_moved_rows() {
-        for (dropped, expected) in [(true, Phase::Done), (false, Phase::Served)] {
-            let (target, from, to) = (2, 8_192, 16_384);
-            let split = SplitRecord {
-                source: 1,
-                target,
-                from,
-                to,
-                phase: Phase::Done as i32,
-                ..Default::default()
-            };
-            let splits = SplitsRecord {
-                shards: 1,
-                splits: vec![split],
-            };
-            let left = vec![SlotsLeft {
-                target,
-                from,
-                to,
-                dropped,
-                ..Default::default()
-            }];
-            let (state, mut batch) = (Arc::new(MemoryState::default()), StateBatch::new());
-            batch.put(Keys(0).splits(), splits.encode_to_vec());
-            batch.put(
-                Keys(1).slots(),
-                SlotsRecord {
-                    left,
-                    ..Default::default()
-                }
-                .encode_to_vec(),
-            );
-            state.write(batch).expect("writes");
-            let mut shards = [0, 1, 2].map(|group| RecoveredShard {
-                shard: Shard::new(group, state.clone()),
-                applied: 9,
-            });
-
-            reconcile(&mut shards, &Placement::of(1, &splits)).expect("reconciles");
-
-            assert_eq!(
-                shards[0].shard.splits().expect("reads").splits[0].phase(),
-                expected
-            );
-        }
     }
 }

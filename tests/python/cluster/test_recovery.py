@@ -14,7 +14,7 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from .nodes import Nodes
+from .nodes import Nodes, OneShard
 from .test_backups import WITHIN_S, backup, mainstay
 from .test_members import done, refused
 
@@ -146,3 +146,41 @@ async def everything_goes_on(client: Client, families: list[str]) -> None:
         assert run.status == WorkflowExecutionStatus.COMPLETED, run
         children[run.id] += 1
     assert len(children) == CHILDREN * len(families) and set(children.values()) == {1}, children.most_common(3)
+
+
+async def test_survivor_of_a_split_whose_new_shard_is_quarantined_is_recovered_only_with_consent(tmp_path: Path) -> None:
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    old, new, copy = OneShard(3, tmp_path / "old"), OneShard(1, tmp_path / "new"), tmp_path / "copy"
+    left, ids = old.directory("node-1"), [f"w-{number}" for number in range(20)]
+    try:
+        old.start(WITHIN_S)
+        client = await Client.connect(old.servers[0].address)
+        for workflow_id in ids:
+            await client.start_workflow("Any", id=workflow_id, task_queue=QUEUE)
+
+        # The old shard keeps the moved rows for 15 seconds.
+        old.command("split-shard", "1", "--wait-s", "0")
+        until(lambda: [split["phase"] for split in old.status()["splits"]], lambda phases: phases == ["PHASE_SERVED"], within_s=WITHIN_S)
+        for server in old.servers[1:]:
+            server.kill()
+        old.servers[0].stop()
+        done(mainstay("data", "repair", left, "--rebuild-shard", "2", "--yes"))
+
+        told = done(until(lambda: recover("--data-dir", left), lambda ended: "may come back" not in ended.stderr, within_s=2 * WITHIN_S))
+        assert "node-1 has the best log of shard 2" in told and "it gets its rows from shard 1" in told, told
+        assert "--accept-shorter-log" in refused(recover("--data-dir", left, "--accept-loss", copy))
+        assert not copy.exists()
+        done(recover("--data-dir", left, "--accept-loss", copy, "--accept-shorter-log"))
+
+        backup("restore", copy, "--data-dir", new.directory("node-1"), "--node-name", "node-1")
+        new.start(WITHIN_S)
+        done(new.command("release"))
+        client = await Client.connect(new.servers[0].address)
+        for workflow_id in ids:
+            await client.get_workflow_handle(workflow_id).signal("still there")
+        assert sorted([run.id async for run in client.list_workflows()]) == sorted(ids)
+        assert len(new.status()["shards"]) == 2
+    finally:
+        old.kill()
+        new.kill()

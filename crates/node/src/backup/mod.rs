@@ -9,5 +9,6 @@ pub(crate) mod release;
 pub(crate) mod remote_checkpoints;
 pub(crate) mod replay;
 pub(crate) mod restore_point;
+pub(crate) mod surviving_logs;
 pub(crate) mod surviving_replicas;
 pub(crate) mod write_barrier;

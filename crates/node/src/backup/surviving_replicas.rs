@@ -1,32 +1,24 @@
 //! Recovery from quorum loss: builds one state from the stopped surviving nodes, with the best log of each group.
 //!
-//! The best log is the one that Raft would elect: that of the last term, and then the longest. All of it is applied,
-//! uncommitted entries too. So it has every acknowledged entry that any survivor has; what only the lost nodes had is
-//! gone.
+//! All of that log is applied, uncommitted entries too. So it has every acknowledged entry that any survivor has, unless
+//! [`SurvivingReplicas::left_out`] names a better one. What only the lost nodes had is gone.
 //!
-//! The groups end at different times. [`SurvivingReplicas::reconcile`] makes them consistent.
+//! The groups end at different times. [`SurvivingReplicas::of`] makes them agree on which shard serves which slots, and
+//! [`SurvivingReplicas::reconcile`] on the rest.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use mainstay_api::record::ClusterRecord;
+use mainstay_api::record::{ClusterRecord, SplitRecord};
 use mainstay_base::features;
-use mainstay_consensus::{StateRange, offline};
+use mainstay_consensus::offline;
 use mainstay_shard::{
-    METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, is_torn, reconcile,
+    METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, SplitError, reconcile,
+    reconcile_splits,
 };
-use mainstay_storage::{LogStore, StateStore, StorageError};
+use mainstay_storage::{LogStore, StorageError};
 
+use crate::backup::surviving_logs::{self, LeftOutLog, Survivor, range_of};
 use crate::group_opener::with_verdicts;
-
-/// A stopped node whose data survived.
-pub struct Survivor {
-    /// Its id.
-    pub node: u64,
-    /// Its log, which is only read.
-    pub log: Arc<dyn LogStore>,
-    /// Its state, which is changed: see [`mainstay_storage::Scratch`].
-    pub state: Arc<dyn StateStore>,
-}
 
 /// Why a cluster cannot be recovered from its survivors. The text is for operators.
 #[derive(Debug, thiserror::Error)]
@@ -42,12 +34,21 @@ pub enum RecoveryError {
         /// What is wrong with the replicas that there are.
         why: String,
     },
-    /// A shard had moved a part of its slots, and not all groups know of it.
+    /// A split has deleted rows in its source that no survivor has in its target.
     #[error(
-        "{} was being split when the majority was lost, and its parts are inconsistent: restore a backup (`mainstay backup restore`)",
-        name(*.0)
+        "shard {from} has deleted the rows that a split moved to shard {to}, and no survivor has all of them there: add the directory of a node that had shard {to}, or restore a backup (`mainstay backup restore`)"
     )]
-    Splitting(u32),
+    MovedRowsLost {
+        /// The shard that was split.
+        from: u32,
+        /// The new shard.
+        to: u32,
+    },
+    /// The metadata group is behind a shard by more than one split.
+    #[error(
+        "shard {0} was being split, and the surviving metadata group lacks an earlier split too: add the directory of another node, or restore a backup (`mainstay backup restore`)"
+    )]
+    UnknownSplits(u32),
     /// Old clusters cannot be restored.
     #[error(
         "this cluster is at feature level {level}, and can be recovered from level {} on: restore a copy of the directories",
@@ -73,8 +74,6 @@ fn name(group: u32) -> String {
 
 /// The best surviving replica of one group.
 pub struct Replica {
-    /// The index of the survivor that has it.
-    pub survivor: usize,
     /// Who voted, by node id, with addresses.
     pub voters: Vec<(u64, String)>,
     /// The time of its last entry, in nanoseconds.
@@ -85,23 +84,15 @@ pub struct Replica {
 pub struct SurvivingReplicas {
     /// Rows of the metadata group and of all shards, in order.
     pub groups: Vec<RecoveredShard>,
-    /// Where they come from.
+    /// Where they come from. A new shard of which nothing has survived has none.
     pub replicas: Vec<Replica>,
+    /// Logs that have more than those that were taken. Their further entries may have been acknowledged.
+    pub left_out: Vec<LeftOutLog>,
+    /// The splits whose new shards were filled from the old ones. What such a shard did since it served is lost.
+    pub copied_again: Vec<SplitRecord>,
     /// The cluster's feature level.
     pub level: u32,
     placement: Placement,
-}
-
-/// The rows of a shard, for its group.
-#[must_use]
-pub fn range_of(shard: &Shard) -> StateRange {
-    let (store, from, to, mark) = shard.range();
-    StateRange {
-        store,
-        from,
-        to,
-        mark,
-    }
 }
 
 /// Applies to a shard what its log has beyond it, unless the replica is set aside.
@@ -128,30 +119,59 @@ impl SurvivingReplicas {
     /// # Errors
     /// If something is missing or cannot be read.
     pub fn of(survivors: &[Survivor], shards: u32) -> Result<Self, RecoveryError> {
-        let (metadata, replica) = best(survivors, METADATA_GROUP)?;
+        let mut recovery = Recovery {
+            survivors,
+            arrived: BTreeSet::new(),
+            replicas: Vec::new(),
+            left_out: Vec::new(),
+        };
+
+        let metadata = recovery.recover(METADATA_GROUP)?;
         let level = metadata.shard.level()?;
         if level < features::LOST_MAJORITIES {
             return Err(RecoveryError::Level { level });
         }
-        let placement = Placement::of(shards, &metadata.shard.splits()?);
-        let (mut groups, mut replicas) = (vec![metadata], vec![replica]);
-        for group in 1..=placement.shards() {
-            let (ended, replica) = best(survivors, group)?;
-            if is_torn(group, &ended.shard, &placement)? {
-                return Err(RecoveryError::Splitting(group));
+
+        // The target of a split comes before its source, which must keep the moved rows if the target lacks them.
+        let shard_count = Placement::of(shards, &metadata.shard.splits()?).shards();
+        let mut groups = Vec::new();
+        let mut missing_targets = BTreeMap::new();
+        for group in (1..=shard_count).rev() {
+            match recovery.recover(group) {
+                Err(missing @ RecoveryError::NoReplica { .. }) if group > shards => {
+                    missing_targets.insert(group, missing);
+                    groups.push(RecoveredShard::empty(group, metadata.shard.range().0)?);
+                }
+                recovered => groups.push(recovered?),
             }
-            groups.push(ended);
-            replicas.push(replica);
         }
+        groups.push(metadata);
+        groups.reverse();
+
+        let splits = reconcile_splits(&mut groups, shards).map_err(|error| match error {
+            SplitError::RowsLost { source, target } => {
+                let lost = RecoveryError::MovedRowsLost {
+                    from: source,
+                    to: target,
+                };
+                missing_targets.remove(&target).unwrap_or(lost)
+            }
+            SplitError::UnknownSplits(group) => RecoveryError::UnknownSplits(group),
+            SplitError::Store(error) => RecoveryError::Store(error),
+        })?;
+
+        recovery.left_out.sort_by_key(|log| log.group);
         Ok(Self {
             groups,
-            replicas,
+            replicas: recovery.replicas,
+            left_out: recovery.left_out,
+            copied_again: splits.copied_again,
             level,
-            placement,
+            placement: splits.placement,
         })
     }
 
-    /// Groups that have a majority among these nodes.
+    /// How many of [`Self::replicas`] are of groups that have a majority among these nodes.
     #[must_use]
     pub fn alive(&self, nodes: &[u64]) -> usize {
         let is_alive = |replica: &&Replica| {
@@ -185,40 +205,43 @@ impl SurvivingReplicas {
     }
 }
 
-/// The replica of a group with the best log, after it was applied.
-fn best(survivors: &[Survivor], group: u32) -> Result<(RecoveredShard, Replica), RecoveryError> {
-    let (mut found, mut why) = (None, String::new());
-    for (index, survivor) in survivors.iter().enumerate() {
-        let stand = offline::stand(&*survivor.log, group)?;
-        let end = (stand.last_term, stand.last);
-        if stand.last.is_none() || found.is_some_and(|(best, _)| end <= best) {
-            continue;
+/// What is known of the groups that have been recovered so far.
+struct Recovery<'a> {
+    survivors: &'a [Survivor],
+    /// The new shards of splits that have all their rows.
+    arrived: BTreeSet<u32>,
+    replicas: Vec<Replica>,
+    left_out: Vec<LeftOutLog>,
+}
+
+impl Recovery<'_> {
+    /// The rows of a group after its best log was applied.
+    fn recover(&mut self, group: u32) -> Result<RecoveredShard, RecoveryError> {
+        let choice = surviving_logs::choose(self.survivors, group)?;
+        self.left_out.extend(choice.left_out.clone());
+        let Some(replay) = choice.replay else {
+            let why = choice.left_out.map(|log| format!(" ({})", log.reason));
+            return Err(RecoveryError::NoReplica {
+                group,
+                why: why.unwrap_or_default(),
+            });
+        };
+
+        let shard = replay.apply(&self.arrived)?;
+        if shard.serving()?.has_arrived() {
+            self.arrived.insert(group);
         }
-        match offline::set_aside(
-            group,
-            &range_of(&Shard::new(group, Arc::clone(&survivor.state))),
-        )? {
-            None => found = Some((end, index)),
-            Some(reason) => why = format!(" ({reason})"),
-        }
-    }
-    let Some((index, survivor)) = found.and_then(|(_, index)| Some((index, survivors.get(index)?)))
-    else {
-        return Err(RecoveryError::NoReplica { group, why });
-    };
-    let shard = Shard::new(group, Arc::clone(&survivor.state));
-    follow_log(&*survivor.log, &shard, group)?;
-    let applied = offline::applied(shard.applied()?)?;
-    let replica = Replica {
-        survivor: index,
-        voters: applied.voters,
-        end_ns: shard.now()?,
-    };
-    Ok((
-        RecoveredShard {
+
+        let position = offline::applied(shard.applied()?)?;
+        let end_ns = shard.now()?;
+        self.replicas.push(Replica {
+            voters: position.voters,
+            end_ns,
+        });
+        Ok(RecoveredShard {
             shard,
-            applied: applied.index.unwrap_or_default(),
-        },
-        replica,
-    ))
+            applied: position.index.unwrap_or_default(),
+            end_ns,
+        })
+    }
 }

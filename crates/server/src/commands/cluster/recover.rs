@@ -16,10 +16,10 @@ use mainstay_base::Timestamp;
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_calendar::rfc3339;
 use mainstay_consensus::read_part;
-use mainstay_node::{SurvivingReplicas, Survivor};
+use mainstay_node::{LeftOutLog, SurvivingReplicas, Survivor};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_shard::Reconciliation;
+use mainstay_shard::{METADATA_GROUP, Reconciliation};
 
 use crate::Failure;
 use crate::commands::backup::{describe, key_of};
@@ -43,6 +43,9 @@ pub struct Recover {
     /// are lost.
     #[arg(long, value_name = "BACKUP", group = "backup")]
     pub accept_loss: Option<PathBuf>,
+    /// Writes the backup though the longest log of a shard cannot be used. Its last changes are lost too.
+    #[arg(long, requires = "accept_loss")]
+    pub accept_shorter_log: bool,
     /// For a node that exited with "acknowledged writes were lost": writes its replicas as a backup into this new or
     /// empty directory, to import workflows from. The cluster keeps running, and the node's data is not changed.
     #[arg(long, value_name = "BACKUP", group = "backup")]
@@ -89,6 +92,7 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
             backup.display(),
             describe(&manifest)
         ));
+        print(describe_losses(&remains, &held));
         print(describe_reconciliation(&reconciled));
         print(format_args!(
             "Leave the other nodes running, and do not start a cluster from this backup. To bring back the workflows that they lack:\n\
@@ -107,6 +111,7 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
             .join(", ")
     };
     let lost = names(&lost);
+    print(describe_losses(&remains, &held));
     let Some(backup) = &flags.accept_loss else {
         print(format_args!(
             "{} of cluster {}: left are {}, lost are {lost}\n\
@@ -122,6 +127,13 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
         ));
         return Ok(());
     };
+    if !remains.left_out.is_empty() && !flags.accept_shorter_log {
+        return Err(
+            "the backup would lack changes that a survivor has, and nothing was changed: add the directory of a node that is \
+             further on, or go on without them with --accept-shorter-log"
+                .into(),
+        );
+    }
     for held in &held {
         give_up(&held.path, backup)?;
     }
@@ -291,7 +303,7 @@ fn check(
     lost: &[LostNode],
 ) -> Result<(), Failure> {
     let ids: Vec<u64> = held.iter().map(|held| held.identity.node_id).collect();
-    if remains.alive(&ids) == remains.groups.len() {
+    if remains.alive(&ids) == remains.replicas.len() {
         return Err(format!(
             "{} are a majority: start them, and the cluster goes on without a loss",
             title(held)
@@ -376,6 +388,42 @@ fn write(
     }
     writer.take(BackupPart::default()).map_err(sentence)?;
     writer.finish().map_err(sentence)
+}
+
+/// Describes what is lost beyond the last moments of each shard, if anything.
+fn describe_losses(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> String {
+    let mut text = String::new();
+
+    for log in &remains.left_out {
+        let owner = held.iter().find(|held| held.identity.node_id == log.node);
+        text += &describe_left_out(log, owner.map_or("a survivor", |held| &held.identity.name));
+    }
+    for split in &remains.copied_again {
+        text += &format!(
+            "no survivor has a complete copy of shard {}, which was being split off: it gets its rows from shard {}, and whatever it \
+             did after the split is gone\n",
+            split.target, split.source
+        );
+    }
+    text
+}
+
+fn describe_left_out(log: &LeftOutLog, owner: &str) -> String {
+    let group = match log.group {
+        METADATA_GROUP => "the metadata group".to_owned(),
+        shard => format!("shard {shard}"),
+    };
+    let taken = match log.taken_last {
+        Some(last) => format!("the log that is taken ends with entry {last}"),
+        None => "there is no other".to_owned(),
+    };
+
+    format!(
+        "{owner} has the best log of {group}, up to entry {}, but it is left out, and {taken}. The rows of {owner} cannot be used \
+         ({}), and those of no other survivor lead to where that log begins\n",
+        log.last,
+        printable(&log.reason)
+    )
 }
 
 /// Describes what was reconciled, if anything.
