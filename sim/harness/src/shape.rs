@@ -98,6 +98,10 @@ pub struct Shape {
     pub chaos_plan: Option<mainstay_chaos::Plan>,
     /// Whether the majority is lost in the end.
     pub loses_majority: bool,
+    /// Whether that happens at some step of a split.
+    pub splits_at_loss: bool,
+    /// Where a row is planted before a last split, if one is.
+    pub wrong_row: Option<WrongRow>,
     /// Whether callers must authenticate.
     pub access: bool,
     /// How nodes flush their state and purge their log, if not as usual.
@@ -152,6 +156,8 @@ impl Default for Shape {
             has_chaos: false,
             chaos_plan: None,
             loses_majority: false,
+            splits_at_loss: false,
+            wrong_row: None,
             access: false,
             purges: None,
             autoscaling: None,
@@ -160,6 +166,17 @@ impl Default for Shape {
             mutant: None,
         }
     }
+}
+
+/// A row that no entry wrote, in the slots that a split moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum WrongRow {
+    /// Only the leader has it, from whose replica the rows are copied.
+    InLeader,
+    /// Only one follower has it.
+    InFollower,
+    /// All replicas get it after the rows were copied, like a write that the split has failed to track.
+    Untracked,
 }
 
 /// Clients make the same requests with any seed, and the wall clock begins at a fixed time.

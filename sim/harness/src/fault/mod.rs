@@ -113,6 +113,17 @@ pub enum Kind {
     StalledArchiver,
     /// An operator fences the cluster for a switchover, and cancels that.
     Fence,
+    /// An operator aborts the next split that reaches this moment.
+    AbortSplit(Moment),
+}
+
+/// When a split is aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Moment {
+    /// All rows have been copied once. The abort races with the freeze.
+    BeforeFreeze,
+    /// The slots are frozen. The abort races with the commit.
+    DuringFreeze,
 }
 
 /// What happens to a node at a coverage mark.
@@ -185,6 +196,7 @@ pub const NAMES: &[&str] = &[
     "store-outage",
     "stalled-archiver",
     "fence",
+    "abort-split",
 ];
 
 /// A fault: from a moment on, for some time.
@@ -263,6 +275,7 @@ impl Kind {
             Self::StoreOutage => "store-outage",
             Self::StalledArchiver => "stalled-archiver",
             Self::Fence => "fence",
+            Self::AbortSplit(_) => "abort-split",
         }
     }
 }

@@ -7,6 +7,7 @@ mod recorded_log;
 mod repairs;
 mod scripted;
 mod settle;
+mod wrong_rows;
 
 use std::ops::Range;
 use std::pin::pin;
@@ -38,7 +39,7 @@ use crate::worker::plan::Plan;
 use crate::worker::progress::Progress;
 use crate::workload::Performer;
 use crate::workload::operation::Operation;
-use crate::world::{World, autoscaling, engine_bug, partner};
+use crate::world::{World, autoscaling, engine_bug, partner, splits};
 use crate::{conventions, coverage, observations, usage};
 use settle::{End, go_on, listed, settle};
 
@@ -175,6 +176,7 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     let report = cluster(&shape, kept).await;
     oracle::contracts::check();
     oracle::memory::check_needed_no_correction();
+    wrong_rows::check_no_other(&shape);
     for name in shape.chosen_knobs.keys().filter(|_| shape.script.is_some()) {
         assert!(
             knob::changed().contains_key(name.as_str()),
@@ -469,6 +471,7 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         oracle::metrics::check(&world.nodes, world.groups(), shape.has_chaos).await;
         oracle::metrics::check_events(&end.runs, world.groups());
         divergence::check(shape, world).await;
+        wrong_rows::check_split(shape, world).await;
         world.restart_workers();
     }
     // What was shown is still there after another power loss.
@@ -678,6 +681,7 @@ async fn verify_stored(shape: &Shape, world: &World, ledger: &Ledger, runs: &[Ru
     nodes
         .iter()
         .for_each(|node| oracle::slots::check(ledger, node, world.shards));
+    splits::check_aborts(shape, world);
     let mut stored = 0;
     for group in 1..world.groups() {
         let holders = oracle::replicas_agree::holders(group, &nodes);

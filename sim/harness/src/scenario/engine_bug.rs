@@ -6,6 +6,7 @@ use mainstay_base::Prng;
 
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
+use crate::workload::operation::{Action, Manner, Operation};
 
 pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let (nodes, span) = (
@@ -23,6 +24,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.purge(prng);
     }
     shape.archives = prng.below(4) == 0;
+    add_lost_disk_in_split(&mut shape, prng, span);
     shape
 }
 
@@ -38,6 +40,44 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         lasts,
         node: 0,
         kind: Kind::EngineBug(workflow),
+    });
+    shape.faults.sort_by_key(|fault| fault.at);
+}
+
+/// In some runs a shard is split and a disk is lost while the bug strikes. Then a verdict waits for the lost node, and the split
+/// for the verdict, until the node is replaced.
+pub(super) fn add_lost_disk_in_split(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let founders = shape.clocks.len() - shape.joiners;
+    // An old copy is of a cluster whose members stay the same.
+    let has_old_copy = shape.faults.iter().any(|it| it.kind.name() == "old-copy");
+    let bug = shape
+        .faults
+        .iter()
+        .find(|fault| matches!(fault.kind, Kind::EngineBug(_)));
+    let Some(&bug) = bug.filter(|_| founders > 1 && !has_old_copy && prng.below(2) == 0) else {
+        return;
+    };
+
+    let split_at = bug.at + Duration::from_micros(prng.below(bug.lasts.as_micros() as u64));
+    let split_at = split_at.min(span);
+    shape.operations.push(Operation {
+        label: "split-in-bug".into(),
+        client: shape.clients,
+        at: split_at,
+        workflow: 0,
+        action: Action::Split {
+            shard: 1 + prng.below(shape.shards.into()) as u32,
+        },
+        manner: Manner::Insist,
+    });
+    shape.clients += 1;
+    shape.operations.sort_by_key(|operation| operation.at);
+
+    shape.faults.push(Fault {
+        at: split_at + Duration::from_millis(prng.below(500)),
+        node: prng.below(founders as u64) as usize,
+        kind: Kind::LostDisk,
+        ..Fault::crash(prng, span)
     });
     shape.faults.sort_by_key(|fault| fault.at);
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::{BackupGroup, BackupPoint};
-use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
 use mainstay_base::{Prng, sometimes};
@@ -27,7 +26,7 @@ use crate::oracle::Remembered;
 use crate::shape::Shape;
 use crate::worker::plan::{End, Plan, Step};
 use crate::workload::operation::{Action, Manner, Operation};
-use crate::world::{World, membership};
+use crate::world::{World, membership, splits};
 
 /// Entries that the survivor lacks of a group at most.
 const BEHIND_MAX: u64 = 300;
@@ -55,6 +54,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         shape.split(prng, 3, span / 3);
     }
     shape.loses_majority = true;
+    shape.splits_at_loss = prng.below(3) == 0;
     shape
 }
 
@@ -62,6 +62,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
     add_late_work(shape, prng);
     shape.loses_majority = true;
+    shape.splits_at_loss = prng.below(2) == 0;
 }
 
 /// Work that is in progress when the cluster is given up, after all other faults.
@@ -110,9 +111,12 @@ fn add_families(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     shape.operations.sort_by_key(|operation| operation.at);
 }
 
-/// The majority dies, and then the survivor. Answers what was made of the rest, unless a split is torn.
+/// The majority dies, and then the survivor. Answers what was made of the rest, unless a split has deleted the only copy of its rows.
 pub async fn lose(world: &World, shape: &Shape) -> Option<(Copy, Remembered)> {
     membership::await_full_voters(world, 0).await;
+    if shape.splits_at_loss {
+        splits::reach_any_step(world).await;
+    }
     let survivor = draw(0..world.nodes.len() as u64) as usize;
     for (_, lost) in world
         .nodes
@@ -141,10 +145,10 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
         state: Arc::clone(&state),
     };
     let mut remains = match SurvivingReplicas::of(&[survivor], shape.shards) {
-        Err(RecoveryError::Splitting(group) | RecoveryError::NoReplica { group, .. })
-            if disagrees_on_slots(&state, group) =>
+        Err(RecoveryError::MovedRowsLost { .. } | RecoveryError::NoReplica { .. })
+            if had_dropped_only_copy(&stored, &state) =>
         {
-            sometimes!("excuse: no recovery from groups on both sides of a split's freeze");
+            sometimes!("rare excuse: the survivor had deleted moved rows that its new shard lacks");
             return None;
         }
         remains => remains.expect("the survivor has every group"),
@@ -195,23 +199,17 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     ))
 }
 
-/// Whether a shard and the metadata group, which have followed their logs, differ in whether slots were handed over.
-fn disagrees_on_slots(state: &Arc<dyn StateStore>, group: u32) -> bool {
-    let shard = |group| Shard::new(group, Arc::clone(state));
-    let (splits, serving) = (
-        shard(0).splits().expect("is read").splits,
-        shard(group).serving().expect("is read"),
-    );
-    let served = || {
-        splits
-            .iter()
-            .filter(|split| split.phase() != Phase::Copying)
-    };
-    let differs = |target| {
-        serving.has_left_to(target) != served().any(|it| (it.source, it.target) == (group, target))
-    };
-    (1..=2 * mainstay_shard::SPLITS_MAX).any(differs)
-        || splits.iter().any(|it| it.target == group) && !serving.has_arrived()
+/// Whether the source of a split had begun to delete rows in the `stored` state, and the target is not complete even in the
+/// state that has `followed` its log.
+fn had_dropped_only_copy(stored: &Arc<dyn StateStore>, followed: &Arc<dyn StateStore>) -> bool {
+    let shard = |state, group| Shard::new(group, Arc::clone(state));
+    let slots = |state, group| shard(state, group).serving().expect("is read");
+
+    let splits = shard(followed, 0).splits().expect("is read").splits;
+    splits.iter().any(|split| {
+        slots(stored, split.source).has_begun_to_drop(split.target)
+            && !slots(followed, split.target).has_arrived()
+    })
 }
 
 /// What the survivor would have if it had been further behind: its logs lose their ends, as far as the state has not

@@ -10,8 +10,8 @@ use mainstay_sim_runtime::Crash;
 
 use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::outbox_mistakes::{Fate, OutboxMistakes};
-use crate::fault::{Blow, Fault, Kind, delays};
-use crate::shape::{Autoscaling, Shape};
+use crate::fault::{Blow, Fault, Kind, Moment, delays};
+use crate::shape::{Autoscaling, Shape, WrongRow};
 use crate::workload::operation::{Action, Mix, Operation};
 use crate::workload::tenants::Tenant;
 
@@ -97,10 +97,13 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         engine_bug::add(&mut shape, prng, span);
         // It would strike the same workflow id in their namespaces, where nobody expects a command to be discarded.
         shape.tenants.clear();
-        // It may leave a shard one sound replica, and no cluster survives the loss of that one too.
+        // It may leave a shard one sound replica, and no cluster survives the loss of that one too. A disk that is lost at once
+        // can wait until the replicas agree, and one that fails slowly cannot.
         shape
             .faults
-            .retain(|fault| !matches!(fault.kind, Kind::LostDisk | Kind::FailingDisk(_)));
+            .retain(|fault| !matches!(fault.kind, Kind::FailingDisk(_)));
+        let own = &mut Prng::new(u128::from(seed) << 64 | 22);
+        engine_bug::add_lost_disk_in_split(&mut shape, own, span);
     }
     if one_in(prng, 6) {
         access::add(&mut shape, prng, span);
@@ -211,6 +214,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 20),
         span,
     );
+    disturb_splits(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 23),
+        span,
+    );
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());
@@ -282,11 +290,58 @@ fn add_races(shape: &mut Shape, prng: &mut Prng, span: Duration) {
         let tenant = Tenant::draw_fan_out(prng, at, shape.shards);
         shape.tenants.push(tenant);
         add_outbox_mistakes(shape, &mut Prng::new(u128::from(shape.seed) << 64 | 21), at);
+
+        // An abort gives deep outboxes back to the shard that had frozen them.
+        let own = &mut Prng::new(u128::from(shape.seed) << 64 | 24);
+        if one_in(own, 6) {
+            add_abort(shape, own, at);
+        }
     }
     if one_in(prng, if has_delays { 3 } else { 12 }) {
         let at = draw_start(shape, prng, span);
         shape.tenants.push(Tenant::draw_signal_order(prng, at));
     }
+}
+
+/// Aborts some splits, and plants a wrong row before a last one.
+fn disturb_splits(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    let splits = shape
+        .operations
+        .iter()
+        .filter(|operation| matches!(operation.action, Action::Split { .. }));
+    let mut times: Vec<Duration> = splits.map(|split| split.at).collect();
+    if shape.autoscaling.is_some() {
+        times.push(Duration::from_micros(prng.below(span.as_micros() as u64)));
+    }
+    for at in times {
+        if one_in(prng, 4) {
+            add_abort(shape, prng, at);
+        }
+    }
+
+    if one_in(prng, 8) {
+        let wrong_rows = [
+            WrongRow::InLeader,
+            WrongRow::InLeader,
+            WrongRow::InFollower,
+            WrongRow::Untracked,
+        ];
+        shape.wrong_row = Some(pick(prng, &wrong_rows));
+    }
+}
+
+/// An operator aborts the first split from this time on.
+fn add_abort(shape: &mut Shape, prng: &mut Prng, at: Duration) {
+    if shape.level < features::ABORTABLE_SPLITS {
+        return;
+    }
+
+    shape.faults.push(Fault {
+        at,
+        lasts: Duration::ZERO,
+        node: 0,
+        kind: Kind::AbortSplit(pick(prng, &[Moment::BeforeFreeze, Moment::DuringFreeze])),
+    });
 }
 
 /// Most runs with fan-out get none, since a planted mistake excuses the corrections by which a real one would show.

@@ -1,10 +1,10 @@
 //! A cluster that sizes itself gets the shards that its nodes need, none without a cause, and comes to rest with even leaders.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstay_api::admin::GetClusterStatusResponse;
-use mainstay_api::record::split_record::Phase;
 use mainstay_base::{features, sometimes};
 use mainstay_node::Scaling;
 use mainstay_runtime::AsyncRuntime;
@@ -91,15 +91,20 @@ fn check_causes(status: &GetClusterStatusResponse, world: &World, drawn: Autosca
         .iter()
         .filter(|split| !split.reason.is_empty() && !split.reason.contains("operator"))
     {
+        // The shard of an aborted split has no slots, and does not count.
+        let aborted_before = status
+            .splits
+            .iter()
+            .filter(|earlier| earlier.target < split.target && earlier.is_aborted());
+        let shards = split.target - aborted_before.count() as u32;
+
         let has_cause = match &split.reason {
-            reason if reason.contains("nodes need") => {
-                split.target <= needed(world.nodes.len(), status)
-            }
+            reason if reason.contains("nodes need") => shards <= needed(world.nodes.len(), status),
             reason if reason.contains("MiB") => drawn.shard_bytes_max < u64::MAX,
             _ => !drawn.entry_cost.is_zero(),
         };
         ensure(
-            has_cause && split.target <= drawn.shards_max,
+            has_cause && shards <= drawn.shards_max,
             Invariant::SplitsHaveCauses,
             || format!("{split:?} with {drawn:?}"),
         );
@@ -113,9 +118,7 @@ fn terms_at_rest(
 ) -> Result<Vec<u64>, String> {
     let groups = voters::leaders(status)?;
     let terms = Ok(groups.iter().map(|group| group.term).collect());
-    if status.splits.iter().any(|it| it.phase() != Phase::Done)
-        || status.replicas.iter().any(|it| !it.placed)
-    {
+    if status.splits.iter().any(|it| !it.is_over()) || status.replicas.iter().any(|it| !it.placed) {
         return Err(format!(
             "{:?} or {:?} are under way",
             status.splits.last(),
@@ -134,7 +137,14 @@ fn terms_at_rest(
         sometimes!("excuse: a cluster with a drained node does not scale");
         return terms;
     }
-    if (status.shards.len() as u32) < needed(status.nodes.len(), status).min(drawn.shards_max) {
+    let lacks_shards =
+        (status.shards.len() as u32) < needed(status.nodes.len(), status).min(drawn.shards_max);
+    let is_left_to_operator = lacks_shards && is_widest_shard_left_to_operator(status);
+    sometimes!(
+        is_left_to_operator,
+        "rare excuse: a shard is not split again after aborts"
+    );
+    if lacks_shards && !is_left_to_operator {
         return Err(format!(
             "{} nodes have {} shards",
             status.nodes.len(),
@@ -169,4 +179,19 @@ fn terms_at_rest(
         }
     }
     terms
+}
+
+/// Whether an operator has aborted the last split of the shard that is next, or its last three have aborted themselves.
+fn is_widest_shard_left_to_operator(status: &GetClusterStatusResponse) -> bool {
+    let widest = status
+        .shards
+        .iter()
+        .max_by_key(|range| (range.to - range.from, Reverse(range.group)));
+    let newest_first = status.splits.iter().rev();
+    let aborts: Vec<_> = newest_first
+        .filter(|split| widest.is_some_and(|range| range.group == split.source))
+        .map_while(|split| split.abort.as_ref())
+        .collect();
+
+    aborts.len() >= 3 || aborts.first().is_some_and(|abort| abort.by_operator)
 }

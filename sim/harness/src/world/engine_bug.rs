@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use mainstay_api::admin::{GetClusterStatusRequest, ResumeWorkflowRequest};
-use mainstay_base::failpoint;
+use mainstay_base::{failpoint, sometimes};
 use mainstay_consensus::offline;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, fatals, trace};
+use mainstay_storage::StorageError;
 
 use crate::client::{CALL_TIMEOUT, Client};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::fault::timeline::Scope;
+use crate::oracle::replicas_agree;
 use crate::violation::{Invariant, ensure};
 use crate::world::{SUPERVISOR_WITHIN, World};
 
@@ -31,7 +33,8 @@ const REBUILT_WITHIN: Duration = Duration::from_secs(40);
 pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
     let (over, earlier) = (trace::now() + lasts, fatals().len());
     // A process decides at its start whether another binary has written its log, and no real binary changes between that and the replay.
-    while world.nodes.iter().any(SimNode::is_starting) {
+    // A disk that is being replaced may have been the only one to apply an entry on which the bug would strike the others.
+    while world.nodes.iter().any(SimNode::is_starting) || world.is_losing_disk.get() {
         if trace::now() >= over {
             return;
         }
@@ -67,6 +70,69 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
         drop(down);
     };
     join(restarts, blame_diverged(world)).await;
+}
+
+/// Waits until the loss of one disk cannot take the only replica that has applied an entry, which no cluster survives.
+///
+/// Replicas disagree only about entries that they apply on different sides of the bug's beginning or end. So it is enough that
+/// all have agreed on the entries since the last of these, while later entries go on failing everywhere.
+pub(super) async fn await_agreement(world: &World) {
+    if !engine_panic::was_injected() {
+        return;
+    }
+
+    let mut bug = world.config.failpoint.get();
+    let mut ends_then = log_ends(world);
+    loop {
+        if bug != world.config.failpoint.get() {
+            bug = world.config.failpoint.get();
+            ends_then = log_ends(world);
+        }
+
+        // A log may lose its end to the next leader.
+        let ends_now = log_ends(world);
+        let mut groups = (0..).zip(ends_then.iter().zip(ends_now));
+        let are_all_up = world
+            .members()
+            .iter()
+            .all(|node| world.nodes[*node].is_up());
+        if are_all_up && groups.all(|(group, (then, now))| agree(world, group, now.min(*then))) {
+            sometimes!(bug.is_some(), "isolation: disk lost during an engine bug");
+            return;
+        }
+        SimRuntime::sleep(LOOK_EVERY / 20).await;
+    }
+}
+
+fn holders(world: &World, group: u32) -> Vec<&SimNode> {
+    let members = world.members().into_iter().map(|node| &world.nodes[node]);
+    replicas_agree::holders(group, &Vec::from_iter(members))
+}
+
+/// For each group: the last entry that any of its replicas has.
+fn log_ends(world: &World) -> Vec<Option<u64>> {
+    let end_of_group = |group| {
+        let ends = holders(world, group)
+            .into_iter()
+            .filter_map(|node| node.disk.log().bounds(group).ok()?.last);
+        ends.max()
+    };
+    (0..world.groups()).map(end_of_group).collect()
+}
+
+/// Whether all replicas of a group are usable, have applied its log up to an entry, and have the verdicts on their discards so far.
+fn agree(world: &World, group: u32, through: Option<u64>) -> bool {
+    let has_agreed = |node: &SimNode| -> Result<bool, StorageError> {
+        let shard = Shard::new(group, node.disk.state());
+        let is_usable = offline::set_aside(group, &mainstay_node::range_of(&shard))?.is_none();
+        let has_applied = offline::applied(shard.applied()?)?.index >= through;
+        let unconfirmed = shard.discards()?.unconfirmed;
+        let has_verdicts = unconfirmed.iter().all(|it| Some(it.index) > through);
+        Ok(is_usable && has_applied && has_verdicts)
+    };
+
+    let mut holders = holders(world, group).into_iter();
+    holders.all(|node| has_agreed(node) == Ok(true))
 }
 
 /// A replica that failed an entry which another one applied is quarantined. Until it is rebuilt, its node is as good as down.

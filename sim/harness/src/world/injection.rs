@@ -16,7 +16,7 @@ use mainstay_sim_runtime::{
 };
 use tokio::sync::oneshot;
 
-use super::{SUPERVISOR_WITHIN, World, engine_bug, membership};
+use super::{SUPERVISOR_WITHIN, World, engine_bug, membership, splits};
 use crate::conventions::seed_of;
 use crate::coverage;
 use crate::fault::timeline::Scope;
@@ -57,6 +57,10 @@ impl Fault {
         };
         if world.is_removed(self.node) {
             return;
+        }
+        if self.kind == Kind::LostDisk {
+            world.is_losing_disk.set(true);
+            engine_bug::await_agreement(world).await;
         }
         trace::event(format!(
             "fault: {:?} at node {} for {:?}",
@@ -121,6 +125,7 @@ impl Fault {
             | Kind::WorkersDie
             | Kind::EngineBug(_)
             | Kind::Drain
+            | Kind::AbortSplit(_)
             | Kind::Move(_) => None,
             // The write barrier holds all proposals back until it expires.
             Kind::StalledArchiver => Some(Scope::Cluster),
@@ -251,6 +256,7 @@ impl Fault {
                 node.lose_disk();
                 self.stay_down(world, self.node, Crash::Power).await;
                 membership::await_full_voters(world, 1).await;
+                world.is_losing_disk.set(false);
             }
             Kind::DamagedBlock => {
                 // Half of the time at an applied position, without which a group cannot start.
@@ -298,6 +304,7 @@ impl Fault {
             }
             Kind::Drain => membership::drain(world, self.node, self.lasts).await,
             Kind::Move(shard) => membership::move_away(world, self.node, shard).await,
+            Kind::AbortSplit(moment) => splits::abort_next(world, moment),
             Kind::Remove => membership::remove(world, self.node).await,
             Kind::StoreOutage => {
                 world

@@ -24,7 +24,7 @@ use crate::violation::{Invariant, ensure, violated};
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-fn operator(world: &World) -> Client {
+pub(super) fn operator(world: &World) -> Client {
     Client::new(
         &world.addresses(),
         draw(0..world.nodes.len() as u64) as usize,

@@ -8,6 +8,7 @@ pub(crate) mod fence;
 mod injection;
 pub mod membership;
 pub mod partner;
+pub(crate) mod splits;
 pub(crate) mod standby;
 
 use std::cell::{Cell, RefCell};
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_backup::archive::Store;
@@ -73,6 +74,10 @@ pub struct World {
     undrained: RefCell<BTreeSet<usize>>,
     /// How many nodes are going back to an old copy. Aimed faults wait meanwhile.
     old_copies: Rc<Cell<u32>>,
+    /// Whether a node is about to lose its disk, or has not been replaced since. An engine bug does not begin meanwhile.
+    is_losing_disk: Cell<bool>,
+    /// The targets of the splits whose abort was acknowledged.
+    aborted_splits: Arc<Mutex<BTreeSet<u32>>>,
     /// So many of the nodes, the first ones, found the cluster.
     founders: usize,
     /// Nodes that will join later.
@@ -232,6 +237,8 @@ impl World {
             maintenance: tokio::sync::Mutex::default(),
             removed: RefCell::default(),
             undrained: RefCell::default(),
+            is_losing_disk: Cell::default(),
+            aborted_splits: Arc::default(),
             old_copies: Rc::default(),
             unborn: RefCell::default(),
         }

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use mainstay_api::admin::{GetClusterStatusRequest, NodeStatus};
-use mainstay_api::record::split_record::Phase;
 
 use super::namespace::{Namespace, succeed};
 
@@ -33,11 +32,7 @@ impl Topology {
         let is_missed = |node: &NodeStatus| {
             !node.answers && node.member.as_ref().is_some_and(|member| member.alive)
         };
-        if status.nodes.iter().any(is_missed)
-            || status
-                .splits
-                .iter()
-                .any(|split| split.phase() != Phase::Done)
+        if status.nodes.iter().any(is_missed) || status.splits.iter().any(|split| !split.is_over())
         {
             return None;
         }

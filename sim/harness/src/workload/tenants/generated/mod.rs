@@ -125,7 +125,7 @@ pub(super) fn small_limits() -> Limits {
 
 /// These change the whole cluster or end the namespace. Scenarios with oracles for them call them. A repair of a message
 /// that was not lost would deliver it twice.
-const LEFT_OUT: &str = "ChangeMember CreateBackup CreateKey DeleteNamespace DeprecateNamespace EnforceAccess MoveShard PutArchive \
+const LEFT_OUT: &str = "AbortSplit ChangeMember CreateBackup CreateKey DeleteNamespace DeprecateNamespace EnforceAccess MoveShard PutArchive \
     FenceCluster PutArchival PutMigration ReleaseCluster RepairWorkflow RevokeKey RotateKey SplitShard UpgradeCluster";
 
 /// Each poll, and the answers to its task by their frequency.
