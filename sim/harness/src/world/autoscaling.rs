@@ -167,7 +167,8 @@ fn terms_at_rest(
         !by_weight,
         "excuse: leaders are not even by slots after a move for load"
     );
-    for group in groups.iter().filter(|group| group.group > 0 && by_weight) {
+    // Neither the metadata group nor the shard of an aborted split has slots, so their leaders even nothing out.
+    for group in groups.iter().filter(|it| slots(it.group) > 0 && by_weight) {
         if group
             .voters
             .iter()
