@@ -4,9 +4,10 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST, MIGRATIONS, NEXUS,
-    OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
-    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
+    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST,
+    MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW,
+    OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION,
+    STANDALONE_ACTIVITIES,
 };
 
 use crate::command_gate::CommandKind;
@@ -189,6 +190,9 @@ fn row(op: &Op) -> OpSpec {
         Op::BeginArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
         Op::ImportRows(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
         Op::EndArrival(_) => shard(FIRST, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::CommitSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::AbortSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().kind(Upkeep),
+        Op::UndoSplit(_) => shard(ABORTABLE_SPLITS, "SplitShard", SHARD).idempotent().kind(Upkeep),
     }
 }
 

@@ -17,6 +17,7 @@ use crate::backup::release::CountDue;
 use crate::backup::remote_checkpoints::{self, CheckpointCall};
 use crate::backup::write_barrier::BarrierCall;
 use crate::cluster::alarms;
+use crate::cluster::splits::verify;
 use crate::entities::calls::queries::AnswerQuery;
 use crate::entities::calls::schedules::DescribeSchedule;
 use crate::jobs::batches::operations::FindResetPoint;
@@ -147,6 +148,7 @@ pub(crate) fn answer<R: Runtime>(
         }
         C::ArchiveLease(peer::Empty {}) => at_once(Ok(archive_lease::remaining(&node))),
         C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
+        C::ReadSlotDigest(asked) => at_once(verify::read_slot_digest(&node, &asked)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),
         C::ForgetPoller(forget) => {

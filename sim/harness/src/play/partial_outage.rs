@@ -50,8 +50,9 @@ pub async fn check(shape: &Shape, world: &World) {
         return;
     }
 
-    let (shards, lost): (Vec<u32>, Vec<u32>) =
-        (1..world.groups()).partition(|shard| surviving.contains(shard));
+    let (shards, lost): (Vec<u32>, Vec<u32>) = shards_with_slots(world)
+        .into_iter()
+        .partition(|shard| surviving.contains(shard));
     if let Some(lost) = lost.first() {
         sometimes!("readiness: a shard is lost while others are served");
         join_all(
@@ -101,6 +102,14 @@ fn queue_of(shard: u32) -> String {
 fn table(world: &World) -> Placement {
     let survivor = world.nodes.iter().find(|node| node.is_up());
     slots::table(&survivor.expect("three survive").disk, world.shards)
+}
+
+/// The new shard of an aborted split has none.
+fn shards_with_slots(world: &World) -> BTreeSet<u32> {
+    let table = table(world);
+    (1..=table.shards())
+        .filter(|shard| !table.slots_of(*shard).is_empty())
+        .collect()
 }
 
 /// A workflow id with this prefix that belongs to this shard.
