@@ -83,6 +83,8 @@ impl<R: Runtime> Node<R> {
         if let Some(peers) = node.peers() {
             peers.register(CALL_SERVICE, Arc::new(PeerServer(node.downgrade())));
             peers.register(WAIT_SERVICE, Arc::new(PeerServer(node.downgrade())));
+            // Now it answers the calls that a leader gets.
+            peers.set_withdrawn(false);
         }
         begin(&node);
         R::spawn_supervised("clock check", clock_check::run(node.clone()));

@@ -158,7 +158,11 @@ impl Handler for Exchange {
 
 /// Until [`run`] takes over, this node says that it is withdrawn. It answers pings while it opens its groups, which may
 /// take long, and the others would leave it its task queues otherwise.
+///
+/// It acts so too, until its last group is open. One that is open earlier could be led by a node that answers no call yet.
 pub(crate) fn report_starting<R: Runtime>(peers: &Peers<R>) {
+    peers.set_withdrawn(true);
+
     let own = Mutex::new(Vitals {
         is_withdrawn: true,
         ..Vitals::default()
