@@ -70,8 +70,22 @@ impl<R: Runtime> Node<R> {
         {
             metadata.problem = stale_metadata(self).map(str::to_owned);
         }
+
+        // Such a shard has a leader, so this has no part in the status.
+        if let Some(shard) = self.state().health.now().frozen_shard
+            && let Some(group) = groups.get_mut(shard as usize)
+        {
+            group.problem.get_or_insert_with(|| long_freeze(shard));
+        }
         groups
     }
+}
+
+fn long_freeze(shard: u32) -> String {
+    format!(
+        "a split has frozen half of the slots of shard {shard} for seconds; check its replicas, or end the split: \
+         mainstay cluster abort-split {shard}"
+    )
 }
 
 fn machine_problem(findings: &Findings) -> Option<String> {
@@ -231,6 +245,7 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let Findings {
         impairment,
         stalled,
+        frozen_shard,
         ..
     } = node.state().health.now();
     let stall = (impairment.is_none() && !stalled.is_empty()).then(|| {
@@ -283,6 +298,7 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     own.into_iter()
         .chain(stale)
         .chain(stall)
+        .chain(frozen_shard.map(long_freeze))
         .chain(relays)
         .chain(one_way)
         .collect()

@@ -255,6 +255,8 @@ struct Watchdog<R: Runtime> {
     /// Since when each group has been one of [`Findings::leaderless`], or about to become one.
     unled: BTreeMap<u32, R::Instant>,
     applies: ApplyProgress<R>,
+    /// The new shard of the split whose slots are frozen, and since when they are.
+    freeze: Option<(u32, R::Instant)>,
 }
 
 impl<R: Runtime> Default for Watchdog<R> {
@@ -266,6 +268,7 @@ impl<R: Runtime> Default for Watchdog<R> {
             waiting: BTreeMap::new(),
             unled: BTreeMap::new(),
             applies: ApplyProgress::new(),
+            freeze: None,
         }
     }
 }
@@ -288,6 +291,7 @@ impl<R: Runtime> Watchdog<R> {
         let mut findings = Findings {
             stalled: self.stalled(node),
             hung_applies: self.applies.stuck_for(HUNG_AFTER.get()).collect(),
+            frozen_shard: self.frozen_shard(node),
             is_disk_stuck: current_sync > SYNC_STUCK.get(),
             ..Findings::default()
         };
@@ -338,7 +342,9 @@ impl<R: Runtime> Watchdog<R> {
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
             // A leader that is cut off refuses commands, so nothing waits to be applied.
             let is_stuck = |group: &u32| {
-                findings.stalled.contains(group) || leader_calls::is_cut_off(node, *group)
+                findings.stalled.contains(group)
+                    || findings.frozen_shard == Some(*group)
+                    || leader_calls::is_cut_off(node, *group)
             };
             let is_led =
                 |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
@@ -436,6 +442,23 @@ impl<R: Runtime> Watchdog<R> {
             .filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY.get())
             .map(|(group, _)| *group)
             .collect()
+    }
+
+    /// See [`Findings::frozen_shard`].
+    fn frozen_shard(&mut self, node: &Node<R>) -> Option<u32> {
+        let earlier = self.freeze.take();
+        let placement = node.state().slots.placement();
+        let split = placement.under_way()?;
+        let has_left = node.state().serving(split.source).has_left_to(split.target);
+        if split.is_published() || !has_left {
+            return None;
+        }
+
+        let since = earlier
+            .filter(|(target, _)| *target == split.target)
+            .map_or_else(R::Instant::now, |(_, since)| since);
+        self.freeze = Some((split.target, since));
+        (since.elapsed() > STALLED_AFTER.get()).then_some(split.source)
     }
 
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {

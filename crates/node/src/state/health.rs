@@ -66,6 +66,8 @@ pub(crate) struct Findings {
     pub(crate) hung_applies: BTreeSet<u32>,
     /// For each other node that answers, the groups of which it says that its apply is slow.
     pub(crate) slow_applies_elsewhere: BTreeMap<u64, Vec<u32>>,
+    /// The shard whose slots a split has kept frozen for seconds, as its replica here says.
+    pub(crate) frozen_shard: Option<u32>,
     /// Whether a sync of the log has been under way for seconds.
     pub(crate) is_disk_stuck: bool,
 }

@@ -255,20 +255,7 @@ impl Dispatch {
                     sometimes!("matching: offer of an old epoch ignored");
                 }
                 (Some(What::Row(row)), Some(queue)) => {
-                    let (group, key) = (offer.group, (offer.group, row.sequence));
-                    // If a poller has the task, it was given back, or a new leader offers it again. If both start it,
-                    // the second start is refused.
-                    inner.tasks.unstarted.remove(&key);
-                    if !inner.tasks.by_row.contains_key(&key) {
-                        let sticky = is_sticky_row(&row, &queue);
-                        self.enqueue_here(
-                            &mut inner,
-                            MatchedTask::Row { group, row },
-                            queue,
-                            sticky,
-                            now,
-                        );
-                    }
+                    self.accept_row(&mut inner, offer.group, row, queue, now);
                 }
                 (Some(What::Query(query)), Some(queue)) => {
                     let sticky = query.sticky;
@@ -314,6 +301,26 @@ impl Dispatch {
                 }
                 (Some(What::StickyUnavailable(_)) | None, _) | (_, None) => {}
             }
+        }
+    }
+
+    /// Puts a row into a queue that this node owns. It may do so by an epoch that it has only heard of, so the owners that it
+    /// knows are not asked.
+    fn accept_row(
+        &self,
+        inner: &mut Inner,
+        group: u32,
+        row: TaskRow,
+        queue: QueueKey,
+        now: Timestamp,
+    ) {
+        // If a poller has the task, it was given back, or a new leader offers it again. If both start it, the second start is refused.
+        let key = (group, row.sequence);
+        inner.tasks.unstarted.remove(&key);
+
+        if !inner.tasks.by_row.contains_key(&key) {
+            let sticky = is_sticky_row(&row, &queue);
+            self.enqueue_here(inner, MatchedTask::Row { group, row }, queue, sticky, now);
         }
     }
 

@@ -57,6 +57,36 @@ fn what_is_offered_as_of_a_later_epoch_stays_until_that_is_known() {
     assert_eq!(dispatch.sizes().1, 0);
 }
 
+#[test]
+fn tasks_of_a_lost_shard_are_withheld_and_come_back_though_the_owners_are_stale() {
+    let dispatch = Dispatch::new(4, true, Queues::new(Arc::default()), Arc::default());
+    let now = Timestamp::from_nanos(1);
+    let current = owners(3, &[4]);
+    let queue = QueueKey {
+        namespace_id: "n".into(),
+        name: "q".into(),
+        kind: QueueKind::Activity,
+    };
+    let receive = |group, sequence| {
+        let row = row(&queue, sequence);
+        let offers = vec![MatchedTask::Row { group, row }.offer(&queue, false, 1)];
+        dispatch.receive(Offers { epoch: 3, offers }, now);
+    };
+    let queued = || dispatch.sizes().1;
+    // By the epoch that this node knows, the queue is another node's.
+    dispatch.set_owners(owners(2, &[1]), now);
+
+    receive(1, 7);
+    receive(2, 7);
+    dispatch.set_lost_shards([1].into(), now);
+    receive(1, 8);
+    assert_eq!(queued(), 1);
+
+    dispatch.set_lost_shards([].into(), now);
+    dispatch.set_owners(current, now);
+    assert_eq!(queued(), 3);
+}
+
 #[tokio::test]
 async fn a_poll_that_ends_still_gets_what_is_being_started_for_it() {
     let dispatch = Dispatch::new(1, false, Queues::new(Arc::default()), Arc::default());

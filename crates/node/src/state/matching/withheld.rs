@@ -82,7 +82,7 @@ impl Dispatch {
         available.sort_by_key(|(_, (row, _))| (row.priority, row.created_ns, row.sequence));
 
         for ((group, _), (row, queue)) in available {
-            self.offer_locked(inner, MatchedTask::Row { group, row }, queue, now);
+            self.accept_row(inner, group, row, queue, now);
         }
     }
 }
