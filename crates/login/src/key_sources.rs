@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use futures_util::future::join_all;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, crypto};
 use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Timestamp};
+use mainstay_runtime::join_all;
 use serde::Deserialize;
 use serde_json::Value;
 

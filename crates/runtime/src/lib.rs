@@ -5,12 +5,14 @@
 //! own, so that simulated clocks can drift.
 
 pub mod http_client;
+mod join_all;
 mod quota;
 mod replayed;
 mod select;
 mod supervision;
 mod yields;
 
+pub use join_all::{join_all, try_join_all};
 pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
 pub use quota::{Quota, Reservation};
 pub use replayed::PrefixedStream;

@@ -17,10 +17,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::future::join_all;
 use mainstay_base::sync::lock;
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use tokio::sync::Notify;
 
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};

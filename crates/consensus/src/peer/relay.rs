@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::future::join_all;
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, join_all};
 
 use super::link::Link;
 use super::{GREETING_SERVICE, Inner, PeerError, ResponseFuture, WeakPeers, lock};

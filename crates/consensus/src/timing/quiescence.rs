@@ -186,7 +186,7 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
             }
         });
         let mut accepted: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-        for (node, groups) in futures_util::future::join_all(asked).await {
+        for (node, groups) in mainstay_runtime::join_all(asked).await {
             groups.for_each(|group| accepted.entry(group).or_default().push(node));
         }
         for (group, offer, members) in made {

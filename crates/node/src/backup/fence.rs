@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::admin::ReleaseClusterRequest;
 use mainstay_api::log::{Command, command::Op};
 use mainstay_api::record::{FenceRecord, fence_record::Phase};
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime, select2};
+use mainstay_runtime::{Instant, Runtime, join_all, select2};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::backup::write_barrier;

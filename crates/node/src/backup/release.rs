@@ -9,7 +9,7 @@ use mainstay_api::peer::{self, call};
 use mainstay_api::record::{TimerRow, timer_row::Kind};
 use mainstay_base::Knob;
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, try_join_all};
 use mainstay_shard::{METADATA_GROUP, slot_of_timer};
 
 use crate::backup::fence;
@@ -74,8 +74,7 @@ impl LeaderCall for CountDue {
                     };
                     propose::propose_here(node, attempt.group, command, Proposal::default())
                 };
-                futures_util::future::try_join_all(rows.iter().map(skip).collect::<Vec<_>>())
-                    .await?;
+                try_join_all(rows.iter().map(skip)).await?;
             }
         }
         Ok(due)

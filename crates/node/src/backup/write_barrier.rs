@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use mainstay_api::peer::{self, StandsStill, call};
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::{Error as GroupError, WriteBarrier};
 use mainstay_engine::Error;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, try_join_all};
 use tokio::sync::oneshot;
 
 use crate::node::Node;

@@ -9,9 +9,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 
 use crate::groups;
 use crate::node::Node;

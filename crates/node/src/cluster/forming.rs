@@ -21,13 +21,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use mainstay_api::peer::{Founding, Greeting};
 use mainstay_api::record::MemberRecord;
 use mainstay_base::{Certificate, Knob, Reason, RunId, features, sometimes};
 use mainstay_consensus::peer::{GREETING_SERVICE, PeerResponse, ResponseFuture, wrong_holder};
 use mainstay_consensus::{Handler, PeerError, Peers};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use prost::Message;
 
 use crate::feature_level::FeatureLevel;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus, NodeStatus};
 use mainstay_api::peer::{Empty, call};
 use mainstay_api::record::MemberRecord;
 use mainstay_base::Knob;
 use mainstay_consensus::Peers;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 
 use crate::backup::archive_lease;
 use crate::backup::restore_point::last_backup;

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::peer::{Contact, ResponseFuture};
 use mainstay_consensus::{Handler, PeerError, Peers};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 use prost::Message;
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::try_join;
 use mainstay_api::peer::{self, RowRead, RowsRead, call, read_rows};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, try_join_all};
 use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::{ListSpace, OrderedPosition, Placement};
 use mainstay_visibility::Query;

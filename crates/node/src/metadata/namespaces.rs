@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_base::{Knob, RunId, features, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::node::Node;

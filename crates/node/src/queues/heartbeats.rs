@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::peer::{WorkerHeartbeats, call::Call};
 use mainstay_api::temporal::worker::v1::WorkerHeartbeat;
 use mainstay_base::{Knob, features};
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, join_all};
 
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;

@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{AbandonAttempt, Command};
 use mainstay_api::peer::{Named, WorkerSilence, call::Call};
 use mainstay_api::record::{TaskRow, task_row::Kind};
 use mainstay_base::{Knob, sometimes};
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::slot_of_task;
 
 use crate::metrics::{Role, SHARED_NAME, span};

@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, FencePermits, FencedPermits, reply};
 use mainstay_api::record::{Permit, SplitsRecord};
 use mainstay_base::{Knob, sometimes};
 use mainstay_engine::Error;
-use mainstay_runtime::Runtime;
+use mainstay_runtime::{Runtime, join_all};
 use mainstay_shard::Placement;
 
 use crate::node::Node;

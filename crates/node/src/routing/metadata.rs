@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::{BoxFuture, join};
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::peer::{ReadIndex, call::Call};
 use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
-use mainstay_runtime::{Instant, Runtime};
+use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::metrics::{Role, SHARED_NAME};

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
 use mainstay_api::peer::offer::What;
 use mainstay_api::peer::{self, Flag, PermitUsage, call};
 use mainstay_base::{Knob, features};
 use mainstay_engine::Error;
 use mainstay_matching::{Poller, QueueKey};
-use mainstay_runtime::{Instant, Runtime, Select2, select2};
+use mainstay_runtime::{Instant, Runtime, Select2, join_all, select2};
 
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
