@@ -1,11 +1,12 @@
 //! What is logged of calls: those that failed by the server's fault, and those that took long. Never what they carry.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_api::NamespaceRequest;
 use mainstay_engine::Error;
 
-use crate::auth::Subject;
+use crate::auth::{SharedSubject, Subject};
 use crate::status::Refusal;
 
 /// Calls that wait for something by themselves are never slow.
@@ -29,22 +30,22 @@ pub(crate) struct About {
     namespace: String,
     workflow_id: String,
     run_id: String,
-    /// What calls of administrators are about.
-    subject: Subject,
+    /// What else the audit event says. `None` for most calls, and without an audit log.
+    subject: Option<SharedSubject>,
 }
 
 impl About {
-    pub(crate) fn new(request: &dyn NamespaceRequest, subject: Subject) -> Self {
+    pub(crate) fn new(request: &dyn NamespaceRequest, subject: Option<Subject>) -> Self {
         Self {
             namespace: request.namespace().to_owned(),
             workflow_id: request.workflow_id().to_owned(),
             run_id: request.run_id().to_owned(),
-            subject,
+            subject: subject.map(|subject| Arc::new(Mutex::new(subject))),
         }
     }
 
-    pub(crate) fn subject(&self) -> &Subject {
-        &self.subject
+    pub(crate) fn subject(&self) -> Option<&SharedSubject> {
+        self.subject.as_ref()
     }
 
     pub(crate) fn namespace(&self) -> &str {

@@ -29,10 +29,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         r: CreateNexusEndpointRequest,
     ) -> CallResult<CreateNexusEndpointResponse> {
         let change = Change::Create(self.record_of(r.spec).await?);
-        let stored = self
-            .service
-            .change_nexus_endpoint(String::new(), change)
-            .await?;
+        let stored = self.change_endpoint(String::new(), change).await?;
         Ok(CreateNexusEndpointResponse {
             endpoint: stored.map(|record| self.shown(&record)),
         })
@@ -47,7 +44,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             version: r.version,
             ..self.record_of(r.spec).await?
         });
-        let stored = self.service.change_nexus_endpoint(r.id, change).await?;
+        let stored = self.change_endpoint(r.id, change).await?;
         Ok(UpdateNexusEndpointResponse {
             endpoint: stored.map(|record| self.shown(&record)),
         })
@@ -62,9 +59,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if r.version <= 0 {
             return Err(invalid("endpoint version is non-positive"));
         }
-        self.service
-            .change_nexus_endpoint(r.id, Change::Delete(true))
-            .await?;
+        self.change_endpoint(r.id, Change::Delete(true)).await?;
         Ok(DeleteNexusEndpointResponse::default())
     }
 
@@ -163,11 +158,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } else {
             Change::RestrictCallers(NexusCallers { namespace_ids })
         };
-        Ok(self
-            .service
-            .change_nexus_endpoint(id, change)
-            .await
-            .map(drop)?)
+        Ok(self.change_endpoint(id, change).await.map(drop)?)
     }
 
     /// A node that lags must not say that there is none.

@@ -47,14 +47,14 @@ const DELETED_ID_LENGTH: usize = 5;
 /// The operator's view of a frontend.
 pub(crate) struct Operator<R, S> {
     frontend: Arc<Frontend<R, S>>,
-    calls: Calls,
+    calls: Arc<Calls>,
 }
 
 impl<R: Runtime, S: Service> Operator<R, S> {
     pub(crate) fn new(frontend: Arc<Frontend<R, S>>) -> Self {
         Self {
             frontend,
-            calls: Calls::new(NAMES, "Operator"),
+            calls: Arc::new(Calls::new(NAMES, "Operator")),
         }
     }
 
@@ -77,7 +77,13 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         );
         let about = frontend.about(&*request);
         let answer = match frontend.authorize(&method.policy, &origin, &*request) {
-            Ok(()) => (method.handle)(self, (), request).await,
+            Ok(()) => {
+                let audited = frontend.with_audit(&about).map(|frontend| Self {
+                    frontend: Arc::new(frontend),
+                    calls: Arc::clone(&self.calls),
+                });
+                (method.handle)(audited.as_ref().unwrap_or(self), (), request).await
+            }
             Err(refusal) => Err(refusal),
         };
         let answer = match answer {

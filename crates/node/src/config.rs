@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use mainstay_access::audit::AuditSink;
 use mainstay_api::admin::ArchiveStatus;
 use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
@@ -119,6 +120,8 @@ pub struct Config {
     pub clock_history: Arc<dyn ClockHistoryStore>,
     /// Where the node keeps its alarms, and checkpoints of replicas that are rebuilt.
     pub evidence: Arc<dyn EvidenceStore>,
+    /// The audit log, if there is one. The frontend writes to the same.
+    pub audit: Option<Arc<dyn AuditSink>>,
     /// What operators should know of this node.
     pub remarks: Arc<Mutex<Remarks>>,
     /// The status that the archiver on this node reports.
@@ -174,6 +177,7 @@ impl Default for Config {
             level: Arc::default(),
             clock_history: Arc::new(Mutex::new(ClockHistory::default())),
             evidence: Arc::new(NoEvidenceStore),
+            audit: None,
             remarks: Arc::default(),
             archive: Arc::default(),
             awaits_promotion_check: false,

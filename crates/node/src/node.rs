@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use mainstay_access::audit::Denial;
 use mainstay_api::record::SplitRecord;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::temporal::common::v1::Principal;
@@ -143,6 +144,13 @@ impl<R: Runtime> Node<R> {
     /// On whose behalf this handle acts, if it is known.
     pub(crate) fn principal(&self) -> Option<&Principal> {
         self.1.principal.as_deref()
+    }
+
+    /// Writes an audit line for a denial that this node decides outside any call. Does nothing without an audit log.
+    pub fn audit_denial(&self, denial: Denial<'_>) {
+        if let Some(audit) = &self.config().audit {
+            audit.record(&denial.event(R::wall_clock()));
+        }
     }
 
     /// Moves this node's clock forward to a time found in a group's log, so that it never reports an earlier one.

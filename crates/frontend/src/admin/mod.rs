@@ -43,7 +43,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let request = (method.decode)(request.into_inner())?;
         let about = self.0.about(&*request);
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
-            Ok(()) => (method.handle)(self, caller, request).await,
+            Ok(()) => {
+                let audited = self
+                    .0
+                    .with_audit(&about)
+                    .map(|frontend| Self(Arc::new(frontend)));
+                (method.handle)(audited.as_ref().unwrap_or(self), caller, request).await
+            }
             Err(refusal) => Err(refusal),
         };
         let answer = match answer {

@@ -470,22 +470,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             );
         }
         if let Some(audit) = &self.config.auth.audit {
+            let needs = methods::needs(service, method).unwrap_or(Needs::Nothing);
             audit.record(&AuditEvent {
-                at: now,
-                caller: None,
                 address,
-                method,
-                kind: policy::kind_of(
-                    methods::needs(service, method).unwrap_or(Needs::Nothing),
-                    method,
-                ),
                 namespace: named_namespace(request.headers()),
-                subject: "",
-                change: "",
-                workflow_id: "",
-                run_id: "",
                 refusal: Some(reason),
-                failure: None,
+                ..AuditEvent::new(now, method, policy::kind_of(needs, method))
             });
         }
         Refusal::Unauthorized

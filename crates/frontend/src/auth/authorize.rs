@@ -8,12 +8,13 @@ use http::Extensions;
 use mainstay_access::{Caller, CallerKind, Needs};
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
+use mainstay_base::sync::lock;
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
 use super::request::SavedCredentials;
-use super::{AuditEvent, Policy, Subject};
+use super::{AuditEvent, Denial, Policy, Subject};
 use crate::log::About;
 use crate::method::AnyRequest;
 use crate::status::{CallResult, Refusal, status_of};
@@ -142,9 +143,24 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let subject = if self.config.auth.audit.is_some() {
             Subject::of(request)
         } else {
-            Subject::default()
+            None
         };
         About::new(request, subject)
+    }
+
+    /// A frontend whose handlers can complete the audit event of this call. `None` if the event has no subject.
+    pub(crate) fn with_audit(&self, about: &About) -> Option<Self> {
+        let subject = Arc::clone(about.subject()?);
+        let mut frontend = self.with_service(self.service.clone());
+        frontend.audit_subject = Some(subject);
+        Some(frontend)
+    }
+
+    /// Emits the audit event of a denial that has no authenticated caller, such as that of a forged token.
+    pub(crate) fn audit_denial(&self, denial: Denial<'_>) {
+        if let Some(audit) = &self.config.auth.audit {
+            audit.record(&denial.event(R::wall_clock()));
+        }
     }
 
     /// Emits the audit event of a finished call.
@@ -160,6 +176,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let text = refusal.map(|refusal| status_of(refusal).message().to_owned());
         let is_denied = matches!(refusal, Some(Refusal::Denied(_) | Refusal::Unauthorized));
+        let subject = about
+            .subject()
+            .map(|subject| lock(subject).clone())
+            .unwrap_or_default();
         audit.record(&AuditEvent {
             at: R::wall_clock(),
             caller: origin.caller.as_deref(),
@@ -167,8 +187,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             method: policy.method,
             kind: policy.kind,
             namespace: about.namespace(),
-            subject: &about.subject().name,
-            change: &about.subject().change,
+            subject: &subject.name,
+            change: &subject.change,
+            details: Some(&subject.details),
             workflow_id: about.workflow_id(),
             run_id: about.run_id(),
             refusal: text.as_deref().filter(|_| is_denied),

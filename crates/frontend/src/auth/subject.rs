@@ -1,7 +1,10 @@
 //! What an audit event says about a request besides its namespace and workflow.
 
 use std::any::Any;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex};
 
+use mainstay_access::audit::{AuditDetails, AuditValues};
 use mainstay_api::admin::{
     AbortSplitRequest, ChangeMemberRequest, CreateKeyRequest, EndSessionsRequest,
     EnforceAccessRequest, MemberChange, MoveShardRequest, PutMigrationRequest, RevokeKeyRequest,
@@ -25,28 +28,55 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_nexus::address::Origin;
 
-/// The target of a change, and the change. Both are empty for most requests.
-#[derive(Debug, Default)]
+/// The subject of a call that is running. Its handler may complete it; see `changes`.
+pub(crate) type SharedSubject = Arc<Mutex<Subject>>;
+
+/// The target of a change, and the change.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Subject {
     pub(crate) name: String,
     pub(crate) change: String,
+    pub(crate) details: AuditDetails,
 }
 
 impl Subject {
-    pub(crate) fn of(request: &dyn Any) -> Self {
+    /// `None` for a request whose namespace and workflow say everything.
+    pub(crate) fn of(request: &dyn Any) -> Option<Self> {
         of_access(request)
             .or_else(|| of_cluster(request))
             .or_else(|| of_routing(request))
             .or_else(|| of_nexus(request))
             .or_else(|| of_activities(request))
-            .unwrap_or_default()
     }
 
     fn new(name: impl Into<String>, change: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             change: change.into(),
+            ..Self::default()
         }
+    }
+
+    /// Adds an argument or a result of the call, unless it is empty.
+    pub(crate) fn fact(&mut self, name: &'static str, value: impl Display) {
+        let value = value.to_string();
+        if !value.is_empty() {
+            self.details.facts.insert(name, value);
+        }
+    }
+
+    /// Adds the settings that differ between two states. Call it once the change is committed.
+    pub(crate) fn changed(&mut self, mut before: AuditValues, mut after: AuditValues) {
+        before.retain(|name, old| {
+            let is_unchanged = after.get(name) == Some(old);
+            if is_unchanged {
+                after.remove(name);
+            }
+            !is_unchanged
+        });
+
+        self.details.before.append(&mut before);
+        self.details.after.append(&mut after);
     }
 }
 

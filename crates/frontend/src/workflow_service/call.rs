@@ -132,7 +132,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             Ok(()) => {
                 let signed = self.with_principal(policy, &origin);
-                let handler = (method.handle)(signed.as_ref().unwrap_or(self), call, request);
+                let frontend = signed
+                    .as_ref()
+                    .unwrap_or(self)
+                    .with_audit(&about)
+                    .or(signed);
+                let handler = (method.handle)(frontend.as_ref().unwrap_or(self), call, request);
                 let answer = either(
                     handler.instrument(span.clone()),
                     self.until_revoked(policy, &origin, &about),

@@ -51,7 +51,7 @@ use mainstay_engine::Error;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use crate::auth::AuthState;
+use crate::auth::{AuthState, SharedSubject};
 use crate::closing::ShutdownSignal;
 use crate::deadline::Budget;
 use crate::measure::Calls;
@@ -70,6 +70,8 @@ pub(crate) const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowServic
 /// The frontend of one node, or the same in the name of a caller: then the commands of its service are signed.
 pub(crate) struct Frontend<R, S> {
     pub(crate) service: S,
+    /// The subject of the current call's audit event, which its handler may complete.
+    pub(crate) audit_subject: Option<SharedSubject>,
     common: Arc<Common>,
     runtime: PhantomData<fn() -> R>,
 }
@@ -108,6 +110,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         Self {
             service,
+            audit_subject: None,
             common: Arc::new(common),
             runtime: PhantomData,
         }
@@ -117,6 +120,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) fn with_service(&self, service: S) -> Self {
         Self {
             service,
+            audit_subject: self.audit_subject.clone(),
             common: Arc::clone(&self.common),
             runtime: PhantomData,
         }

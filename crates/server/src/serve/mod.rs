@@ -143,6 +143,7 @@ async fn open_node(
     let stores = opened.stores.clone();
     let config = Config {
         evidence: opened.evidence(data),
+        audit: sockets.callers.audit.clone(),
         ..config(settings, data, sockets)
     };
     let level = Arc::clone(&config.level);

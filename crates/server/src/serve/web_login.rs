@@ -136,18 +136,9 @@ impl WebLogin {
 
     fn record(&self, caller: Option<&Caller>, refusal: Option<&str>) {
         let event = AuditEvent {
-            at: TokioRuntime::wall_clock(),
             caller,
-            address: None,
-            method: METHOD,
-            kind: MethodKind::Change,
-            namespace: "",
-            subject: "",
-            change: "",
-            workflow_id: "",
-            run_id: "",
             refusal,
-            failure: None,
+            ..AuditEvent::new(TokioRuntime::wall_clock(), METHOD, MethodKind::Change)
         };
         self.callers
             .audit

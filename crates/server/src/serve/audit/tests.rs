@@ -17,6 +17,7 @@ fn event<'a>(kind: MethodKind, method: &'a str, refusal: Option<&'a str>) -> Aud
         namespace: "billing",
         subject: "",
         change: "",
+        details: None,
         workflow_id: "",
         run_id: "",
         refusal,
