@@ -202,7 +202,7 @@ pub const OPERATOR_SERVICE: Table = &[
             "RemoveSearchAttributes",
         ],
     ),
-    // Endpoints are shown to whoever may see the namespace that they lead to.
+    // Every namespace may need to find an endpoint. The secret part of a URL is shown only to a cluster admin.
     (Needs::AnyRole, &["GetNexusEndpoint", "ListNexusEndpoints"]),
     (Needs::Cluster(Rights::READ), &["ListClusters"]),
     (

@@ -195,8 +195,7 @@ pub fn nexus_header(
     let mut header = BTreeMap::new();
     for (key, value) in given {
         let lower = key.to_ascii_lowercase();
-        if RESERVED_NEXUS_HEADERS.contains(&lower.as_str()) || lower.starts_with("xdc-redirection")
-        {
+        if is_reserved_nexus_header(&lower) {
             return Err(HeaderProblem::Disallowed(key.clone()));
         }
         header.insert(lower, value.clone());
@@ -210,6 +209,12 @@ pub fn nexus_header(
     } else {
         Ok(header)
     }
+}
+
+/// Whether only a server may set this header of a Nexus request. The name must be in lower case.
+#[must_use]
+pub fn is_reserved_nexus_header(name: &str) -> bool {
+    RESERVED_NEXUS_HEADERS.contains(&name) || name.starts_with("xdc-redirection")
 }
 
 pub(crate) fn timeout_of(name: &str) -> Option<TimeoutType> {

@@ -1,5 +1,6 @@
 //! Nexus endpoints as operators manage them: OperatorService's five calls, and which namespaces may call each.
 
+use mainstay_access::{Caller, Rights};
 use mainstay_api::admin::{
     GetNexusCallersRequest, GetNexusCallersResponse, SetNexusCallersRequest,
 };
@@ -10,7 +11,7 @@ use mainstay_api::temporal::nexus::v1::{Endpoint, EndpointSpec, EndpointTarget};
 use mainstay_api::temporal::operatorservice::v1::*;
 use mainstay_api::time::time;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
-use mainstay_nexus::endpoints;
+use mainstay_nexus::{endpoints, redact};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 use prost::Message;
@@ -23,6 +24,24 @@ const PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
 const CALLERS_MAX: usize = 1_000;
 
+/// How much of an external endpoint's URL a caller sees. Its path and query may hold a secret.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum UrlView {
+    Whole,
+    Redacted,
+}
+
+impl UrlView {
+    /// Only a caller that may change endpoints sees their whole URLs. An anonymous caller may do everything.
+    pub(crate) fn of(caller: Option<&Caller>) -> Self {
+        if caller.is_none_or(|caller| caller.rights_in_cluster().intersects(Rights::ADMIN)) {
+            Self::Whole
+        } else {
+            Self::Redacted
+        }
+    }
+}
+
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn create_endpoint(
         &self,
@@ -31,7 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let change = Change::Create(self.record_of(r.spec).await?);
         let stored = self.change_endpoint(String::new(), change).await?;
         Ok(CreateNexusEndpointResponse {
-            endpoint: stored.map(|record| self.shown(&record)),
+            endpoint: stored.map(|record| self.shown(&record, UrlView::Whole)),
         })
     }
 
@@ -46,7 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         });
         let stored = self.change_endpoint(r.id, change).await?;
         Ok(UpdateNexusEndpointResponse {
-            endpoint: stored.map(|record| self.shown(&record)),
+            endpoint: stored.map(|record| self.shown(&record, UrlView::Whole)),
         })
     }
 
@@ -66,6 +85,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn get_endpoint(
         &self,
         r: GetNexusEndpointRequest,
+        url_view: UrlView,
     ) -> CallResult<GetNexusEndpointResponse> {
         endpoint::id(&r.id)?;
         self.service.catch_up_on_namespaces().await?;
@@ -73,7 +93,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .service
             .nexus_endpoints()
             .by_id(&r.id)
-            .map(|record| self.shown(record));
+            .map(|record| self.shown(record, url_view));
         let missing = || not_found(format!("Nexus endpoint with ID `{}` not found", r.id));
         Ok(GetNexusEndpointResponse {
             endpoint: Some(endpoint.ok_or_else(missing)?),
@@ -84,6 +104,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn list_endpoints(
         &self,
         r: ListNexusEndpointsRequest,
+        url_view: UrlView,
     ) -> CallResult<ListNexusEndpointsResponse> {
         self.service.catch_up_on_namespaces().await?;
         let (all, mut page) = (
@@ -91,8 +112,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ListNexusEndpointsResponse::default(),
         );
         if !r.name.is_empty() {
-            page.endpoints
-                .extend(all.by_name(&r.name).map(|record| self.shown(record)));
+            page.endpoints.extend(
+                all.by_name(&r.name)
+                    .map(|record| self.shown(record, url_view)),
+            );
             return Ok(page);
         }
         let size =
@@ -115,7 +138,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 break;
             }
             bytes += record.encoded_len();
-            page.endpoints.push(self.shown(record));
+            page.endpoints.push(self.shown(record, url_view));
         }
         Ok(page)
     }
@@ -202,7 +225,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    fn shown(&self, record: &NexusEndpointRecord) -> Endpoint {
+    fn shown(&self, record: &NexusEndpointRecord, url_view: UrlView) -> Endpoint {
         let variant = Some(if record.url.is_empty() {
             let namespace = self
                 .service
@@ -213,9 +236,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 task_queue: record.task_queue.clone(),
             })
         } else {
-            Variant::External(External {
-                url: record.url.clone(),
-            })
+            let url = match url_view {
+                UrlView::Whole => record.url.clone(),
+                UrlView::Redacted => redact::url(&record.url),
+            };
+            Variant::External(External { url })
         });
         let (name, description) = (record.name.clone(), record.description.clone());
         Endpoint {

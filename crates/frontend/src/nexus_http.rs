@@ -1,21 +1,26 @@
 //! The HTTP routes of Nexus: requests of other servers for this cluster's workers, and completions of this cluster's operations.
 //!
-//! A request for workers is authorized as the start of an operation in their namespace. A completion needs only its token, since its sender
-//! has no other credentials here. In both cases a large body is read only after that.
+//! A request for workers is authorized as the start of an operation in their namespace. A completion is authorized as a
+//! worker's response in the handler's namespace, if that is one of this cluster. Another server needs only its token,
+//! since it has no credentials here. In all cases a large body is read only after that.
 
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, Response};
+use mainstay_access::audit::Denial;
 use mainstay_access::methods;
 use mainstay_api::temporal::nexus::v1::request::Variant;
-use mainstay_api::temporal::workflowservice::v1::StartNexusOperationExecutionRequest;
+use mainstay_api::temporal::workflowservice::v1::{
+    RespondNexusTaskCompletedRequest, StartNexusOperationExecutionRequest,
+};
 use mainstay_base::limits::ANONYMOUS_MESSAGE_SIZE_MAX;
 use mainstay_engine::Error;
-use mainstay_nexus::completion;
+use mainstay_nexus::completion::{self, INVALID_TOKEN};
 use mainstay_nexus::failure::{
     BAD_REQUEST, NOT_FOUND, REQUEST_TIMEOUT, UNAUTHENTICATED, UNAUTHORIZED, handler_error,
 };
 use mainstay_nexus::server::{self, Route, Target, bad_request};
+use mainstay_nexus::token::Handler;
 use mainstay_node::service::Namespace;
 use mainstay_node::{Service, refusal_of};
 use mainstay_runtime::Runtime;
@@ -34,6 +39,10 @@ const DISPATCH: usize = 0;
 const COMPLETE: usize = 1;
 
 const POLICY: Policy = Policy::of(methods::WORKFLOW_SERVICE, "start_nexus_operation_execution");
+const COMPLETION_POLICY: Policy = Policy {
+    method: completion::AUDIT_METHOD,
+    ..Policy::of(methods::WORKFLOW_SERVICE, "respond_nexus_task_completed")
+};
 
 /// The body of a request, which is read only if it is needed.
 pub trait LazyBody: Send {
@@ -80,7 +89,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let response = match route {
             Route::Handler(target, rest) => self.call_handler(target, &rest, head, body).await,
             Route::Callback(namespace) => self
-                .take_completion(namespace, &head, body)
+                .take_completion(namespace, head, body)
                 .await
                 .map(|()| Response::default()),
         };
@@ -203,59 +212,129 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
+    /// `in_path` is the caller's namespace, if the route names it.
     async fn take_completion(
         &self,
         in_path: Option<String>,
-        head: &Parts,
+        head: Parts,
         body: impl LazyBody,
     ) -> Result<(), server::Refusal> {
-        server::check_method(head)?;
-        let operation = match self
+        server::check_method(&head)?;
+        let token = self
             .service
-            .nexus_operation_of(completion::token_of(&head.headers))
+            .verify_completion_token(completion::token_of(&head.headers))
             .await
-        {
-            Ok(operation) => operation,
-            Err(refusal) => {
-                // As recorded, other mistakes are named first.
-                if let Some(body) = read(body, ANONYMOUS_MESSAGE_SIZE_MAX).await? {
-                    completion::read_request(&head.headers, Some(body))?;
-                }
-                return Err(refusal);
+            .map_err(refusal_of)?;
+        let Some(token) = token else {
+            let refusal = self.deny_completion(&head);
+            // As recorded, other mistakes are named first.
+            if let Some(body) = read(body, ANONYMOUS_MESSAGE_SIZE_MAX).await? {
+                completion::read_request(&head.headers, Some(body))?;
             }
+            return Err(refusal);
         };
-        if self
-            .service
-            .namespace_by_id(&operation.namespace_id)
-            .is_none()
-        {
-            self.service
-                .catch_up_on_namespaces()
-                .await
-                .map_err(refusal_of)?;
-        }
-        let namespace = self.service.namespace_by_id(&operation.namespace_id);
-        let namespace = namespace
+        let origin = self.authorize_completion(&token.handler, &head).await?;
+
+        let namespace = self
+            .namespace_after_catch_up(&token.operation.namespace_id)
+            .await?
             .ok_or_else(|| handler_error(NOT_FOUND, "the operation's namespace is deleted"))?;
         let completion = completion::read_request(
             &head.headers,
             read(body, self.blobs(&namespace).size_max).await?,
         )?;
         if in_path.is_some_and(|name| name != namespace.name) {
-            return Err(bad_request("invalid callback token"));
+            return Err(self.deny_completion(&head));
         }
+
         let measured = self.nexus_calls.begin::<R, S>(
             &self.service,
             COMPLETE,
             &namespace.name,
             Budget::default(),
         );
-        let completed = self
-            .service
-            .complete_nexus_operation(operation, completion)
-            .await;
-        let completed = completed.map_err(Refusal::from);
+        let signed = self.with_principal(&COMPLETION_POLICY, &origin);
+        let service = &signed.as_ref().unwrap_or(self).service;
+        let completed = service
+            .complete_nexus_operation(token.operation, completion)
+            .await
+            .map_err(Refusal::from);
         measured.end(&completed);
+
+        let about = self.about(&response_in(&namespace.name));
+        self.audit(
+            &COMPLETION_POLICY,
+            &origin,
+            &about,
+            completed.as_ref().err(),
+        );
         completed.map_err(handler_error_of)
+    }
+
+    /// Checks that a completion comes from the handler that was asked, and returns its sender.
+    async fn authorize_completion(
+        &self,
+        handler: &Handler,
+        head: &Parts,
+    ) -> Result<CallOrigin, server::Refusal> {
+        // Another server may send credentials that are meant for a proxy or for Temporal, so they are not looked at.
+        let Some(namespace_id) = handler.namespace_to_authorize() else {
+            return Ok(CallOrigin::of(&head.extensions));
+        };
+
+        let mut request = Request::from_parts(head.clone(), Body::empty());
+        self.authenticate(SERVICE, COMPLETION_POLICY.method, &mut request, None)
+            .await
+            .map_err(handler_error_of)?;
+        let origin = CallOrigin::of(request.extensions());
+        if origin.caller.is_none() {
+            // Authentication is off.
+            return Ok(origin);
+        }
+
+        let namespace = self
+            .namespace_after_catch_up(namespace_id)
+            .await?
+            .ok_or_else(|| handler_error(NOT_FOUND, "the handler's namespace is deleted"))?;
+        let response = response_in(&namespace.name);
+        if let Err(refusal) = self.authorize(&COMPLETION_POLICY, &origin, &response) {
+            let about = self.about(&response);
+            self.audit(&COMPLETION_POLICY, &origin, &about, Some(&refusal));
+            return Err(handler_error_of(refusal));
+        }
+        Ok(origin)
+    }
+
+    /// Looks up a namespace that a token names. A sender gives up if it is missing, so a node that lags catches up first.
+    async fn namespace_after_catch_up(
+        &self,
+        id: &str,
+    ) -> Result<Option<Namespace>, server::Refusal> {
+        if self.service.namespace_by_id(id).is_none() {
+            self.service
+                .catch_up_on_namespaces()
+                .await
+                .map_err(refusal_of)?;
+        }
+        Ok(self.service.namespace_by_id(id))
+    }
+
+    /// Audits a completion whose token is forged or of another namespace, and returns its refusal.
+    fn deny_completion(&self, head: &Parts) -> server::Refusal {
+        self.audit_denial(Denial {
+            method: COMPLETION_POLICY.method,
+            reason: INVALID_TOKEN,
+            address: head.extensions.get().copied(),
+            ..Denial::default()
+        });
+        bad_request(INVALID_TOKEN)
+    }
+}
+
+/// The request as which a completion is authorized and audited.
+fn response_in(namespace: &str) -> RespondNexusTaskCompletedRequest {
+    RespondNexusTaskCompletedRequest {
+        namespace: namespace.to_owned(),
+        ..Default::default()
     }
 }

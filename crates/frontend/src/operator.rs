@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mainstay_access::methods;
+use mainstay_access::{Caller, methods};
 use mainstay_api::grpc::Frame;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, NamespaceState};
@@ -22,6 +22,7 @@ use crate::deadline::Budget;
 use crate::exchange::EncodedRequest;
 use crate::measure::Calls;
 use crate::method::{self, Method};
+use crate::nexus_endpoints::UrlView;
 use crate::status::{CallResult, Refusal, invalid, not_found, status_of};
 use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend};
@@ -60,7 +61,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
 
     pub(crate) async fn call(
         &self,
-        method: &Method<Self, ()>,
+        method: &Method<Self, Option<Arc<Caller>>>,
         request: EncodedRequest,
     ) -> Result<Frame, Status> {
         let frontend = &self.frontend;
@@ -82,7 +83,12 @@ impl<R: Runtime, S: Service> Operator<R, S> {
                     frontend: Arc::new(frontend),
                     calls: Arc::clone(&self.calls),
                 });
-                (method.handle)(audited.as_ref().unwrap_or(self), (), request).await
+                (method.handle)(
+                    audited.as_ref().unwrap_or(self),
+                    origin.caller.clone(),
+                    request,
+                )
+                .await
             }
             Err(refusal) => Err(refusal),
         };
@@ -373,15 +379,16 @@ pub(crate) fn update_aliases(
     Ok(())
 }
 
-/// Registers the calls: RPC, request, response, path of the method from [`Operator`].
+/// Registers the calls: RPC, request, response, path of the method from [`Operator`]. After `with` follows a function of
+/// the caller, whose result the method gets as its second argument.
 macro_rules! register {
-    ($($name:ident($request:ty) -> $response:ty: $($method:ident).+,)*) => {
+    ($($name:ident($request:ty) -> $response:ty: $($method:ident).+ $(with $of_caller:path)?,)*) => {
         const NAMES: &[&str] = &[$(stringify!($name)),*];
 
         impl<R: Runtime, S: Service> Operator<R, S> {
-            pub(crate) const METHODS: &[Method<Self, ()>] = method::table! {
+            pub(crate) const METHODS: &[Method<Self, Option<Arc<Caller>>>] = method::table! {
                 methods::OPERATOR_SERVICE,
-                |operator, (), request| $($name($request) -> $response = operator$(.$method)+(request),)*
+                |operator, _caller, request| $($name($request) -> $response = operator$(.$method)+(request $(, $of_caller(_caller.as_deref()))?),)*
             };
         }
     };
@@ -392,9 +399,9 @@ register! {
     create_nexus_endpoint(CreateNexusEndpointRequest) -> CreateNexusEndpointResponse: frontend.create_endpoint,
     delete_namespace(DeleteNamespaceRequest) -> DeleteNamespaceResponse: delete,
     delete_nexus_endpoint(DeleteNexusEndpointRequest) -> DeleteNexusEndpointResponse: frontend.delete_endpoint,
-    get_nexus_endpoint(GetNexusEndpointRequest) -> GetNexusEndpointResponse: frontend.get_endpoint,
+    get_nexus_endpoint(GetNexusEndpointRequest) -> GetNexusEndpointResponse: frontend.get_endpoint with UrlView::of,
     list_clusters(ListClustersRequest) -> ListClustersResponse: clusters,
-    list_nexus_endpoints(ListNexusEndpointsRequest) -> ListNexusEndpointsResponse: frontend.list_endpoints,
+    list_nexus_endpoints(ListNexusEndpointsRequest) -> ListNexusEndpointsResponse: frontend.list_endpoints with UrlView::of,
     list_search_attributes(ListSearchAttributesRequest) -> ListSearchAttributesResponse: list,
     remove_remote_cluster(RemoveRemoteClusterRequest) -> RemoveRemoteClusterResponse: remove_cluster,
     remove_search_attributes(RemoveSearchAttributesRequest) -> RemoveSearchAttributesResponse: remove,

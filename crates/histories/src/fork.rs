@@ -8,6 +8,10 @@ use mainstay_api::admin::ImportWorkflowRequest;
 use mainstay_api::log::Fork;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes as A};
+use mainstay_api::temporal::history::v1::{
+    WorkflowExecutionUpdateAcceptedEventAttributes as UpdateAccepted,
+    WorkflowExecutionUpdateAdmittedEventAttributes as UpdateAdmitted,
+};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -280,6 +284,17 @@ fn detached(
                 a.attached_completion_callbacks.clear();
                 a.workflow_update_options.clear();
             }
+            // The callbacks of an update would complete an operation that waits for the original.
+            Some(
+                A::WorkflowExecutionUpdateAdmittedEventAttributes(UpdateAdmitted {
+                    request: Some(request),
+                    ..
+                })
+                | A::WorkflowExecutionUpdateAcceptedEventAttributes(UpdateAccepted {
+                    accepted_request: Some(request),
+                    ..
+                }),
+            ) if !request.completion_callbacks.is_empty() => request.completion_callbacks.clear(),
             _ => return encoded.clone(),
         }
         event.encode_to_vec().into()

@@ -6,6 +6,7 @@ use mainstay_api::temporal::nexus::v1::{Endpoint, EndpointSpec, endpoint_target:
 use mainstay_api::temporal::operatorservice::v1::{
     CreateNexusEndpointRequest, DeleteNexusEndpointRequest, ListNexusEndpointsRequest,
 };
+use mainstay_nexus::redact;
 use tonic::Code;
 
 use crate::server::{Server, unless};
@@ -22,6 +23,15 @@ fn namespace_of(spec: &mut EndpointSpec) -> Option<&mut String> {
         Variant::Worker(worker) => Some(&mut worker.namespace),
         Variant::External(_) => None,
     }
+}
+
+/// Whether the server has hidden a part of the endpoint's URL from this caller.
+fn has_redacted_url(spec: &EndpointSpec) -> bool {
+    let variant = spec
+        .target
+        .as_ref()
+        .and_then(|target| target.variant.as_ref());
+    matches!(variant, Some(Variant::External(external)) if redact::is_redacted_url(&external.url))
 }
 
 impl Server {
@@ -61,6 +71,16 @@ impl Migration {
 
     async fn copy_endpoint(&self, mut spec: EndpointSpec) -> Result<()> {
         let name = spec.name.clone();
+        if has_redacted_url(&spec) {
+            self.warn(
+                KIND,
+                &name,
+                "the source shows its whole URL only to cluster:admin, so it is not copied",
+                "if the namespace calls it, create it at the target",
+            );
+            return Ok(());
+        }
+
         match namespace_of(&mut spec) {
             Some(namespace) if *namespace != self.options.source => return Ok(()),
             Some(namespace) => {
@@ -79,7 +99,7 @@ impl Migration {
             None => {}
         }
         match self.target.endpoint(&name).await?.and_then(|it| it.spec) {
-            Some(stored) if stored.target != spec.target => {
+            Some(stored) if stored.target != spec.target && !has_redacted_url(&stored) => {
                 self.warn(
                     KIND,
                     &name,

@@ -16,6 +16,7 @@ use mainstay_api::time::{duration, nanos, time_ns};
 use mainstay_base::limits::IMPORT_SIZE_MAX;
 use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
+use mainstay_nexus::operation_token;
 
 use crate::passes::{LIST_LAG, RunList, SETTLE_WITHIN};
 use crate::run_checks::author;
@@ -185,10 +186,10 @@ impl Migration {
             }
         ));
         let mut length = 0;
-        // Decoded, since the order of a map's entries differs between two reads. The import may have changed the first event.
+        // The import may have changed the first event.
         while let Some(copy) = copied.try_next().await?
-            && let Some(original) = events.get(length..=length)
-            && (length == 0 || original[0] == copy || decoded(original).eq(decoded(&[copy])))
+            && let Some(original) = events.get(length)
+            && (length == 0 || is_same_event(original, &copy))
         {
             length += 1;
         }
@@ -393,4 +394,17 @@ impl Migration {
             _ => Ok(false),
         }
     }
+}
+
+/// Whether an event of the target is the copy of one of the source.
+fn is_same_event(original: &Bytes, copy: &Bytes) -> bool {
+    // The order of a map's entries differs between two reads, and the import may have marked an operation token.
+    let comparable = |encoded: &Bytes| {
+        let mut event = decoded(std::slice::from_ref(encoded)).next()?;
+        if let Some(A::NexusOperationStartedEventAttributes(started)) = &mut event.attributes {
+            operation_token::unmark(started);
+        }
+        Some(event)
+    };
+    original == copy || comparable(original) == comparable(copy)
 }

@@ -6,6 +6,8 @@ use http::Uri;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::Deserialize;
 
+use crate::server::Route;
+
 /// The callback URL that means this cluster itself.
 pub const SYSTEM_CALLBACK: &str = "temporal://system";
 /// Longest callback URL, in bytes.
@@ -97,14 +99,30 @@ impl AllowedAddress {
     }
 }
 
-/// Checks where a callback goes. `is_of_endpoint`: whether an external endpoint has this origin.
+/// Whether a path is one of the two routes that take completions. No handler listens there.
+#[must_use]
+pub fn is_completion_path(path: &str) -> bool {
+    // The HTTP client reads a backslash as a slash, and would send the request to another path.
+    matches!(Route::of(path), Some(Route::Callback(_))) && !path.contains('\\')
+}
+
+/// What the external endpoints at one origin mean for the callbacks of one namespace.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EndpointsAtOrigin {
+    /// Whether an endpoint opens the origin to the namespace, without a rule of the allowlist.
+    pub opens: bool,
+    /// Whether the namespace is not among the callers of some endpoint there.
+    pub excludes: bool,
+}
+
+/// Checks where a callback of a namespace goes. `endpoints_at` looks up an origin for that namespace.
 ///
 /// # Errors
 /// Temporal's text.
 pub fn check_callback(
     url: &str,
     allowed: &[AllowedAddress],
-    is_of_endpoint: impl Fn(&Origin) -> bool,
+    endpoints_at: impl Fn(&Origin) -> EndpointsAtOrigin,
 ) -> Result<(), String> {
     let wrong = |why: String| Err(format!("invalid url: {why}"));
     if url.len() > URL_SIZE_MAX {
@@ -125,11 +143,24 @@ pub fn check_callback(
             _ => format!("unknown scheme: {}", utf8_percent_encode(url, UNPRINTABLE)),
         });
     };
+
+    // A callback is a POST with a body that its workflow chooses, so a handler would take it for a call. Servers differ in
+    // which paths they treat as equal, so the whole origin is closed and not only the endpoint's path.
+    let endpoints = endpoints_at(&origin);
+    let is_completion_route = url
+        .parse::<Uri>()
+        .is_ok_and(|uri| is_completion_path(uri.path()));
+    if endpoints.excludes && !is_completion_route {
+        return wrong(format!(
+            "{origin} is the origin of a Nexus endpoint that this namespace may not call"
+        ));
+    }
+
     let rules: Vec<&AllowedAddress> = allowed
         .iter()
         .filter(|rule| rule.matches(&origin))
         .collect();
-    if is_of_endpoint(&origin)
+    if endpoints.opens
         || rules
             .iter()
             .any(|rule| origin.has_tls || rule.allow_insecure)
@@ -157,7 +188,7 @@ mod tests {
                 pattern: pattern.into(),
                 allow_insecure,
             }],
-            |_| false,
+            |_| EndpointsAtOrigin::default(),
         )
         .is_ok()
     }
@@ -200,7 +231,11 @@ mod tests {
     #[test]
     fn an_endpoint_allows_its_own_origin_only() {
         let endpoint = Origin::of("http://b.example:7243/nexus/endpoints/1/services").unwrap();
-        let allows = |url| check_callback(url, &[], |origin| *origin == endpoint).is_ok();
+        let endpoints_at = |origin: &Origin| EndpointsAtOrigin {
+            opens: *origin == endpoint,
+            excludes: false,
+        };
+        let allows = |url| check_callback(url, &[], endpoints_at).is_ok();
         assert!(allows("http://b.example:7243/nexus/callback") && allows(SYSTEM_CALLBACK));
         assert!(!allows("http://b.example:7233/") && !allows("https://b.example:7243/"));
     }

@@ -16,6 +16,11 @@ use crate::header::{self, OPERATION_STATE, OPERATION_TOKEN};
 use crate::server::{Refusal, bad_request, check_token};
 use crate::{client, content, link};
 
+/// The name of a completion in the audit log.
+pub const AUDIT_METHOD: &str = "CompleteNexusOperation";
+/// Why a completion is refused whose token this cluster has not signed.
+pub const INVALID_TOKEN: &str = "invalid callback token";
+
 const START_TIME: &str = "nexus-operation-start-time";
 const CLOSE_TIME: &str = "nexus-operation-close-time";
 

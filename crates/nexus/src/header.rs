@@ -64,11 +64,12 @@ pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) -> Result<()
 /// The headers that a user has given, without those that describe the connection or the body.
 pub(crate) fn of_user(given: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
-    for (name, value) in given
-        .iter()
-        .filter(|(name, _)| !is_hop_by_hop(name) && !name.starts_with(CONTENT_PREFIX))
-    {
-        set(&mut headers, name, value)?;
+    for (name, value) in given {
+        // Names that came with an imported history, or with an update that a worker has quoted, may have any case.
+        let name = name.to_ascii_lowercase();
+        if !is_hop_by_hop(&name) && !name.starts_with(CONTENT_PREFIX) {
+            set(&mut headers, &name, value)?;
+        }
     }
     Ok(headers)
 }
@@ -130,7 +131,7 @@ mod tests {
     fn a_user_cannot_change_the_framing_of_a_request() {
         let given =
             |name: &str, value: &str| of_user(&[(name.to_owned(), value.to_owned())].into());
-        for name in ["host", "transfer-encoding", "content-length"] {
+        for name in ["host", "Host", "transfer-encoding", "Content-Length"] {
             assert!(given(name, "1").unwrap().is_empty(), "{name}");
         }
         assert!(given("a", "b\r\nhost: c").is_err() && given("a b", "c").is_err());

@@ -9,6 +9,9 @@ use crate::{content, protojson};
 
 /// Its name. No other endpoint can have it.
 pub const ENDPOINT: &str = "__temporal_system";
+/// Why it cannot be called while it is switched off.
+pub const DISABLED: &str =
+    "signal with start from a workflow is disabled; set history.enableSignalWithStartFromWorkflow";
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATION: &str = "SignalWithStartWorkflowExecution";
 const BINARY: &str = "binary/protobuf";

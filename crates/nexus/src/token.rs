@@ -1,6 +1,7 @@
-//! Completion tokens. Whoever has one may complete its operation, so it is signed with a key of the cluster (HMAC-SHA256).
+//! Completion tokens. A token names an operation and the handler that was asked for it, and is signed with a key of the
+//! cluster (HMAC-SHA256).
 //!
-//! Handlers keep tokens for as long as operations last, so this format only ever gains versions.
+//! Handlers keep tokens for as long as operations last, so this format only ever gains fields.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,6 +14,104 @@ use sha2::Sha256;
 const HEAD: &str = "{\"v\":1,\"d\":\"";
 const TAIL: &str = "\"}";
 const SIGNATURE_SIZE: usize = 32;
+
+/// The content of a completion token.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CompletionToken {
+    /// The operation that the token completes.
+    pub operation: NexusOperationReference,
+    /// The handler that got the token.
+    pub handler: Handler,
+}
+
+/// The handler of an operation. Only it may complete the operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Handler {
+    /// The token is of release 0.2.0, which did not record the handler. Having the token is enough.
+    Unknown,
+    /// Another server. It has no credentials here, so having the token is enough for a completion over HTTP.
+    External,
+    /// The workers of a namespace of this cluster.
+    Namespace {
+        /// The namespace's ID, so that the token does not pass to a later namespace of the same name.
+        id: String,
+        /// Whether the handler was given an HTTP callback URL. Its completion then arrives without credentials.
+        has_http_callback: bool,
+    },
+}
+
+impl Handler {
+    /// Whether a callback of this namespace may carry the token. `is_system_callback` says that the callback's URL is
+    /// `temporal://system`.
+    #[must_use]
+    pub fn allows_callback_of(&self, namespace_id: &str, is_system_callback: bool) -> bool {
+        match self {
+            Self::Unknown => true,
+            // An external endpoint may lead back to this cluster, but it is always given an HTTP URL.
+            Self::External => !is_system_callback,
+            Self::Namespace { id, .. } => id == namespace_id,
+        }
+    }
+
+    /// The ID of the namespace in which the sender of a completion over HTTP needs a role, if it needs one.
+    #[must_use]
+    pub fn namespace_to_authorize(&self) -> Option<&str> {
+        match self {
+            Self::Namespace {
+                id,
+                has_http_callback: false,
+            } => Some(id),
+            _ => None,
+        }
+    }
+}
+
+/// The encoded [`Handler`]. It follows the encoded operation, and its field numbers are far above the operation's. So a
+/// node of release 0.2.0 skips it, and accepts the token during a rolling upgrade.
+#[derive(Clone, PartialEq, Message)]
+struct HandlerFields {
+    #[prost(string, tag = "100")]
+    namespace_id: String,
+    #[prost(bool, tag = "101")]
+    has_http_callback: bool,
+    #[prost(bool, tag = "102")]
+    is_external: bool,
+}
+
+impl From<&Handler> for HandlerFields {
+    fn from(handler: &Handler) -> Self {
+        match handler {
+            Handler::Unknown => Self::default(),
+            Handler::External => Self {
+                is_external: true,
+                ..Self::default()
+            },
+            Handler::Namespace {
+                id,
+                has_http_callback,
+            } => Self {
+                namespace_id: id.clone(),
+                has_http_callback: *has_http_callback,
+                is_external: false,
+            },
+        }
+    }
+}
+
+impl From<HandlerFields> for Handler {
+    fn from(fields: HandlerFields) -> Self {
+        if fields.is_external {
+            Self::External
+        } else if fields.namespace_id.is_empty() {
+            Self::Unknown
+        } else {
+            Self::Namespace {
+                id: fields.namespace_id,
+                has_http_callback: fields.has_http_callback,
+            }
+        }
+    }
+}
 
 /// The secret. A cluster gets it with its first endpoint; until then no token is valid.
 #[derive(Clone, Default)]
@@ -35,10 +134,11 @@ impl SigningKey {
         self.0.is_some()
     }
 
-    /// The token of an operation.
+    /// Encodes and signs a token. None if the cluster has no key yet.
     #[must_use]
-    pub fn sign(&self, operation: &NexusOperationReference) -> Option<String> {
-        let mut signed = operation.encode_to_vec();
+    pub fn sign(&self, token: &CompletionToken) -> Option<String> {
+        let mut signed = token.operation.encode_to_vec();
+        signed.extend(HandlerFields::from(&token.handler).encode_to_vec());
         signed.extend(
             self.0
                 .clone()?
@@ -49,9 +149,9 @@ impl SigningKey {
         Some(format!("{HEAD}{}{TAIL}", URL_SAFE_NO_PAD.encode(signed)))
     }
 
-    /// The operation, if this key has signed the token.
+    /// Decodes a token, if this key has signed it.
     #[must_use]
-    pub fn verify(&self, token: &str) -> Option<NexusOperationReference> {
+    pub fn verify(&self, token: &str) -> Option<CompletionToken> {
         let signed = URL_SAFE_NO_PAD
             .decode(token.strip_prefix(HEAD)?.strip_suffix(TAIL)?)
             .ok()?;
@@ -61,7 +161,11 @@ impl SigningKey {
             .chain_update(body)
             .verify_slice(signature)
             .ok()?;
-        NexusOperationReference::decode(body).ok()
+
+        Some(CompletionToken {
+            operation: NexusOperationReference::decode(body).ok()?,
+            handler: HandlerFields::decode(body).ok()?.into(),
+        })
     }
 }
 
@@ -69,13 +173,53 @@ impl SigningKey {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_an_unchanged_token_of_the_same_key_is_valid() {
+    fn token_for(handler: Handler) -> CompletionToken {
         let operation = NexusOperationReference {
             entity_id: "w".into(),
             scheduled_event_id: 5,
             ..Default::default()
         };
+        CompletionToken { operation, handler }
+    }
+
+    fn namespace(has_http_callback: bool) -> Handler {
+        Handler::Namespace {
+            id: "billing".into(),
+            has_http_callback,
+        }
+    }
+
+    #[test]
+    fn a_token_keeps_its_handler() {
+        let key = SigningKey::new(b"secret");
+        for handler in [
+            Handler::Unknown,
+            Handler::External,
+            namespace(false),
+            namespace(true),
+        ] {
+            let token = token_for(handler);
+            assert_eq!(key.verify(&key.sign(&token).unwrap()), Some(token));
+        }
+    }
+
+    #[test]
+    fn only_the_handlers_namespace_may_call_back() {
+        for has_http_callback in [false, true] {
+            for is_system in [false, true] {
+                let handler = namespace(has_http_callback);
+                assert!(handler.allows_callback_of("billing", is_system));
+                assert!(!handler.allows_callback_of("shop", is_system));
+            }
+        }
+        assert!(!Handler::External.allows_callback_of("shop", true));
+        assert!(Handler::External.allows_callback_of("shop", false));
+        assert!(Handler::Unknown.allows_callback_of("shop", true));
+    }
+
+    #[test]
+    fn only_an_unchanged_token_of_the_same_key_is_valid() {
+        let operation = token_for(namespace(false));
         let key = SigningKey::new(b"secret");
         let token = key.sign(&operation).unwrap();
         assert_eq!(key.verify(&token), Some(operation.clone()));

@@ -41,6 +41,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         if let Some(first) = events.first_mut() {
             adapt_start(first, &namespace);
         }
+        self.mark_untrusted_tokens(caller, &mut events);
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
         if !request.accept_lost_children && fork.is_none() {
             for child in children {

@@ -111,7 +111,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
     pub(super) async fn import_copy(
         &self,
-        _: &Caller,
+        caller: &Caller,
         r: ImportCopyRequest,
     ) -> CallResult<ImportCopyResponse> {
         let (mut copy, mut entity) = (r.copy.unwrap_or_default(), r.workflow_id);
@@ -134,6 +134,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                     .iter_mut()
                     .take(1)
                     .for_each(|first| adapt_start(first, &namespace));
+                self.mark_untrusted_tokens(caller, &mut run.events);
                 mainstay_engine::check_copy(&entity, run)?;
             }
             Some(Change::RemovedRunId(id)) => {

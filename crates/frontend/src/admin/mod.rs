@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod import;
+mod imported_tokens;
 mod keys;
 mod login_links;
 mod migration;

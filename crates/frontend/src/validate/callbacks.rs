@@ -15,6 +15,7 @@ use crate::validate::{at_most, sizes};
 /// Checks callbacks and links. Header keys become lower case, and links that a callback has are taken out of the request's own.
 pub(crate) fn normalise(
     request: &mut StartWorkflowExecutionRequest,
+    namespace_id: &str,
     service: &impl Service,
 ) -> CallResult<()> {
     let StartWorkflowExecutionRequest {
@@ -31,7 +32,7 @@ pub(crate) fn normalise(
             "attaching request ID is required for attaching completion callbacks",
         ));
     }
-    normalise_all(callbacks, service)?;
+    normalise_all(callbacks, namespace_id, service)?;
     let mut all: Vec<Link> = callbacks
         .iter()
         .flat_map(|callback| callback.links.clone())
@@ -42,7 +43,11 @@ pub(crate) fn normalise(
 }
 
 /// Checks the callbacks of any request, with their links.
-pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) -> CallResult<()> {
+pub(crate) fn normalise_all(
+    callbacks: &mut [Callback],
+    namespace_id: &str,
+    service: &impl Service,
+) -> CallResult<()> {
     if callbacks.is_empty() {
         return Ok(());
     }
@@ -59,7 +64,7 @@ pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) 
     )?;
     callbacks
         .iter_mut()
-        .try_for_each(|callback| normalise_one(callback, service))?;
+        .try_for_each(|callback| normalise_one(callback, namespace_id, service))?;
     if service.feature_level() < features::NEXUS {
         let text = "completion callbacks are available once all nodes of the cluster are upgraded";
         return Err(Error::FailedPrecondition(text.into()).into());
@@ -72,7 +77,11 @@ pub(crate) fn normalise_all(callbacks: &mut [Callback], service: &impl Service) 
     )
 }
 
-fn normalise_one(callback: &mut Callback, service: &impl Service) -> CallResult<()> {
+fn normalise_one(
+    callback: &mut Callback,
+    namespace_id: &str,
+    service: &impl Service,
+) -> CallResult<()> {
     let Some(callback::Variant::Nexus(nexus)) = &mut callback.variant else {
         return Err(Error::Unimplemented(
             "unknown callback variant: only Nexus callbacks are supported".into(),
@@ -81,7 +90,7 @@ fn normalise_one(callback: &mut Callback, service: &impl Service) -> CallResult<
     };
     service
         .nexus_endpoints()
-        .check_callback(&nexus.url, &service.nexus_settings())
+        .check_new_callback(&nexus.url, namespace_id, &service.nexus_settings())
         .map_err(invalid)?;
     if nexus
         .header

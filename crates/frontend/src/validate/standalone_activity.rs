@@ -85,6 +85,7 @@ pub(crate) fn normalise_start(
 /// The callbacks and links of a start, and what it would attach to a run that is there.
 pub(crate) fn normalise_attachments(
     r: &mut StartActivityExecutionRequest,
+    namespace_id: &str,
     has_callbacks: bool,
     service: &impl Service,
 ) -> CallResult<()> {
@@ -101,7 +102,7 @@ pub(crate) fn normalise_attachments(
             "unsupported callback variant: *common.Callback_Internal_",
         ));
     }
-    callbacks::normalise_all(&mut r.completion_callbacks, service)?;
+    callbacks::normalise_all(&mut r.completion_callbacks, namespace_id, service)?;
     callbacks::links(&r.links)?;
     let options = r.on_conflict_options.unwrap_or_default();
     if options.attach_completion_callbacks && !options.attach_request_id {

@@ -10,7 +10,7 @@ use mainstay_engine::Error;
 use mainstay_node::service::{HistoryPage, HistoryPosition, HistoryQuery, Service};
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend, follow};
+use super::{Call, Frontend, follow, redaction};
 use crate::closing::stopping;
 use crate::page_token;
 use crate::status::CallResult;
@@ -22,6 +22,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<GetWorkflowExecutionHistoryRequest>,
     ) -> CallResult<GetWorkflowExecutionHistoryResponse> {
+        let is_read_only = call.is_read_only_in(&call.request.namespace);
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
@@ -87,6 +88,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }
+        if is_read_only {
+            redaction::history(&mut page.history)?;
+        }
         let next = if close_event_only && !request.wait_new_event {
             None
         } else {
@@ -118,6 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<GetWorkflowExecutionHistoryReverseRequest>,
     ) -> CallResult<GetWorkflowExecutionHistoryReverseResponse> {
+        let is_read_only = call.is_read_only_in(&call.request.namespace);
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
@@ -134,7 +139,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             skip_unwritten: true,
             ..HistoryQuery::default()
         };
-        let page = self.service.history(namespace, query).await?;
+        let mut page = self.service.history(namespace, query).await?;
+        if is_read_only {
+            redaction::history(&mut page.history)?;
+        }
         Ok(GetWorkflowExecutionHistoryReverseResponse {
             history: Some(page.history),
             next_page_token: page_token::write(seal, page.next, true),

@@ -17,6 +17,7 @@ mod nexus_tasks;
 mod options;
 mod pause;
 mod queries;
+mod redaction;
 mod releases;
 mod runs;
 mod schedules;

@@ -15,7 +15,7 @@ use mainstay_nexus::endpoints;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend, unexpected};
+use super::{Call, Frontend, redaction, unexpected};
 use crate::deadline::Budget;
 use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, nexus_operation};
@@ -99,6 +99,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DescribeNexusOperationExecutionRequest>,
     ) -> CallResult<DescribeNexusOperationExecutionResponse> {
+        let is_read_only = call.is_read_only_in(&call.request.namespace);
         let request = call.request;
         let namespace_id = self.namespace_of_operations(&request.namespace)?.id.clone();
         nexus_operation::ids(&request.operation_id, &request.run_id)?;
@@ -147,6 +148,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             after_transitions: record.transitions,
             ..Default::default()
         };
+        if is_read_only {
+            redaction::nexus_operation(&mut info);
+        }
         let outcome = record
             .result
             .map(Described::Result)

@@ -5,7 +5,7 @@ use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend, unexpected};
+use super::{Call, Frontend, redaction, unexpected};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self, sizes, workflow_options};
 
@@ -126,9 +126,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DescribeWorkflowExecutionRequest>,
     ) -> CallResult<DescribeWorkflowExecutionResponse> {
+        let is_read_only = call.is_read_only_in(&call.request.namespace);
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.execution.as_ref())?;
-        Ok(self.service.describe(namespace, execution).await?)
+
+        let mut description = self.service.describe(namespace, execution).await?;
+        if is_read_only {
+            redaction::workflow(&mut description);
+        }
+        Ok(description)
     }
 }

@@ -12,7 +12,7 @@ use mainstay_engine::standalone_activity::{DescribeOptions, description};
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
-use super::{Call, Frontend, unexpected};
+use super::{Call, Frontend, redaction, unexpected};
 use crate::deadline::Budget;
 use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, standalone_activity};
@@ -51,6 +51,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
         standalone_activity::normalise_attachments(
             &mut request,
+            &namespace.id,
             self.switches(&namespace).activity_callbacks,
             &self.service,
         )?;
@@ -100,6 +101,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DescribeActivityExecutionRequest>,
     ) -> CallResult<DescribeActivityExecutionResponse> {
+        let is_read_only = call.is_read_only_in(&call.request.namespace);
         let r = call.request;
         let namespace_id = self.namespace_of_activities(&r.namespace)?.id.clone();
         standalone_activity::ids(&r.activity_id, &r.run_id)?;
@@ -144,7 +146,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             last_failure: r.include_last_failure,
             blocked_callbacks: &blocked_callbacks,
         };
-        let described = description(record, shown).map_err(unreadable)?;
+        let mut described = description(record, shown).map_err(unreadable)?;
+        if is_read_only {
+            redaction::activity(&mut described);
+        }
         Ok(DescribeActivityExecutionResponse {
             long_poll_token: self.seal().close(&next).into(),
             ..described

@@ -110,7 +110,7 @@ pub(super) fn normalise_start<R: Runtime>(
         r.workflow_id_reuse_policy(),
         r.workflow_id_conflict_policy(),
     )?;
-    callbacks::normalise(r, service)?;
+    callbacks::normalise(r, &namespace.id, service)?;
     blobs.check(r.input.as_ref())?;
     blobs.check(r.header.as_ref())?;
     blobs.check(r.last_completion_result.as_ref())?;

@@ -33,8 +33,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             if !self.service.nexus_settings().has_system_endpoint
                 || self.service.feature_level() < features::NEXUS
             {
-                let text = "signal with start from a workflow is disabled; set history.enableSignalWithStartFromWorkflow";
-                return Err(Error::Unimplemented(text.into()).into());
+                return Err(Error::Unimplemented(system::DISABLED.into()).into());
             }
             if let Err(reason) = self.normalise_system_input(namespace, scheduled) {
                 return Ok(vec![InvalidInput { command, reason }]);

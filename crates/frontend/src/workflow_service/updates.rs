@@ -209,7 +209,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         let mut callbacks = std::mem::take(&mut request.completion_callbacks);
         validate::length("RequestId", &request.request_id)?;
-        validate::callbacks::normalise_all(&mut callbacks, &self.service)?;
+        validate::callbacks::normalise_all(&mut callbacks, &namespace.id, &self.service)?;
         if self.service.feature_level() >= features::CALLBACKS_COME_WITH_UPDATES {
             request.completion_callbacks.clone_from(&callbacks);
         }

@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use mainstay_nexus::Settings;
 use mainstay_nexus::endpoints::Endpoints;
-use mainstay_nexus::server::Refusal;
+use mainstay_nexus::token::CompletionToken;
 
 use mainstay_node::service::{Namespace, NexusService, NexusTask};
 
@@ -63,10 +63,8 @@ impl NexusService for Fake {
         not_faked()
     }
 
-    async fn nexus_operation_of(&self, _: String) -> Result<NexusOperationReference, Refusal> {
-        Err(mainstay_nexus::server::bad_request(
-            "invalid callback token",
-        ))
+    async fn verify_completion_token(&self, _: String) -> Result<Option<CompletionToken>, Error> {
+        Ok(None)
     }
 
     async fn complete_nexus_operation(

@@ -365,12 +365,19 @@ pub(crate) fn answer_query<R: Runtime>(
     query_id: &str,
     request: api::RespondQueryTaskCompletedRequest,
 ) -> Result<(), Error> {
+    let gone = || Error::not_found("query task not found, or already expired");
+    let pending = node.state().queries.find(query_id).ok_or_else(gone)?;
+
+    // A task token is no credential, and the worker was authorized only for the namespace that its request names.
+    let namespace = node.state().registry.by_id(&pending.entity.namespace_id);
+    if namespace.is_some_and(|namespace| namespace.name != request.namespace) {
+        return Err(gone());
+    }
+
     let answer = match request.completed_type() {
         QueryResultType::Failed => failed(request.error_message, request.failure),
         _ => QueryOutcome::Answered(request.query_result),
     };
-    let gone = || Error::not_found("query task not found, or already expired");
-    let pending = node.state().queries.find(query_id).ok_or_else(gone)?;
     if pending.answer(answer) {
         Ok(())
     } else {

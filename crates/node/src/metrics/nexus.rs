@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::record::{TaskRow, task_row::Kind};
+use mainstay_nexus::redact;
 use metrics::{Counter, Histogram, counter, histogram};
 
 use super::{HandleCache, OTHER, Room};
@@ -66,7 +67,7 @@ impl Nexus {
         let series = all.get(
             &(
                 namespace.to_owned(),
-                row.task_queue.clone(),
+                redact::destination(&row.task_queue).to_owned(),
                 row.kind(),
                 outcome,
             ),

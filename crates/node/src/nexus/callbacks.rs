@@ -1,25 +1,34 @@
 //! One attempt to tell a callback how its workflow has ended: an operation of this cluster, or another server.
+//!
+//! The callback's URL and headers were written by a user, and the server sends them with its own authority. So each
+//! attempt checks that the callback's namespace may do what the callback does.
 
-use mainstay_api::log::NexusCompletion;
 use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::log::{NexusCompletion, NexusOperationReference};
 use mainstay_api::temporal::common::v1::{Payload, callback};
 use mainstay_base::sometimes;
-use mainstay_nexus::address::SYSTEM_CALLBACK;
-use mainstay_nexus::failure::final_call_error;
-use mainstay_nexus::failure::{BAD_REQUEST, handler_error};
-use mainstay_nexus::server::{Refusal, Route, bad_request, check_token};
-use mainstay_nexus::{completion, content, header};
+use mainstay_nexus::address::{SYSTEM_CALLBACK, is_completion_path};
+use mainstay_nexus::completion::{AUDIT_METHOD, INVALID_TOKEN};
+use mainstay_nexus::failure::{BAD_REQUEST, UNAUTHORIZED, final_call_error, handler_error};
+use mainstay_nexus::server::{Refusal, bad_request, check_token};
+use mainstay_nexus::{completion, content, header, redact};
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::WithCredentials;
 
-use crate::nexus::{CALL_TIMEOUT, completions, limit_size, result_size_max, send};
+use crate::nexus::{CALL_TIMEOUT, CallOwner, completions, limit_size, result_size_max, send};
 use crate::node::Node;
 
 /// A response says at most why it refuses.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
 
+const NOT_THE_HANDLER: &str =
+    "the callback token was given to another handler, and this namespace may not use it";
+const REDACTED_CALLBACK: &str = "this callback lacks its credentials: it came with an imported history that was exported \
+    with the role read";
+
 pub(super) async fn deliver<R: Runtime>(
     node: &Node<R>,
+    owner: CallOwner<'_>,
     target: callback::Nexus,
     mut completion: NexusCompletion,
     close_ns: i64,
@@ -30,57 +39,119 @@ pub(super) async fn deliver<R: Runtime>(
     {
         *payload = content::null();
     }
-    if target.url == SYSTEM_CALLBACK {
-        let delivered = deliver_here(node, &target, completion).await;
-        return delivered.map_or_else(
-            |refusal| completion::refused(&refusal),
-            |()| Outcome::Accepted(true),
-        );
+
+    if redact::is_redacted_callback(&target) {
+        return completion::refused(&bad_request(REDACTED_CALLBACK));
     }
-    // The allowlist may have changed since the workflow began. It is retried, so that the result is not lost to a mistake in a setting.
-    if let Err(why) = node
-        .state()
-        .nexus
-        .endpoints()
-        .check_callback(&target.url, &node.config().nexus.settings.get())
-    {
-        return completion::undelivered(why);
+    let operation = match own_operation(node, owner, &target).await {
+        Ok(operation) => operation,
+        Err(refusal) => return completion::refused(&refusal),
+    };
+
+    if target.url != SYSTEM_CALLBACK {
+        return deliver_over_http(node, owner, &target, &completion, close_ns).await;
     }
-    sometimes!("nexus: callback sent over HTTP");
-    match completion::write_request(&target.url, &target.header, &completion, close_ns) {
-        Ok(request) => match send(
-            node,
-            with_credentials(request),
-            RESPONSE_SIZE_MAX,
-            CALL_TIMEOUT.get(),
-        )
-        .await
-        {
-            Ok(response) => completion::read_response(&response),
-            Err(error) => completion::undelivered(error.to_string()),
-        },
-        Err(why) => completion::refused(&handler_error(BAD_REQUEST, why)),
+    let Some(operation) = operation else {
+        owner.audit_denial(node, AUDIT_METHOD, SYSTEM_CALLBACK, INVALID_TOKEN);
+        return completion::refused(&bad_request(INVALID_TOKEN));
+    };
+    match deliver_here(node, operation, &target, completion).await {
+        Ok(()) => Outcome::Accepted(true),
+        Err(refusal) => completion::refused(&refusal),
     }
 }
 
-/// Users choose the URL. On another route of that server they could act with this server's identity.
-fn with_credentials(mut request: http::Request<bytes::Bytes>) -> http::Request<bytes::Bytes> {
-    let path = request.uri().path();
-    // The client reads a backslash as a slash.
-    if matches!(Route::of(path), Some(Route::Callback(_))) && !path.contains('\\') {
+/// The operation of this cluster that a callback would complete, if it has a token of this cluster.
+///
+/// Callbacks with an HTTP URL are checked too, since that URL may lead back to this cluster.
+///
+/// # Errors
+/// If the token was given to another handler than the callback's namespace.
+async fn own_operation<R: Runtime>(
+    node: &Node<R>,
+    owner: CallOwner<'_>,
+    target: &callback::Nexus,
+) -> Result<Option<NexusOperationReference>, Refusal> {
+    // HTTP ignores the case of a header's name and the white space around its value, and imported callbacks are not
+    // normalised.
+    let tokens = target
+        .header
+        .iter()
+        .filter(|(name, _)| name.eq_ignore_ascii_case(header::CALLBACK_TOKEN))
+        .map(|(_, value)| value.trim());
+    let is_system_callback = target.url == SYSTEM_CALLBACK;
+
+    let mut operation = None;
+    for token in tokens {
+        let verified = completions::verify_token(node, token).await;
+        let Some(token) = verified.map_err(completions::refusal_of)? else {
+            continue;
+        };
+        if !token
+            .handler
+            .allows_callback_of(&owner.namespace.id, is_system_callback)
+        {
+            sometimes!("nexus: completion from another namespace than the handler's refused");
+            let shown_url = redact::url(&target.url);
+            owner.audit_denial(node, AUDIT_METHOD, &shown_url, NOT_THE_HANDLER);
+            return Err(handler_error(UNAUTHORIZED, NOT_THE_HANDLER).into());
+        }
+        operation = Some(token.operation);
+    }
+    Ok(operation)
+}
+
+async fn deliver_over_http<R: Runtime>(
+    node: &Node<R>,
+    owner: CallOwner<'_>,
+    target: &callback::Nexus,
+    completion: &NexusCompletion,
+    close_ns: i64,
+) -> Outcome {
+    // The allowlist may have changed since the workflow began. It is retried, so that the result is not lost to a mistake in a setting.
+    let allowed = node.state().nexus.endpoints().check_delivery(
+        &target.url,
+        &owner.namespace.id,
+        &node.config().nexus.settings.get(),
+    );
+    if let Err(why) = allowed {
+        // The reason goes to logs and descriptions, so it must not quote the secret part of the URL.
+        let shown_url = redact::url(&target.url);
+        let why = if shown_url == redact::REDACTED {
+            "invalid url: it is malformed, or contains a user name".to_owned()
+        } else {
+            why.replace(&target.url, &shown_url)
+        };
+        owner.audit_denial(node, AUDIT_METHOD, &shown_url, &why);
+        return completion::undelivered(why);
+    }
+
+    sometimes!("nexus: callback sent over HTTP");
+    let mut request =
+        match completion::write_request(&target.url, &target.header, completion, close_ns) {
+            Ok(request) => request,
+            Err(why) => return completion::refused(&handler_error(BAD_REQUEST, why)),
+        };
+
+    // Users choose the URL. On another route of that server they could act with this server's identity.
+    if is_completion_path(request.uri().path()) {
         request.extensions_mut().insert(WithCredentials::Completion);
     }
-    request
+
+    match send(node, request, RESPONSE_SIZE_MAX, CALL_TIMEOUT.get()).await {
+        Ok(response) => completion::read_response(&response),
+        Err(error) => completion::undelivered(error.to_string()),
+    }
 }
 
 async fn deliver_here<R: Runtime>(
     node: &Node<R>,
+    operation: NexusOperationReference,
     target: &callback::Nexus,
     mut completion: NexusCompletion,
 ) -> Result<(), Refusal> {
-    let value = |name: &str| target.header.get(name).cloned().unwrap_or_default();
-    let operation = completions::operation_of(node, &value(header::CALLBACK_TOKEN)).await?;
-    completion.token = value(header::OPERATION_TOKEN);
+    let operation_token = target.header.get(header::OPERATION_TOKEN);
+    completion.token = operation_token.cloned().unwrap_or_default();
     check_token(&completion.token).map_err(bad_request)?;
     let outcome = &mut completion.outcome.get_or_insert_default().result;
 

@@ -6,7 +6,8 @@ use mainstay_api::log::{
 };
 use mainstay_engine::Error;
 use mainstay_nexus::failure::{self, handler_error};
-use mainstay_nexus::server::{Refusal, bad_request};
+use mainstay_nexus::server::Refusal;
+use mainstay_nexus::token::CompletionToken;
 use mainstay_runtime::Runtime;
 
 use crate::metadata::endpoints;
@@ -14,21 +15,16 @@ use crate::nexus::{result_size_max, size_of};
 use crate::node::Node;
 use crate::routing::command_entry;
 
-/// The operation of a completion token that this cluster has signed.
-pub(crate) async fn operation_of<R: Runtime>(
+/// Decodes a completion token. None if this cluster has not signed it.
+pub(crate) async fn verify_token<R: Runtime>(
     node: &Node<R>,
     token: &str,
-) -> Result<NexusOperationReference, Refusal> {
+) -> Result<Option<CompletionToken>, Error> {
     // The key never changes. A node that has not applied it yet must not refuse a token for good.
     if !node.state().nexus.endpoints().key.exists() {
-        endpoints::catch_up(node).await.map_err(refusal_of)?;
+        endpoints::catch_up(node).await?;
     }
-    node.state()
-        .nexus
-        .endpoints()
-        .key
-        .verify(token)
-        .ok_or_else(|| bad_request("invalid callback token"))
+    Ok(node.state().nexus.endpoints().key.verify(token))
 }
 
 pub(crate) async fn complete<R: Runtime>(

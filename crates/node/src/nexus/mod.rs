@@ -11,7 +11,9 @@ pub(crate) mod tasks;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_access::audit::Denial;
 use mainstay_api::log::nexus_result::Result as Outcome;
+use mainstay_api::record::TaskRow;
 use mainstay_base::Knob;
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{CallShares, HttpError};
@@ -20,11 +22,35 @@ use prost::Message;
 use crate::node::Node;
 use crate::resources::Resources;
 use crate::routing::limits;
+use crate::service::Namespace;
 
 /// The time for one call.
 const CALL_TIMEOUT: Knob<Duration> = Knob::near("nexus: call timeout", Duration::from_secs(10));
 /// The memory of a call besides its message: a connection, and a task.
 const CALL_OVERHEAD_BYTES: usize = 16 << 10;
+
+/// The workflow, activity or standalone operation for which the leader makes a call. The call has only the rights of its
+/// namespace.
+#[derive(Clone, Copy)]
+struct CallOwner<'a> {
+    namespace: &'a Namespace,
+    row: &'a TaskRow,
+}
+
+impl CallOwner<'_> {
+    /// Writes the audit line of a call that is not made. `subject` is the endpoint, or the callback's origin.
+    fn audit_denial<R: Runtime>(self, node: &Node<R>, method: &str, subject: &str, reason: &str) {
+        node.audit_denial(Denial {
+            method,
+            namespace: &self.namespace.name,
+            workflow_id: &self.row.workflow_id,
+            run_id: &self.row.run_id,
+            subject,
+            reason,
+            address: None,
+        });
+    }
+}
 
 /// The largest result or failure that a namespace's operations may get.
 fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {

@@ -5,23 +5,28 @@ use std::time::Duration;
 
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{NexusOperationReference, NexusResult};
-use mainstay_api::record::{NexusOperationRecord, TaskRow};
+use mainstay_api::record::NexusOperationRecord;
 use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request};
 use mainstay_base::sometimes;
-use mainstay_engine::{Error, outbound};
+use mainstay_engine::{Error, outbound, rules};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::endpoints::{Endpoint, allows};
 use mainstay_nexus::failure::{
     BAD_REQUEST, NOT_FOUND, UNAUTHORIZED, call_error, final_call_error, handler_error,
 };
-use mainstay_nexus::{client, content, header, link, result, server, system, worker};
+use mainstay_nexus::token::{CompletionToken, Handler};
+use mainstay_nexus::{
+    client, content, header, link, operation_token, result, server, system, worker,
+};
 use mainstay_runtime::Runtime;
 use mainstay_runtime::http_client::{HttpError, WithCredentials};
 
 use crate::metadata::endpoints;
 use crate::metrics::span;
-use crate::nexus::{CALL_TIMEOUT, limit_size, result_size_max, send, system_endpoint, tasks};
+use crate::nexus::{
+    CALL_TIMEOUT, CallOwner, limit_size, result_size_max, send, system_endpoint, tasks,
+};
 use crate::node::Node;
 use crate::service::Namespace;
 
@@ -31,17 +36,22 @@ const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
 const NO_CALLBACK_URL: &str = "the handler would not know where to send the result: this node has no HTTP port that others can reach; \
     set component.nexusoperations.callback.endpoint.template";
 
+const UNVERIFIED_TOKEN: &str = "the cancellation is not sent: this operation's token came with an imported history, and its \
+    importer had no right to write in the handler's namespace; cancel the operation at its handler";
+
+/// The names of the two calls in the audit log.
+const START_METHOD: &str = "StartNexusOperation";
+const CANCEL_METHOD: &str = "CancelNexusOperation";
+
 /// Where a call goes, and how long it may take.
 struct Target {
     endpoint: Endpoint,
     timeout: Duration,
 }
 
-/// A new endpoint of the same name takes over.
 fn endpoint_of<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> Option<Endpoint> {
     let all = node.state().nexus.endpoints();
-    all.by_id(&record.endpoint_id)
-        .or_else(|| all.by_name(&record.endpoint))
+    all.of_operation(&record.endpoint_id, &record.endpoint)
         .cloned()
 }
 
@@ -54,9 +64,11 @@ pub(super) fn is_external<R: Runtime>(node: &Node<R>, record: &NexusOperationRec
 /// The inner error is the result of an attempt in which nobody is called.
 async fn target_of<R: Runtime>(
     node: &Node<R>,
-    caller: &Namespace,
+    owner: CallOwner<'_>,
+    method: &str,
     record: &NexusOperationRecord,
 ) -> Result<Result<Target, Outcome>, Error> {
+    let caller = owner.namespace;
     let is_usable = |endpoint: &Endpoint| allows(endpoint, &caller.id);
     let find = || endpoint_of(node, record);
     let found = match find().filter(is_usable) {
@@ -74,6 +86,7 @@ async fn target_of<R: Runtime>(
             "caller namespace {:?} unauthorized for {:?}",
             caller.name, endpoint.name
         );
+        owner.audit_denial(node, method, &endpoint.name, &text);
         return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
     }
     let Some((due_ns, kind)) = outbound::next_timeout(record) else {
@@ -95,34 +108,39 @@ async fn target_of<R: Runtime>(
 /// `back`: the link to the caller.
 pub(super) async fn start<R: Runtime>(
     node: &Node<R>,
-    caller: &Namespace,
-    row: &TaskRow,
+    owner: CallOwner<'_>,
     mut record: NexusOperationRecord,
     back: Link,
 ) -> Result<NexusResult, Error> {
+    let caller = owner.namespace;
     if record.endpoint == system::ENDPOINT {
         return Ok(Box::pin(system_endpoint::call(node, caller, record, back)).await);
     }
-    let target = match target_of(node, caller, &record).await? {
+    let target = match target_of(node, owner, START_METHOD, &record).await? {
         Ok(target) => target,
         Err(outcome) => return Ok(result(outcome)),
     };
     let Some(callback) = callback_url(node, caller, &target.endpoint) else {
         return Ok(result(call_error(NO_CALLBACK_URL)));
     };
-    let reference = NexusOperationReference {
-        namespace_id: row.namespace_id.clone(),
-        entity_id: row.workflow_id.clone(),
-        run_id: row.run_id.clone(),
-        scheduled_event_id: row.scheduled_event_id,
-        request_id: record.request_id.clone(),
+
+    let token = CompletionToken {
+        operation: NexusOperationReference {
+            namespace_id: owner.row.namespace_id.clone(),
+            entity_id: owner.row.workflow_id.clone(),
+            run_id: owner.row.run_id.clone(),
+            scheduled_event_id: owner.row.scheduled_event_id,
+            request_id: record.request_id.clone(),
+        },
+        handler: handler_of(&target.endpoint, &callback),
     };
-    let token = node.state().nexus.endpoints().key.sign(&reference);
+    let token = node.state().nexus.endpoints().key.sign(&token);
     let token = token.ok_or_else(|| {
         Error::Unavailable("the key of completion tokens is not known yet".into())
     })?;
+
     let links: Vec<_> = link::to_url(&back).into_iter().collect();
-    let mut header = std::mem::take(&mut record.header);
+    let mut header = headers_to_send(std::mem::take(&mut record.header));
     header.insert(header::REQUEST_ID.into(), record.request_id.clone());
     header.insert(header::LINK.into(), link::header_value(&links));
     if let Some(left) = time_for_operation(&record, node.now().as_nanos()) {
@@ -147,6 +165,28 @@ pub(super) async fn start<R: Runtime>(
         request::Variant::StartOperation(start),
     )
     .await)
+}
+
+/// The stored headers of an operation, as a command would have left them. Those of an imported history were never
+/// checked, and a handler believes what the reserved ones say about its caller.
+fn headers_to_send(stored: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    stored
+        .into_iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value))
+        .filter(|(name, _)| !rules::is_reserved_nexus_header(name))
+        .collect()
+}
+
+/// The handler that a call to this endpoint asks, for its completion token.
+fn handler_of(endpoint: &Endpoint, callback_url: &str) -> Handler {
+    if endpoint.url.is_empty() {
+        Handler::Namespace {
+            id: endpoint.namespace_id.clone(),
+            has_http_callback: callback_url != SYSTEM_CALLBACK,
+        }
+    } else {
+        Handler::External
+    }
 }
 
 fn callback_url<R: Runtime>(
@@ -179,14 +219,25 @@ fn time_for_operation(record: &NexusOperationRecord, now_ns: i64) -> Option<Dura
 
 pub(super) async fn cancel<R: Runtime>(
     node: &Node<R>,
-    caller: &Namespace,
+    owner: CallOwner<'_>,
     record: NexusOperationRecord,
 ) -> Result<NexusResult, Error> {
+    // A handler cancels whatever a token names, so it gets back only the tokens that it gave to this caller.
+    if operation_token::is_unverified(&record.token) {
+        sometimes!("nexus: cancellation with an imported token withheld");
+        owner.audit_denial(node, CANCEL_METHOD, &record.endpoint, UNVERIFIED_TOKEN);
+        let failure = handler_error(UNAUTHORIZED, UNVERIFIED_TOKEN);
+        return Ok(result(Outcome::Failed(failure)));
+    }
+
     let variant = server::cancel_request(&record.service, &record.operation, &record.token);
-    Ok(match target_of(node, caller, &record).await? {
-        Ok(target) => call(node, caller, &target, record.header, variant).await,
-        Err(outcome) => result(outcome),
-    })
+    let header = headers_to_send(record.header.clone());
+    Ok(
+        match target_of(node, owner, CANCEL_METHOD, &record).await? {
+            Ok(target) => call(node, owner.namespace, &target, header, variant).await,
+            Err(outcome) => result(outcome),
+        },
+    )
 }
 
 async fn call<R: Runtime>(

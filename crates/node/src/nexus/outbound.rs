@@ -13,10 +13,11 @@ use mainstay_engine::Error;
 use mainstay_engine::outbound::{self, Call};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::failure::final_call_error;
+use mainstay_nexus::redact;
 use mainstay_runtime::{Instant, Reservation, Runtime, Select2, select2};
 use prost::Message;
 
-use crate::nexus::{callbacks, operations};
+use crate::nexus::{CallOwner, callbacks, operations};
 use crate::node::Node;
 use crate::resources::Resources;
 use crate::routing::propose::{self, Proposal};
@@ -81,13 +82,16 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
         ));
     }
     let begun = R::Instant::now();
+    let owner = CallOwner {
+        namespace: &namespace,
+        row: &call.row,
+    };
     let result = match due {
-        Call::Start(record, link) => {
-            operations::start(node, &namespace, &call.row, record, link).await?
-        }
-        Call::Cancel(record) => operations::cancel(node, &namespace, record).await?,
+        Call::Start(record, link) => operations::start(node, owner, record, link).await?,
+        Call::Cancel(record) => operations::cancel(node, owner, record).await?,
         Call::Callback(target, completion, close_ns) => {
-            mainstay_nexus::result(callbacks::deliver(node, target, completion, close_ns).await)
+            let outcome = callbacks::deliver(node, owner, target, completion, close_ns).await;
+            mainstay_nexus::result(outcome)
         }
     };
     node.state().meter.nexus.called(
@@ -198,7 +202,7 @@ fn note_response<R: Runtime>(
         tracing::warn!(
             component = "nexus",
             "wf-namespace" = namespace,
-            destination = call.row.task_queue,
+            destination = redact::destination(&call.row.task_queue),
             error = message,
             "{} keeps failing, so calls to it pause (the circuit breaker is open)",
             if call.is_callback() {

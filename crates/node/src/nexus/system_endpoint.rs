@@ -21,6 +21,12 @@ pub(super) async fn call<R: Runtime>(
     record: NexusOperationRecord,
     back: Link,
 ) -> NexusResult {
+    // An imported history can schedule this operation without a command. The call is retried, since the nodes may
+    // differ while the setting is changed.
+    if !node.config().nexus.settings.get().has_system_endpoint {
+        return result(outcome_of(Error::Unavailable(system::DISABLED.into())));
+    }
+
     let mut request =
         match system::read_input(&record.service, &record.operation, record.input.as_ref()) {
             Ok(request) => request,

@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use mainstay_nexus::Settings;
 use mainstay_nexus::endpoints::Endpoints;
-use mainstay_nexus::server::Refusal;
+use mainstay_nexus::token::CompletionToken;
 
 use super::Namespace;
 
@@ -65,11 +65,11 @@ pub trait NexusService {
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<Reply>, Error>> + Send;
 
-    /// The operation of a completion token that this cluster has signed.
-    fn nexus_operation_of(
+    /// Decodes a completion token. None if this cluster has not signed it.
+    fn verify_completion_token(
         &self,
         token: String,
-    ) -> impl Future<Output = Result<NexusOperationReference, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Option<CompletionToken>, Error>> + Send;
 
     /// Ends an operation as its handler says.
     fn complete_nexus_operation(

@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_engine::Error;
 use mainstay_nexus::Settings;
 use mainstay_nexus::endpoints::Endpoints;
-use mainstay_nexus::server::Refusal;
+use mainstay_nexus::token::CompletionToken;
 use mainstay_runtime::Runtime;
 
 use crate::metadata::endpoints;
@@ -63,8 +63,11 @@ impl<R: Runtime> NexusService for Node<R> {
         tasks::dispatch_inbound(self, &namespace, &task_queue, request, timeout).await
     }
 
-    async fn nexus_operation_of(&self, token: String) -> Result<NexusOperationReference, Refusal> {
-        completions::operation_of(self, &token).await
+    async fn verify_completion_token(
+        &self,
+        token: String,
+    ) -> Result<Option<CompletionToken>, Error> {
+        completions::verify_token(self, &token).await
     }
 
     async fn complete_nexus_operation(

@@ -170,7 +170,8 @@ fn warn_of_operations(events: &[prost::bytes::Bytes]) {
     for id in started {
         tell(format_args!(
             "warning: the Nexus operation of event {id} has started; its result arrives only if this cluster started it and it has not ended \
-since. Otherwise reset the workflow to before that event"
+since. Otherwise reset the workflow to before that event. The workflow can cancel it only if you have write in its handler's \
+namespace, or cluster:admin"
         ));
     }
 }
