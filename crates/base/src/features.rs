@@ -224,6 +224,15 @@ pub const ABORTABLE_SPLITS: u32 = 5;
 /// A lost member is replaced in both shards of a split that is under way.
 pub const REPLACEMENTS_DURING_SPLITS: u32 = 5;
 
+/// A started Nexus operation records which handler gave its token.
+pub const TOKEN_SOURCES: u32 = 5;
+
+/// The grants of API keys for a namespace end with its deletion, and do not pass to the next namespace of that name.
+pub const GRANTS_END_WITH_NAMESPACES: u32 = 5;
+
+/// A login link that was made with an API key, and its session, end when the key's secret is rotated out.
+pub const LINKS_END_WITH_SECRETS: u32 = 5;
+
 /// Which release was the first to know each level.
 const RELEASES: [(u32, &str); 5] = [
     (1, "0.1.0"),

@@ -24,6 +24,7 @@ use mainstay_engine::{self as engine, Change, Context, EntityKey, Error, Message
 use mainstay_storage::{StateStore, StateView, StorageError};
 
 use crate::changed_keys::ChangedKeys;
+use crate::control::ended_grants::{self, KeysOfDeletedNamespace};
 use crate::control::{self, deployments, fence, permits};
 use crate::index::ListSpace;
 use crate::isolation::{self, Discard};
@@ -63,6 +64,8 @@ pub enum Effect {
     KeyPut(Box<KeyRecord>),
     /// API keys, by their ids, ended long ago and are gone.
     KeysDropped(Vec<String>),
+    /// The name of a deleted namespace became free while API keys had grants for it.
+    KeysLostNamespace(Box<KeysOfDeletedNamespace>),
     /// The settings of access control were changed.
     AccessPut(Box<AccessRecord>),
     /// A restored cluster begins to work.
@@ -536,8 +539,14 @@ fn apply_in_engine(
         // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
         start.permit = None;
     }
+    let freed_name = ended_grants::name_freed_by(overlay, command.op.as_ref())?;
     let outcome =
         engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
+    if let Some(name) = freed_name
+        && outcome.reply.is_ok()
+    {
+        effects.extend(ended_grants::end_all(context, overlay, name)?);
+    }
     for change in outcome.changes {
         debug_assert!(
             is_served(serving, &change),

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use mainstay_api::log::{
     ActivityTarget, Command, DeliverMessages, Entry, activity_target::Target, command::Op,
+    put_access,
 };
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::entity_message::Body;
@@ -94,6 +95,14 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     {
         put.includes_split_target = false;
     }
+    if level < features::LINKS_END_WITH_SECRETS
+        && let Some(Op::PutAccess(put)) = &mut command.op
+        && let Some(put_access::Row::Access(settings)) = &mut put.row
+    {
+        for link in &mut settings.login_links {
+            link.key_secret_hash.clear();
+        }
+    }
     if level < features::NEXUS
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {
@@ -167,6 +176,12 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         Op::PutNamespace(put)
             if level < features::ARCHIVAL
                 && put.namespace.as_ref().is_some_and(|it| it.archival != 0) =>
+        {
+            lagging()
+        }
+        Op::PutAccess(put)
+            if level < features::GRANTS_END_WITH_NAMESPACES
+                && matches!(&put.row, Some(put_access::Row::Key(key)) if !key.ended_grants.is_empty()) =>
         {
             lagging()
         }

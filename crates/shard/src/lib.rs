@@ -34,6 +34,7 @@ mod slot_usage;
 pub use apply::{Effect, EntryOutcome, Shard};
 pub use audit::{About, Audit, DAMAGED_MAX};
 pub use changed_keys::ChangeTracker;
+pub use control::ended_grants::KeysOfDeletedNamespace;
 pub use control::fence::describe_fence;
 pub use control::members::{live, working};
 pub use control::replicas::replicas_of;

@@ -1,12 +1,12 @@
 //! API key management: create, list, rotate and revoke. The caller must be admin of every scope that the key covers.
 
-use mainstay_access::{ApiKey, Caller, Grant, split_grants};
+use mainstay_access::{ApiKey, Caller, Grant, Role, Scope, split_grants};
 use mainstay_api::admin::{
     CreateKeyRequest, CreateKeyResponse, ListKeysRequest, ListKeysResponse, RevokeKeyRequest,
     RevokeKeyResponse, RotateKeyRequest, RotateKeyResponse,
 };
 use mainstay_api::log::{PutAccess, put_access::Row};
-use mainstay_api::record::{KeyRecord, KeySecret};
+use mainstay_api::record::{EndedGrant, KeyRecord, KeySecret};
 use mainstay_base::{Duration, Timestamp};
 use mainstay_engine::Error;
 use mainstay_node::Service;
@@ -14,7 +14,7 @@ use mainstay_node::service::Access;
 use mainstay_runtime::Runtime;
 
 use super::Admin;
-use crate::auth::invalidity;
+use crate::auth::{invalidity, with_current_grants};
 use crate::status::{CallResult, Refusal, invalid, not_found, precondition};
 
 const NAME_LENGTH_MAX: usize = 100;
@@ -57,6 +57,21 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             ..KeyRecord::default()
         };
         let record = self.put_key(record).await?;
+
+        // A deletion of the namespace that is logged after the key ends the key's grant. One that was logged before it
+        // has ended the maker's, and this node knows that by now. The secret is then never shown, so the key is
+        // useless even if its revocation fails.
+        let maker = with_current_grants(&self.0.service.access(), caller);
+        if let Err(denial) = may_grant(&maker, &grants) {
+            let revoked = KeyRecord {
+                revoked_ns: now.as_nanos(),
+                revoked_by: signature(caller),
+                ..record
+            };
+            let _best_effort = self.put_key(revoked).await;
+            return Err(denial);
+        }
+
         Ok(CreateKeyResponse {
             key: key.reveal(),
             record: Some(shown(record)),
@@ -70,10 +85,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: ListKeysRequest,
     ) -> CallResult<ListKeysResponse> {
         let access = self.0.service.newest_access().await?;
+        let caller = with_current_grants(&access, caller);
         let keys = access
             .keys
             .values()
-            .filter(|record| may_grant(caller, &grants_of(record)).is_ok());
+            .filter(|record| may_manage(&caller, record));
         let mut keys: Vec<KeyRecord> = keys.map(|record| shown((**record).clone())).collect();
         keys.sort_by(|a, b| {
             (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id))
@@ -191,7 +207,9 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
         same.max_by_key(|record| (record.revoked_ns == 0, record.created_ns))
     };
     let found = access.keys.get(named).or_else(by_name);
-    let found = found.filter(|record| may_grant(caller, &grants_of(record)).is_ok());
+    // The node that authenticated the caller may have been behind `access`.
+    let caller = with_current_grants(access, caller);
+    let found = found.filter(|record| may_manage(&caller, record));
     let missing = || {
         not_found(format!(
             "there is no API key {named:?} that {} may change",
@@ -256,18 +274,32 @@ fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
         .collect()
 }
 
-/// The grants of a key. One that this release cannot parse counts as cluster admin, so only such an admin can manage
-/// the key.
-fn grants_of(record: &KeyRecord) -> Vec<Grant> {
-    let unknown = Grant {
-        scope: mainstay_access::Scope::Cluster,
-        role: mainstay_access::Role::Admin,
+/// Whether the caller may list, rotate and revoke a key.
+fn may_manage(caller: &Caller, record: &KeyRecord) -> bool {
+    if !record.grants.is_empty() {
+        let grants: Vec<Grant> = record.grants.iter().map(|text| stored(text)).collect();
+        return caller.may_grant(&grants);
+    }
+
+    // All its namespaces are deleted. The admin of a new one with the same name has nothing to do with this key, so it
+    // takes a scope that outlasts namespaces: a prefix, or the cluster.
+    let outlasting = |ended: &EndedGrant| {
+        let mut grant = stored(&ended.grant);
+        if let Scope::Namespace(name) = grant.scope {
+            grant.scope = Scope::Prefix(name);
+        }
+        grant
     };
-    record
-        .grants
-        .iter()
-        .map(|grant| grant.parse().unwrap_or_else(|_| unknown.clone()))
-        .collect()
+    let ended: Vec<Grant> = record.ended_grants.iter().map(outlasting).collect();
+    caller.may_grant(&ended)
+}
+
+/// A stored grant. One that this release cannot parse counts as cluster admin, so only such an admin can manage the key.
+fn stored(grant: &str) -> Grant {
+    grant.parse().unwrap_or(Grant {
+        scope: Scope::Cluster,
+        role: Role::Admin,
+    })
 }
 
 fn may_grant(caller: &Caller, grants: &[Grant]) -> CallResult<()> {
@@ -319,7 +351,7 @@ mod tests {
             grants: vec![grant.parse().unwrap()],
             ..Caller::admin(CallerKind::Key, "somebody")
         };
-        assert!(may_grant(&admin("a:admin"), &grants_of(&record)).is_err());
-        assert!(may_grant(&admin("cluster:admin"), &grants_of(&record)).is_ok());
+        assert!(!may_manage(&admin("a:admin"), &record));
+        assert!(may_manage(&admin("cluster:admin"), &record));
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use mainstay_access::Caller;
 use mainstay_api::admin::{CreateLoginLinkRequest, CreateLoginLinkResponse};
-use mainstay_api::record::{AccessRecord, LoginLink};
+use mainstay_api::record::{AccessRecord, KeyRecord, LoginLink};
 use mainstay_base::{Duration, Timestamp};
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -43,11 +43,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                     text
                 });
         let now = R::wall_clock();
-        let link = link_of(
+        let mut link = link_of(
             caller,
             &secret,
             now + Duration::from_secs(GOOD_FOR_S.cast_signed()),
         );
+        if let Some(key) = self.0.service.access().keys.get(&caller.key_id) {
+            bind_to_key(&mut link, key);
+        }
         self.change_settings(|settings| add(settings, &link, now))
             .await?;
         if !self
@@ -80,6 +83,18 @@ fn link_of(caller: &Caller, secret: &str, until: Timestamp) -> LoginLink {
         grants: caller.grants.iter().map(ToString::to_string).collect(),
         key_id: caller.key_id.clone(),
         session_until_ns: caller.until.map_or(0, Timestamp::as_nanos),
+        ..LoginLink::default()
+    }
+}
+
+/// Lets a link give no more than its key does, and for no longer.
+fn bind_to_key(link: &mut LoginLink, key: &KeyRecord) {
+    // The session reads its roles from the key's record. A copy would count if that record were dropped before the link is used.
+    link.grants.clear();
+
+    // If the caller has used an older secret, the link has that one's expiry. A rotation that ends the newest ends all.
+    if let Some(newest) = key.secrets.first() {
+        link.key_secret_hash = newest.hash.clone();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Authentication: identifies the caller before the request is decoded. Invalid credentials stop here, as do anonymous
 //! calls where credentials are required.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -289,18 +290,31 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })))
     }
 
-    /// Checks a pre-authenticated caller's key for revocation, which its transport may not have noticed.
+    /// Checks a pre-authenticated caller's key for revocation and ended grants, which its transport may not have noticed.
     fn check_preauthenticated(&self, caller: &Arc<Caller>, now: Timestamp) -> Resolution {
         if !caller.key_id.is_empty()
             && let Some(end) = key_invalidity(&self.service.access(), caller, now)
         {
             return Err(AuthError::Rejected(end));
         }
+
+        let caller = match self.current_caller(caller) {
+            Cow::Borrowed(_) => Arc::clone(caller),
+            Cow::Owned(reduced) => Arc::new(reduced),
+        };
         Ok(Some(Identity {
-            caller: Arc::clone(caller),
+            caller,
             rate: None,
             is_from_cluster: false,
         }))
+    }
+
+    /// A caller that was authenticated earlier, with those of its roles that its API key still has.
+    pub(super) fn current_caller<'a>(&self, caller: &'a Caller) -> Cow<'a, Caller> {
+        if caller.key_id.is_empty() {
+            return Cow::Borrowed(caller);
+        }
+        bearer::with_current_grants(&self.service.access(), caller)
     }
 
     /// The current epochs of API keys and of the authenticator.

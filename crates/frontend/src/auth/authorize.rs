@@ -53,7 +53,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         request: &dyn AnyRequest,
     ) -> CallResult<()> {
         if let Some(caller) = &origin.caller {
-            self.check(policy, caller, request)?;
+            // The caller was authenticated by the request's headers, and may have held back its body for long.
+            self.check(policy, &self.current_caller(caller), request)?;
         }
         let audit = self
             .config

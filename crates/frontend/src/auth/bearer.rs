@@ -1,5 +1,7 @@
 //! Bearer credentials: parses the `authorization` header and verifies API keys against their stored records.
 
+use std::borrow::Cow;
+
 use mainstay_access::{ApiKey, Caller, CallerKind, is_api_key};
 use mainstay_api::record::KeyRecord;
 use mainstay_base::Timestamp;
@@ -114,6 +116,23 @@ pub(super) fn verify_key(
 pub(super) fn key_invalidity(access: &Access, caller: &Caller, now: Timestamp) -> Option<String> {
     let record = access.keys.get(&caller.key_id)?;
     invalidity(record, now).map(|end| format!("the API key {} {end}", record.name))
+}
+
+/// The caller without the grants that its key has lost since it was authenticated, by a revocation or with a namespace.
+pub(crate) fn with_current_grants<'a>(access: &Access, caller: &'a Caller) -> Cow<'a, Caller> {
+    let Some(record) = access.keys.get(&caller.key_id) else {
+        return Cow::Borrowed(caller);
+    };
+    let is_revoked = record.revoked_ns != 0;
+    if !is_revoked && record.ended_grants.is_empty() {
+        return Cow::Borrowed(caller);
+    }
+
+    let mut current = caller.clone();
+    current
+        .grants
+        .retain(|grant| !is_revoked && record.grants.contains(&grant.to_string()));
+    Cow::Owned(current)
 }
 
 /// Whether a key was revoked or has expired, as the end of a sentence.

@@ -32,7 +32,7 @@ use mainstay_access::{Authenticator, Caller, CallerKind};
 
 pub(crate) use authenticate::{AuthState, named_namespace};
 pub(crate) use authorize::CallOrigin;
-pub(crate) use bearer::invalidity;
+pub(crate) use bearer::{invalidity, with_current_grants};
 pub(crate) use cache::ConnectionCache;
 pub(crate) use policy::Policy;
 pub(crate) use request::valid_for;

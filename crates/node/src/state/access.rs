@@ -5,10 +5,14 @@ use std::sync::{Arc, Mutex};
 
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
+use mainstay_shard::KeysOfDeletedNamespace;
 use tokio::sync::Notify;
 
 use crate::lock;
 use crate::service::Access;
+
+/// The most keys that one line of the log names.
+const LOGGED_KEYS_MAX: usize = 100;
 
 /// This node's copy of the API keys and access settings.
 #[derive(Default)]
@@ -106,6 +110,30 @@ impl AccessCache {
     /// A key whose row does not say yet that it was used.
     pub(crate) fn next_used(&self) -> Option<String> {
         lock(&self.used).pop_first()
+    }
+}
+
+/// Tells operators which keys the deletion of a namespace concerns.
+pub(crate) fn log_lost_namespace(lost: &KeysOfDeletedNamespace) {
+    let count = lost.key_names.len();
+    let keys = lost.key_names[..count.min(LOGGED_KEYS_MAX)].join(" ");
+    let namespace = &lost.namespace;
+
+    if lost.have_grants_ended {
+        tracing::warn!(
+            ?namespace,
+            count,
+            keys,
+            "API keys have lost their roles in a deleted namespace; see `mainstay auth key list`"
+        );
+    } else {
+        tracing::warn!(
+            ?namespace,
+            count,
+            keys,
+            "API keys keep their roles in the next namespace of this name, since the cluster's upgrade is not \
+             finished; end them with `mainstay auth key revoke`"
+        );
     }
 }
 

@@ -136,11 +136,18 @@ fn only_used(stored: &KeyRecord, key: &KeyRecord) -> bool {
 
 /// All keys but one.
 fn others(overlay: &Overlay<'_>, id: &str) -> Result<Vec<KeyRecord>, StorageError> {
+    let mut keys = all_keys(overlay)?;
+    keys.retain(|key| key.id != id);
+    Ok(keys)
+}
+
+/// All keys, in the order of their ids.
+pub(super) fn all_keys(overlay: &Overlay<'_>) -> Result<Vec<KeyRecord>, StorageError> {
     let from = overlay.keys.access_keys();
     let (mut found, mut failed) = (Vec::new(), None);
     overlay.visit(&from, &after(&from), &mut |_, value| {
         match decode::<KeyRecord>(KEY, &value) {
-            Ok(key) => found.extend(Some(key).filter(|key| key.id != id)),
+            Ok(key) => found.push(key),
             Err(error) => failed = Some(error),
         }
         failed.is_none()

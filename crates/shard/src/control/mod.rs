@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod archival;
 pub(crate) mod archive;
 pub(crate) mod deployments;
+pub(crate) mod ended_grants;
 pub(crate) mod fence;
 pub(crate) mod last_backup;
 pub(crate) mod members;

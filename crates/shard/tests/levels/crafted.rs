@@ -5,7 +5,8 @@ use std::path::Path;
 use bytes::Bytes;
 use mainstay_api::log::{Command, Entry, PutAccess, RaiseLevel, command::Op, put_access::Row};
 use mainstay_api::record::{
-    AccessRecord, EndedSessions, KeyRecord, KeySecret, LoginLink, NodeKey, SessionSecret,
+    AccessRecord, EndedGrant, EndedSessions, KeyRecord, KeySecret, LoginLink, NodeKey,
+    SessionSecret,
 };
 use mainstay_base::features;
 use prost::Message;
@@ -23,6 +24,7 @@ fn access() -> AccessRecord {
         grants: vec!["cluster:admin".into()],
         key_id: "k1".into(),
         session_until_ns: 900 * SECOND_NS,
+        key_secret_hash: Bytes::from_static(&[4; 32]),
     };
     AccessRecord {
         enforced: true,
@@ -53,6 +55,10 @@ fn key() -> KeyRecord {
             until_ns: 9 * SECOND_NS,
         }],
         grants: vec!["cluster:admin".into()],
+        ended_grants: vec![EndedGrant {
+            grant: "shop:admin".into(),
+            ended_ns: SECOND_NS,
+        }],
         created_ns: SECOND_NS,
         created_by: "local:root".into(),
         expires_ns: 900 * SECOND_NS,

@@ -50,6 +50,7 @@ impl LockedGroup<'_> {
             Effect::ReplicasChanged(record) => node.replica_assignments.applied(*record),
             Effect::KeyPut(key) => node.access.key_put(*key),
             Effect::KeysDropped(ids) => node.access.keys_dropped(&ids),
+            Effect::KeysLostNamespace(keys) => crate::state::access::log_lost_namespace(&keys),
             Effect::AccessPut(settings) => node.access.settings_put(*settings),
             Effect::ClusterReleased(record) => node.learn_restored(Some(*record)),
             Effect::DeploymentPut(record) => {

@@ -1,5 +1,7 @@
 //! `auth key create|list|rotate|revoke`.
 
+use std::borrow::Cow;
+
 use clap::{Args, Subcommand};
 use mainstay_access::{Grant, split_grants};
 use mainstay_api::admin::{CreateKeyRequest, ListKeysRequest, RevokeKeyRequest, RotateKeyRequest};
@@ -14,7 +16,7 @@ use super::{programs, say, scopes};
 use crate::Failure;
 use crate::client::{ClientFlags, ConnectFlags, Target};
 use crate::durations;
-use crate::output::tell;
+use crate::output::{printable, tell};
 
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
@@ -112,15 +114,20 @@ async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
     )
     .await;
     if let Some(namespaces) = scopes::namespaces(&target).await {
-        let grants = record
-            .grants
-            .iter()
-            .filter_map(|grant| grant.parse::<Grant>().ok());
-        for warning in grants.filter_map(|grant| scopes::warning(&grant, &namespaces)) {
+        for warning in unused_scopes(&record, &namespaces) {
             tell(format_args!("warning: {warning}"));
         }
     }
     Ok(())
+}
+
+/// A warning for each grant of a key that applies to none of these namespaces.
+fn unused_scopes(key: &KeyRecord, namespaces: &[String]) -> Vec<String> {
+    key.grants
+        .iter()
+        .filter_map(|grant| grant.parse::<Grant>().ok())
+        .filter_map(|grant| scopes::warning(&grant, namespaces))
+        .collect()
 }
 
 /// What the flags give, as `SCOPE:ROLE`.
@@ -246,39 +253,88 @@ async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     } else if keys.is_empty() {
         say("there are no keys whose roles you could grant; create one: mainstay auth key create");
     } else {
-        say(table(&keys, TokioRuntime::wall_clock()).trim_end());
+        let now = TokioRuntime::wall_clock();
+        say(table(&keys, now).trim_end());
+        warn_of_waiting_grants(&target, &keys, now).await;
     }
     Ok(())
 }
 
-fn table(keys: &[KeyRecord], now: Timestamp) -> String {
-    let wide = keys
-        .iter()
-        .map(|key| key.name.chars().count())
-        .max()
-        .unwrap_or_default()
-        .max(4);
-    let mut text = format!(
-        "{:<wide$}  {:<12}  {:<32}  {:<10}  roles\n",
-        "name", "id", "state", "last used"
-    );
+/// Names the valid keys that whoever registers a namespace would let in. Earlier releases left such keys behind when they
+/// deleted a namespace.
+async fn warn_of_waiting_grants(target: &Target, keys: &[KeyRecord], now: Timestamp) {
+    let Some(namespaces) = scopes::namespaces(target).await else {
+        return;
+    };
+
     for key in keys {
-        let state = match (key.revoked_ns, key.expires_ns) {
-            (0, expires) if expires != 0 && expires <= now.as_nanos() => {
-                format!("expired {}", durations::shown(expires))
-            }
-            (0, _) => expiry(key),
-            (revoked, _) => format!("revoked {}", durations::shown(revoked)),
+        if key.revoked_ns != 0 || has_expired(key, now) {
+            continue;
+        }
+        for warning in unused_scopes(key, &namespaces) {
+            tell(format_args!("warning: {}: {warning}", key.name));
+        }
+    }
+}
+
+fn table(keys: &[KeyRecord], now: Timestamp) -> String {
+    let name_width = column_width("name", keys.iter().map(|key| key.name.as_str()));
+    let maker_width = column_width("created by", keys.iter().map(maker));
+    let mut text = format!(
+        "{:<name_width$}  {:<12}  {:<32}  {:<10}  {:<maker_width$}  roles\n",
+        "name", "id", "state", "last used", "created by"
+    );
+
+    for key in keys {
+        let state = if key.revoked_ns != 0 {
+            format!("revoked {}", durations::shown(key.revoked_ns))
+        } else if has_expired(key, now) {
+            format!("expired {}", durations::shown(key.expires_ns))
+        } else {
+            expiry(key)
         };
         let used = last_used(key).unwrap_or_else(|| "never".into());
         text += &format!(
-            "{:<wide$}  {:<12}  {state:<32}  {used:<10}  {}\n",
+            "{:<name_width$}  {:<12}  {state:<32}  {used:<10}  {:<maker_width$}  {}\n",
             key.name,
             key.id,
-            key.grants.join(" ")
+            maker(key),
+            roles(key)
         );
     }
     text
+}
+
+fn column_width(heading: &str, cells: impl Iterator<Item = impl AsRef<str>>) -> usize {
+    cells
+        .map(|cell| cell.as_ref().chars().count())
+        .fold(heading.len(), usize::max)
+}
+
+fn has_expired(key: &KeyRecord, now: Timestamp) -> bool {
+    key.expires_ns != 0 && key.expires_ns <= now.as_nanos()
+}
+
+/// Who created a key, such as `key:ada`. The subject of a token may hold any character.
+fn maker(key: &KeyRecord) -> Cow<'_, str> {
+    if key.created_by.is_empty() {
+        "unknown".into()
+    } else {
+        printable(&key.created_by)
+    }
+}
+
+/// The grants of a key, followed by those that have ended.
+fn roles(key: &KeyRecord) -> String {
+    let mut roles = key.grants.clone();
+    for ended in &key.ended_grants {
+        roles.push(format!(
+            "({} ended {}: namespace deleted)",
+            ended.grant,
+            durations::shown(ended.ended_ns)
+        ));
+    }
+    printable(&roles.join(" ")).into_owned()
 }
 
 fn expiry(key: &KeyRecord) -> String {
@@ -310,10 +366,16 @@ fn older_until(key: &KeyRecord) -> Option<i64> {
 /// A key for programs; with its text if it was just made.
 pub fn json(key: &KeyRecord, text: Option<&str>) -> Value {
     let time = |nanos: i64| (nanos != 0).then(|| rfc3339(Timestamp::from_nanos(nanos)));
+    let ended_grants: Vec<Value> = key
+        .ended_grants
+        .iter()
+        .map(|ended| json!({ "grant": ended.grant, "ended": time(ended.ended_ns) }))
+        .collect();
     let mut all = json!({
         "id": key.id,
         "name": key.name,
         "grants": key.grants,
+        "ended_grants": ended_grants,
         "created": time(key.created_ns),
         "created_by": key.created_by,
         "expires": time(key.expires_ns),
@@ -386,7 +448,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[1],
-            "one      0123456789ab  does not expire                   1970-01-02  a:read b:worker"
+            "one      0123456789ab  does not expire                   1970-01-02  unknown     a:read b:worker"
         );
         assert!(
             lines[2].contains("  expired 1970-01-01 00:01 UTC"),

@@ -1,5 +1,6 @@
 //! `migrate`: takes each step of `mainstay_migration` for all namespaces before the next.
 
+mod ended_grants;
 mod flags;
 mod host;
 
@@ -14,6 +15,7 @@ use mainstay_runtime_tokio::TokioRuntime;
 use crate::global_flags::Global;
 use crate::output::{printable, say, tell, to_json, wants_json};
 use crate::{Failure, times};
+use ended_grants::EndedGrants;
 pub use flags::MigrateFlags;
 use host::Connections;
 
@@ -97,9 +99,11 @@ async fn take_steps(
         })?;
         for one in all {
             if flags.abort {
-                one.abort(flags.accept_repeats).await?
+                let before = EndedGrants::of(&host.target).await;
+                one.abort(flags.accept_repeats).await?;
+                EndedGrants::of(&host.target).await.tell_since(&before);
             } else {
-                one.finish().await?
+                one.finish().await?;
             }
         }
         return Ok(());

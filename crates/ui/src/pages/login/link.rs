@@ -102,6 +102,6 @@ fn session(auth: &dyn AuthBackend, link: &LoginLink) -> Result<Session, Problem>
     Ok(if auth.key(&link.key_id).is_none() {
         session
     } else {
-        session.of_key(&link.key_id, &[])
+        session.of_key(&link.key_id, &link.key_secret_hash)
     })
 }
