@@ -69,7 +69,7 @@ pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<NexusOperationR
     }
 }
 
-fn put(tx: &mut Transaction<'_>, run: &Run, record: &NexusOperationRecord) {
+pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &NexusOperationRecord) {
     tx.put(
         numbered(Table::NexusOperation, run.id, record.scheduled_event_id),
         record,

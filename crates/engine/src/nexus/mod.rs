@@ -11,4 +11,5 @@ pub(crate) mod describe;
 pub(crate) mod in_workflow;
 pub(crate) mod operation;
 pub mod standalone;
+pub(crate) mod token_sources;
 pub(crate) mod update_callbacks;

@@ -12,7 +12,7 @@ use mainstay_api::record::{
 use mainstay_api::temporal::common::v1::{Link, Payload};
 use mainstay_api::temporal::enums::v1::TimeoutType;
 use mainstay_api::temporal::failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo};
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 
 use crate::ApplyResult;
 use crate::nexus::attempts::{self, Call, malformed};
@@ -172,6 +172,9 @@ impl Operation<'_> {
             )?;
             self.end_cancel(tx, outcome)?
         };
+        if matches!(progress, Some(Progress::Started(_))) && tx.has(features::TOKEN_SOURCES) {
+            self.record.token_source.clone_from(&report.token_source);
+        }
         if matches!(progress, Some(Progress::Ended(..))) {
             self.stop(tx)
         } else {

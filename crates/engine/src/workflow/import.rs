@@ -15,6 +15,7 @@ use mainstay_api::record::ChildRecord;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::{RunId, features};
 
+use crate::nexus::token_sources;
 use crate::relations::children;
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
@@ -54,6 +55,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
     }
     let children: Vec<ChildRecord> = replayed.children.values().cloned().collect();
     let mut run = reset::store(tx, replayed)?;
+    token_sources::restore(tx, &run, None)?;
     run.make_current(tx);
     children
         .iter()

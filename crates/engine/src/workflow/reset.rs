@@ -23,7 +23,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 };
 use mainstay_base::{RunId, features, sometimes};
 
-use crate::nexus::{callbacks, in_workflow, update_callbacks};
+use crate::nexus::{callbacks, in_workflow, token_sources, update_callbacks};
 use crate::relations::{children, external};
 use crate::state::batch_request_ids::run_of_reset;
 use crate::state::convert::or_default;
@@ -99,6 +99,7 @@ pub(crate) fn reset(
     }
     let mut run = store(tx, replayed)?;
     reapply(tx, &mut run, base_id, request)?;
+    token_sources::restore(tx, &run, Some(base_id))?;
     update_callbacks::fail_dropped(tx, &mut run)?;
     operate(tx, &mut run, request)?;
     run.make_current(tx);

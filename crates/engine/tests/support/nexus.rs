@@ -44,6 +44,7 @@ pub fn end_attempt(row: &TaskRow, result: NexusResult) -> Op {
         row.attempt,
     );
     Op::EndNexusAttempt(EndNexusAttempt {
+        token_source: None,
         kind,
         run_id,
         id,

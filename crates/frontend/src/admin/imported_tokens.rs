@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mainstay_access::{Caller, Rights};
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::history::v1::{HistoryEvent, NexusOperationScheduledEventAttributes};
+use mainstay_api::time::time_ns;
 use mainstay_nexus::operation_token;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
@@ -30,6 +31,9 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else {
                 continue;
             };
+
+            // A start in the future would vouch for its token also after the endpoint has changed.
+            let is_in_future = time_ns(event.event_time.as_ref()) > R::wall_clock().as_nanos();
             match &mut event.attributes {
                 Some(Attributes::NexusOperationScheduledEventAttributes(scheduled))
                     if self.may_write_at_handler(importer, scheduled) =>
@@ -37,7 +41,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                     trusted.insert(event.event_id);
                 }
                 Some(Attributes::NexusOperationStartedEventAttributes(started))
-                    if !trusted.contains(&started.scheduled_event_id) =>
+                    if is_in_future || !trusted.contains(&started.scheduled_event_id) =>
                 {
                     operation_token::mark_unverified(started);
                     *encoded = event.encode_to_vec().into();

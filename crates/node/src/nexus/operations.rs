@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{NexusOperationReference, NexusResult};
-use mainstay_api::record::NexusOperationRecord;
+use mainstay_api::record::{NexusOperationRecord, NexusTokenSource};
 use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request};
-use mainstay_base::sometimes;
+use mainstay_base::{features, sometimes};
 use mainstay_engine::{Error, outbound, rules};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::endpoints::{Endpoint, allows};
@@ -39,6 +39,9 @@ const NO_CALLBACK_URL: &str = "the handler would not know where to send the resu
 const UNVERIFIED_TOKEN: &str = "the cancellation is not sent: this operation's token came with an imported history, and its \
     importer had no right to write in the handler's namespace; cancel the operation at its handler";
 
+const OTHER_HANDLER: &str = "the cancellation is not sent: the endpoint has changed since this operation started, and may \
+    lead to another handler; cancel the operation at the handler that started it";
+
 /// The names of the two calls in the audit log.
 const START_METHOD: &str = "StartNexusOperation";
 const CANCEL_METHOD: &str = "CancelNexusOperation";
@@ -47,6 +50,22 @@ const CANCEL_METHOD: &str = "CancelNexusOperation";
 struct Target {
     endpoint: Endpoint,
     timeout: Duration,
+}
+
+/// How an attempt has ended.
+pub(super) struct AttemptResult {
+    pub(super) result: NexusResult,
+    /// The handler that gave the operation's token, if the attempt has started an asynchronous operation.
+    pub(super) token_source: Option<NexusTokenSource>,
+}
+
+impl From<NexusResult> for AttemptResult {
+    fn from(result: NexusResult) -> Self {
+        Self {
+            result,
+            token_source: None,
+        }
+    }
 }
 
 fn endpoint_of<R: Runtime>(node: &Node<R>, record: &NexusOperationRecord) -> Option<Endpoint> {
@@ -111,17 +130,19 @@ pub(super) async fn start<R: Runtime>(
     owner: CallOwner<'_>,
     mut record: NexusOperationRecord,
     back: Link,
-) -> Result<NexusResult, Error> {
+) -> Result<AttemptResult, Error> {
     let caller = owner.namespace;
     if record.endpoint == system::ENDPOINT {
-        return Ok(Box::pin(system_endpoint::call(node, caller, record, back)).await);
+        return Ok(Box::pin(system_endpoint::call(node, caller, record, back))
+            .await
+            .into());
     }
     let target = match target_of(node, owner, START_METHOD, &record).await? {
         Ok(target) => target,
-        Err(outcome) => return Ok(result(outcome)),
+        Err(outcome) => return Ok(result(outcome).into()),
     };
     let Some(callback) = callback_url(node, caller, &target.endpoint) else {
-        return Ok(result(call_error(NO_CALLBACK_URL)));
+        return Ok(result(call_error(NO_CALLBACK_URL)).into());
     };
 
     let token = CompletionToken {
@@ -157,14 +178,15 @@ pub(super) async fn start<R: Runtime>(
         callback_header: [(header::CALLBACK_TOKEN.to_owned(), token)].into(),
         links,
     };
-    Ok(call(
-        node,
-        caller,
-        &target,
-        header,
-        request::Variant::StartOperation(start),
-    )
-    .await)
+    let variant = request::Variant::StartOperation(start);
+    let result = call(node, caller, &target, header, variant).await;
+
+    let has_token = matches!(result.result, Some(Outcome::Started(_)));
+    let records_source = has_token && node.level().now() >= features::TOKEN_SOURCES;
+    Ok(AttemptResult {
+        result,
+        token_source: records_source.then(|| operation_token::source_at(&target.endpoint)),
+    })
 }
 
 /// The stored headers of an operation, as a command would have left them. Those of an imported history were never
@@ -222,22 +244,33 @@ pub(super) async fn cancel<R: Runtime>(
     owner: CallOwner<'_>,
     record: NexusOperationRecord,
 ) -> Result<NexusResult, Error> {
+    let withhold = |reason: &str| {
+        owner.audit_denial(node, CANCEL_METHOD, &record.endpoint, reason);
+        result(Outcome::Failed(handler_error(UNAUTHORIZED, reason)))
+    };
+
     // A handler cancels whatever a token names, so it gets back only the tokens that it gave to this caller.
     if operation_token::is_unverified(&record.token) {
         sometimes!("nexus: cancellation with an imported token withheld");
-        owner.audit_denial(node, CANCEL_METHOD, &record.endpoint, UNVERIFIED_TOKEN);
-        let failure = handler_error(UNAUTHORIZED, UNVERIFIED_TOKEN);
-        return Ok(result(Outcome::Failed(failure)));
+        return Ok(withhold(UNVERIFIED_TOKEN));
+    }
+    let target = match target_of(node, owner, CANCEL_METHOD, &record).await? {
+        Ok(target) => target,
+        Err(outcome) => return Ok(result(outcome)),
+    };
+    let source = record.token_source.as_ref();
+    if !operation_token::may_return_to(source, &target.endpoint) {
+        // The refusal is final, so it must not rest on a stale copy of the endpoint.
+        endpoints::catch_up(node).await?;
+        if endpoint_of(node, &record).as_ref() != Some(&target.endpoint) {
+            return Err(Error::Unavailable("the endpoint has just changed".into()));
+        }
+        return Ok(withhold(OTHER_HANDLER));
     }
 
     let variant = server::cancel_request(&record.service, &record.operation, &record.token);
-    let header = headers_to_send(record.header.clone());
-    Ok(
-        match target_of(node, owner, CANCEL_METHOD, &record).await? {
-            Ok(target) => call(node, owner.namespace, &target, header, variant).await,
-            Err(outcome) => result(outcome),
-        },
-    )
+    let header = headers_to_send(record.header);
+    Ok(call(node, owner.namespace, &target, header, variant).await)
 }
 
 async fn call<R: Runtime>(

@@ -17,6 +17,7 @@ use mainstay_nexus::redact;
 use mainstay_runtime::{Instant, Reservation, Runtime, Select2, select2};
 use prost::Message;
 
+use crate::nexus::operations::AttemptResult;
 use crate::nexus::{CallOwner, callbacks, operations};
 use crate::node::Node;
 use crate::resources::Resources;
@@ -86,23 +87,23 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
         namespace: &namespace,
         row: &call.row,
     };
-    let result = match due {
+    let ended = match due {
         Call::Start(record, link) => operations::start(node, owner, record, link).await?,
-        Call::Cancel(record) => operations::cancel(node, owner, record).await?,
+        Call::Cancel(record) => operations::cancel(node, owner, record).await?.into(),
         Call::Callback(target, completion, close_ns) => {
             let outcome = callbacks::deliver(node, owner, target, completion, close_ns).await;
-            mainstay_nexus::result(outcome)
+            mainstay_nexus::result(outcome).into()
         }
     };
     node.state().meter.nexus.called(
         &namespace.name,
         &call.row,
-        result.result.as_ref(),
+        ended.result.result.as_ref(),
         begun.elapsed(),
     );
-    note_response(node, call, &namespace.name, &result);
+    note_response(node, call, &namespace.name, &ended.result);
     sometimes!("nexus: call made but its result not yet proposed");
-    propose_result(node, call, result).await
+    propose_result(node, call, ended).await
 }
 
 /// Reads a call once the node has memory and a connection for it, and room for its result. It is not held in memory while it waits.
@@ -218,7 +219,7 @@ fn note_response<R: Runtime>(
 async fn propose_result<R: Runtime>(
     node: &Node<R>,
     call: &QueuedCall,
-    mut result: NexusResult,
+    mut ended: AttemptResult,
 ) -> Result<(), Error> {
     let (row, mut backoff) = (
         &call.row,
@@ -239,16 +240,16 @@ async fn propose_result<R: Runtime>(
                 run_id,
                 id,
                 attempt,
-                result: Some(result.clone()),
+                result: Some(ended.result.clone()),
+                token_source: ended.token_source.clone(),
             })),
             ..Command::default()
         };
         match propose::propose_here(node, call.group, command, Proposal::default()).await {
             Ok(_) | Err(Error::NotFound(_) | Error::NamespaceNotFound(_)) => break,
             Err(Error::InvalidArgument(why)) => {
-                result = mainstay_nexus::result(final_call_error(format!(
-                    "the response cannot be stored: {why}"
-                )));
+                let failure = final_call_error(format!("the response cannot be stored: {why}"));
+                ended = mainstay_nexus::result(failure).into();
             }
             Err(_) => ensure_served(node, call)?,
         }
