@@ -5,6 +5,7 @@
 pub mod backoff;
 pub mod certificate;
 pub mod entity_kind;
+pub mod escape;
 pub mod failpoint;
 pub mod features;
 pub mod id;

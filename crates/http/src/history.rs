@@ -11,6 +11,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
 };
+use mainstay_base::escape::printable_json;
 use mainstay_base::limits::{HISTORY_COUNT_MAX, IMPORT_SIZE_MAX};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
@@ -122,6 +123,11 @@ pub(crate) async fn download<B: Backend>(
     Ok(answer)
 }
 
+/// An event as JSON for a file, which somebody may show on a terminal.
+fn exported(event: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
+    printable_json(&String::from_utf8_lossy(&json::write(event, dialect))).into_bytes()
+}
+
 /// The fields of a history as JSON.
 #[derive(Deserialize)]
 struct Lists<'a> {
@@ -194,7 +200,7 @@ impl Events {
     pub fn json(&self, event: Bytes) -> Result<Vec<u8>, String> {
         let event =
             DynamicMessage::decode(self.0.clone(), event).map_err(|error| error.to_string())?;
-        Ok(json::write(
+        Ok(exported(
             &event,
             Dialect {
                 pretty: false,
@@ -281,7 +287,7 @@ impl<B: Backend> Pages<B> {
         for event in page.history.unwrap_or_default().events {
             let event = DynamicMessage::decode(self.event.clone(), event).map_err(wrong)?;
             text.extend(if self.written { ",\n" } else { "[" }.as_bytes());
-            text.append(&mut json::write(&event, self.dialect));
+            text.append(&mut exported(&event, self.dialect));
             self.written = true;
         }
         self.request.next_page_token = page.next_page_token;

@@ -1,7 +1,6 @@
 //! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and
 //! the command goes on as if it had been read. `println!` would panic.
 
-mod escape;
 mod json;
 
 use std::fmt::Display;
@@ -10,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use crate::global_flags::Global;
 use crate::{FAILED, Failure};
-pub use escape::{printable, printable_json, printable_lines, printable_record};
 pub use json::to_json;
+pub use mainstay_base::escape::{
+    is_unprintable, printable, printable_json, printable_lines, printable_record,
+};
 
 /// How often a long command says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(5);

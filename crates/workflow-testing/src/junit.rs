@@ -3,6 +3,8 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use mainstay_base::escape::is_unprintable;
+
 /// One test case.
 #[derive(Debug)]
 pub struct Case {
@@ -67,7 +69,7 @@ fn escaped(text: &str) -> String {
         '>' => "&gt;".into(),
         '"' => "&quot;".into(),
         '\n' | '\t' => c.to_string(),
-        _ if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => {
+        _ if is_unprintable(c) || matches!(c, '\u{fffe}' | '\u{ffff}') => {
             c.escape_unicode().to_string()
         }
         _ => c.to_string(),

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 use serde_json::ser::{CharEscape, Formatter, Serializer};
 
-use crate::telemetry::line::is_unprintable;
+use super::is_unprintable;
 
 /// One line of JSON, without its end.
 pub fn to_json(value: &impl Serialize) -> String {

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 
 use super::not_bound;
 use crate::Failure;
-use crate::telemetry::line::is_unprintable;
+use crate::output::is_unprintable;
 
 /// A call that needs the same role as reading metrics.
 const READS_THE_CLUSTER: &str = "/temporal.api.operatorservice.v1.OperatorService/ListClusters";

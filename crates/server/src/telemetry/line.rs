@@ -6,6 +6,7 @@ use std::fmt::{Debug, Write};
 use std::time::SystemTime;
 
 use mainstay_base::Timestamp;
+use mainstay_base::escape::is_unprintable;
 use mainstay_calendar::rfc3339;
 use tracing::field::{Field, Visit};
 use tracing::{Level, Metadata};
@@ -105,12 +106,6 @@ impl Fields {
         line.push('\n');
         line
     }
-}
-
-/// Whether a terminal obeys a character instead of showing it. That includes Unicode's line breaks and its overrides of
-/// the writing direction.
-pub fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn is_plain(text: &str) -> bool {

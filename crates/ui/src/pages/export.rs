@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::ListWorkflowExecutionsRequest;
+use mainstay_base::escape::{printable_json, printable_record};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -140,7 +141,7 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
                 if attributes.is_empty() {
                     String::new()
                 } else {
-                    serde_json::Value::Object(attributes).to_string()
+                    printable_json(&serde_json::Value::Object(attributes).to_string())
                 },
             ];
             fields
@@ -156,17 +157,19 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
                 "taskQueue": row.task_queue, "startTime": time(&row.start_time), "closeTime": time(&row.close_time),
                 "historyLength": row.history_length, "searchAttributes": attributes,
             });
-            format!("{}{value}", if first { "\n" } else { ",\n" })
+            let separator = if first { "\n" } else { ",\n" };
+            format!("{separator}{}", printable_json(&value.to_string()))
         }
     }
 }
 
-/// A cell that no spreadsheet takes for a formula.
+/// A cell that no spreadsheet takes for a formula, and that does nothing to a terminal.
 fn cell(text: &str) -> String {
+    let text = printable_record(text);
     let text = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         format!("'{text}")
     } else {
-        text.to_owned()
+        text.into_owned()
     };
     if text.contains(['"', ',', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))
@@ -184,5 +187,6 @@ mod tests {
         assert_eq!(cell("plain"), "plain");
         assert_eq!(cell("a,\"b\""), "\"a,\"\"b\"\"\"");
         assert_eq!(cell("=HYPERLINK(1)"), "'=HYPERLINK(1)");
+        assert_eq!(cell("a\u{1b}\u{9b}\u{202e}"), r"a\u{1b}\u{9b}\u{202e}");
     }
 }

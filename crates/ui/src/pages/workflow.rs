@@ -17,6 +17,7 @@ use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse,
 };
+use mainstay_base::escape::printable_json;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -243,7 +244,7 @@ pub async fn download(
         let page = Page::read(&ui.api, &shown.namespace, run, token, false).await?;
         for event in &page.events {
             text += if first { "\n" } else { ",\n" };
-            text += &event.json.to_string();
+            text += &printable_json(&event.json.to_string());
             first = false;
         }
         if page.next.is_empty() {

@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::output::printable;
-use crate::telemetry::line::is_unprintable;
+use crate::output::{is_unprintable, printable};
 
 /// How bad something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

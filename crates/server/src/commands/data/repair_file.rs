@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use mainstay_api::admin::RepairWorkflowRequest;
 use mainstay_api::log::{RepairRelation, repair_relation::Kind};
+use mainstay_base::escape::printable_json;
 use mainstay_shard::{Loss, LostMessage};
 use serde::{Deserialize, Serialize};
 
@@ -170,9 +171,9 @@ impl Writer {
     }
 
     pub fn add(&mut self, finding: &Finding) -> Result<(), RepairFileError> {
-        serde_json::to_writer(&mut self.file, finding)
+        serde_json::to_string(finding)
             .map_err(io::Error::from)
-            .and_then(|()| self.file.write_all(b"\n"))
+            .and_then(|json| writeln!(self.file, "{}", printable_json(&json)))
             .map_err(|error| RepairFileError::Write(self.path.clone(), error))
     }
 

@@ -21,7 +21,7 @@ use super::{ports, secrets};
 use crate::Failure;
 use crate::client::Target;
 use crate::commands::cluster::json;
-use crate::output::tell;
+use crate::output::{printable_record, tell};
 use crate::processes::{Listener, Process};
 
 /// The directory that the archive unpacks to.
@@ -88,7 +88,7 @@ fn archive(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
     for (name, text) in files {
-        let text = secrets::without(text);
+        let text = secrets::without(&printable_record(text));
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(FOR_OWNER);

@@ -25,9 +25,10 @@ use crate::Failure;
 use crate::commands::backup::archive::{absolute, whole_address};
 use crate::commands::backup::key_of;
 use crate::global_flags::Global;
+use crate::output::is_unprintable;
 use crate::serve::signals::{stop_requested, stop_signal};
 use crate::serve::{not_bound, ops};
-use crate::telemetry::{self, LogLevel, line::is_unprintable};
+use crate::telemetry::{self, LogLevel};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_secs(1);

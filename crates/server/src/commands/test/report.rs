@@ -17,7 +17,7 @@ use super::run::Run;
 use crate::Failure;
 use crate::child::quoted;
 use crate::commands::supervised::first_line;
-use crate::output::printable;
+use crate::output::{printable, printable_json};
 
 /// More faults are only in the file.
 const FAULTS_SHOWN: usize = 5;
@@ -195,7 +195,7 @@ impl<'a> Report<'a> {
         }
         fs::write(
             directory.join(INDEX),
-            serde_json::to_vec(&index).unwrap_or_default(),
+            printable_json(&serde_json::to_string(&index).unwrap_or_default()).into_bytes(),
         )
         .map_err(unwritten)?;
         fs::copy(self.run.output(), directory.join("output.txt")).map_err(unwritten)?;

@@ -1,27 +1,41 @@
-//! Users' text on a terminal. Ids and names may hold any character, also those that move the cursor, begin a new line
-//! or reorder what follows.
+//! Escapes control characters in users' text, for terminals, logs and exports. Ids and names may hold any character,
+//! also those that move the cursor, begin a new line or reorder what follows.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-use crate::telemetry::line::is_unprintable;
+/// Whether a terminal obeys a character instead of showing it. That includes Unicode's line breaks and its
+/// bidirectional (bidi) controls, which change the writing direction.
+#[must_use]
+pub fn is_unprintable(c: char) -> bool {
+    let is_line_break = matches!(c, '\u{2028}' | '\u{2029}');
+    let is_bidi_control = matches!(
+        c,
+        '\u{061c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+    );
+    c.is_control() || is_line_break || is_bidi_control
+}
 
 /// A text that stays on its line and does nothing to a terminal: control characters are shown as `\n` or `\u{1b}`.
+#[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, is_unprintable)
 }
 
 /// As [`printable`], for a text whose lines and tabs are meant.
+#[must_use]
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_unprintable(c) && !matches!(c, '\n' | '\t'))
 }
 
 /// As [`printable`], for a field of CSV, which has its own way to quote line ends.
+#[must_use]
 pub fn printable_record(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_unprintable(c) && !is_blank(c))
 }
 
 /// The same JSON value, with escapes for what JSON permits in strings and a terminal obeys.
+#[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut shown = String::with_capacity(json.len());
     for c in json.chars() {
@@ -69,11 +83,8 @@ mod tests {
 
     #[test]
     fn json_keeps_its_value() {
-        let json = printable_json(&serde_json::Value::from(TEXT).to_string());
-        assert!(!json.contains(is_unprintable), "{json}");
-        assert_eq!(
-            serde_json::from_str::<String>(&json).expect("is JSON"),
-            TEXT
-        );
+        let json = "[\"é\\u001b\u{7f}\u{9b}\u{200f}\u{202e}\\\\\",\n1]";
+        let escaped = "[\"é\\u001b\\u007f\\u009b\\u200f\\u202e\\\\\",\n1]";
+        assert_eq!(printable_json(json), escaped);
     }
 }
