@@ -21,6 +21,7 @@ import answers
 import billing
 import level_3
 import level_4
+import purchases
 import pytest
 import work
 from cluster.faults import say
@@ -31,9 +32,9 @@ from kill.ledger import Ledger
 from kill.load import Activities, Clients, Steps
 from recording import Recording, first_release_with, kill, level_of, recordings, start, version_of
 from rolling import RollingCluster
-from support import binary, eventually
+from support import Server, binary, eventually
 from temporalio.client import Client
-from temporalio.service import RPCError
+from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 OLD = os.environ.get("MAINSTAY_RELEASED_BIN", "")
@@ -76,6 +77,36 @@ async def test_an_earlier_release_opens_what_this_one_left(tmp_path: Path, recor
             told = await answers.read(client)
         finally:
             kill(nodes)
+
+
+@needs_old
+@pytest.mark.skipif(bool(OLD) and OLD_LEVEL < 3, reason="this release has no Nexus")
+async def test_operations_between_teams_end_after_an_upgrade(tmp_path: Path) -> None:
+    """Release 0.2.0 did not sign the handler's namespace into its callback tokens. Its operations are still completed and cancelled."""
+    data = tmp_path / "data"
+    server = Server("--namespace=shop", "--namespace=billing", data_dir=data, log=tmp_path / "server.log")
+    server._command[0] = OLD
+
+    def administer(*words: str) -> str:
+        command = [server._command[0], *words, "--data-dir", str(data)]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=SETTLE_S).stdout.strip()
+
+    async def connect(namespace: str, key: str | None) -> Client:
+        return await Client.connect(server.address, namespace=namespace, api_key=key, tls=False)
+
+    with server:
+        await billing.create_endpoint(await connect("billing", None), "billing", namespace="billing")
+        keys = {team: administer("auth", "key", "create", team, "--grant", f"{team}:write", "--ttl", "1h") for team in ("shop", "billing")}
+        administer("auth", "enforce")
+        await purchases.begin(await connect("shop", keys["shop"]), await connect("billing", keys["billing"]), "earlier")
+
+    server._command[0] = binary()
+    with server:
+        with pytest.raises(RPCError) as refused:
+            await (await connect("shop", None)).count_workflows()
+        assert refused.value.status == RPCStatusCode.PERMISSION_DENIED
+
+        await purchases.end(await connect("shop", keys["shop"]), await connect("billing", keys["billing"]), "earlier")
 
 
 @needs_old
@@ -174,14 +205,21 @@ async def call_until(ended: asyncio.Event, client: Client, name: str) -> list[st
 
 
 async def turn(nodes: RollingCluster, client: Client) -> None:
-    """Ends with today's server on every node, and its feature level in force. A Nexus operation is open from the first level that has it."""
+    """Ends with today's server on every node, and its feature level in force. A Nexus operation is open from the first level that has it.
+
+    Further operations span one turn each, so each release verifies the callback tokens that the other one has signed.
+    """
     has_nexus = OLD_LEVEL >= 3
     if has_nexus:
         await eventually(nodes.levels, lambda levels: levels[0] == OLD_LEVEL)
         await begin_purchase(client)
     for number in range(TURNS):
         await asyncio.sleep(1.0)
+        if has_nexus:
+            await purchases.begin(client, client, f"turn-{number}")
         await (nodes.roll_to(Path(OLD), "earlier") if number % 2 else nodes.roll_to(Path(binary()), "new"))
+        if has_nexus:
+            await purchases.end(client, client, f"turn-{number}")
     if not has_nexus:
         with pytest.raises(RPCError, match="feature level"):
             await billing.create_endpoint(client, "billing")
