@@ -68,6 +68,8 @@ pub struct AuditEvent<'a> {
     pub refusal: Option<&'a str>,
     /// Any other error, as returned to the caller.
     pub failure: Option<&'a str>,
+    /// Whether the client went away, or its deadline passed, before the call ended. It may still have taken effect.
+    pub is_abandoned: bool,
 }
 
 impl<'a> AuditEvent<'a> {
@@ -88,6 +90,7 @@ impl<'a> AuditEvent<'a> {
             run_id: "",
             refusal: None,
             failure: None,
+            is_abandoned: false,
         }
     }
 }

@@ -224,6 +224,7 @@ impl<R: Runtime> Drop for CallTimer<'_, R> {
 fn kind_of_refusal(refusal: &Refusal) -> ErrorKind {
     match refusal {
         Refusal::Error(error) => kind_of(error),
+        Refusal::Concealed(error) => kind_of(error),
         Refusal::NamespaceInvalidState { .. } => ErrorKind::NAMESPACE_STATE,
         Refusal::PermissionDenied(_) | Refusal::Denied(_) | Refusal::Unauthorized => {
             ErrorKind::PERMISSION

@@ -77,6 +77,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             budget,
         );
         let about = frontend.about(&*request);
+        let mut audit = frontend.begin_audit(&method.policy, &origin, &about);
         let answer = match frontend.authorize(&method.policy, &origin, &*request) {
             Ok(()) => {
                 let audited = frontend.with_audit(&about).map(|frontend| Self {
@@ -99,7 +100,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
             answer => answer,
         };
         measured.end(&answer);
-        frontend.audit(&method.policy, &origin, &about, answer.as_ref().err());
+        audit.finish(answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 

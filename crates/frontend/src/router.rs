@@ -21,7 +21,7 @@ use tower_service::Service as _;
 
 use crate::Config;
 use crate::admin::Admin;
-use crate::auth::ConnectionCache;
+use crate::auth::{ConnectionCache, Denial};
 use crate::call_memory::CallMemory;
 use crate::closing::{ShutdownSignal, either};
 use crate::deadline::Budget;
@@ -106,6 +106,11 @@ impl<R: Runtime, S: Service> Router<R, S> {
     /// Begun when `serve_router` is told to stop.
     pub(crate) fn closing(&self) -> &ShutdownSignal {
         &self.closing
+    }
+
+    /// Writes an audit line for a request that another way in has denied before it became a call.
+    pub fn audit_denial(&self, denial: Denial<'_>) {
+        self.frontend.audit_denial(denial);
     }
 
     /// Answers a request on one of the HTTP routes of Nexus. Dropping the future cancels it.

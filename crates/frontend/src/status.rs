@@ -73,6 +73,8 @@ pub enum Refusal {
     Unauthorized,
     /// It is known who calls, and that they may not do this; the sentence says what is missing.
     Denied(String),
+    /// A denial that the client sees as this other error. The audit log records it as a denial.
+    Concealed(Box<Error>),
     /// Not all of several operations were done.
     MultiOperation(Vec<Operation>),
 }
@@ -112,6 +114,7 @@ pub(crate) fn not_found(text: impl Into<String>) -> Refusal {
 fn row_of_refusal(refusal: &Refusal) -> Row {
     match refusal {
         Refusal::Error(error) => row_of(error),
+        Refusal::Concealed(error) => row_of(error),
         Refusal::NamespaceInvalidState {
             namespace,
             state,

@@ -13,6 +13,7 @@ use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full};
 use mainstay_access::Caller;
+use mainstay_access::audit::Denial;
 use mainstay_base::Certificate;
 use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
 use mainstay_frontend::LazyBody;
@@ -66,6 +67,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
         async { write_refusal(&handler_error(NOT_FOUND, "not found")) }
     }
 
+    /// Reports a request that was denied before it became a call, for the audit log.
+    fn audit_denial(&self, _: Denial<'_>) {}
+
     /// Where large bodies are counted.
     fn resources(&self) -> Option<&Resources> {
         None
@@ -84,6 +88,10 @@ impl<R: Runtime, S: Service> Backend for Router<R, S> {
 
     async fn nexus(&self, route: Route, head: Parts, body: impl LazyBody) -> Response<Bytes> {
         self.handle_nexus(route, head, body).await
+    }
+
+    fn audit_denial(&self, denial: Denial<'_>) {
+        Self::audit_denial(self, denial);
     }
 
     fn resources(&self) -> Option<&Resources> {

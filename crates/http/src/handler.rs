@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Either, Full};
+use mainstay_access::audit::Denial;
 use mainstay_frontend::LazyBody;
 use mainstay_nexus::failure::{UNAUTHORIZED, handler_error};
 use mainstay_nexus::server::{ROUTES, Route, write_refusal};
@@ -168,6 +170,23 @@ impl<B: Backend> Handler<B> {
         answer
     }
 
+    /// Checks the host and the origin of a request. The frontend never sees one that is denied here, so it is audited here.
+    fn check_guard(&self, head: &Parts) -> Result<(), Problem> {
+        let checked = self
+            .shared
+            .guard
+            .check(&head.method, &head.uri, &head.headers);
+        checked.inspect_err(|problem| {
+            self.backend.audit_denial(Denial {
+                method: "HttpRequest",
+                subject: &format!("{} {}", head.method, head.uri.path()),
+                reason: problem.message(),
+                address: head.extensions.get().copied(),
+                ..Denial::default()
+            });
+        })
+    }
+
     async fn answer<T>(
         &self,
         api: &Api,
@@ -179,9 +198,7 @@ impl<B: Backend> Handler<B> {
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
-        self.shared
-            .guard
-            .check(&head.method, &head.uri, &head.headers)?;
+        self.check_guard(&head)?;
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
         let verb = if head.method == Method::HEAD {
@@ -264,10 +281,7 @@ impl<B: Backend> Handler<B> {
         let (head, body) = request.into_parts();
         // A completion proves itself by its token, and its sender would give up for good if a host name were missing from the allowlist.
         if matches!(route, Route::Handler(..))
-            && let Err(problem) = self
-                .shared
-                .guard
-                .check(&head.method, &head.uri, &head.headers)
+            && let Err(problem) = self.check_guard(&head)
         {
             return write_refusal(&handler_error(UNAUTHORIZED, problem.message()));
         }

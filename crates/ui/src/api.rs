@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderValue, Request, Response};
 use mainstay_access::Caller;
+use mainstay_access::audit::Denial;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_api::temporal::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use mainstay_api::temporal::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
@@ -79,6 +80,21 @@ impl Api {
             .is_some_and(|auth| !auth.requires_auth() && auth.is_reachable())
     }
 
+    /// Writes an audit line for a request that the pages deny by themselves. The API audits its own denials.
+    pub fn audit_denial(&self, caller: Option<&Caller>, method: &str, subject: &str, reason: &str) {
+        let Some(auth) = self.channel.0.auth() else {
+            return;
+        };
+        let denial = Denial {
+            method,
+            subject,
+            reason,
+            address: user::address(),
+            ..Denial::default()
+        };
+        auth.request_denied(caller, denial);
+    }
+
     /// Whether the cluster is held after a restore.
     pub fn is_held(&self) -> bool {
         self.channel.0.is_held()
@@ -135,6 +151,9 @@ impl tower_service::Service<Request<Body>> for Channel {
         // Clients cannot set extensions, so the frontend trusts this caller.
         if let Some(caller) = user::caller() {
             request.extensions_mut().insert::<Arc<Caller>>(caller);
+        }
+        if let Some(address) = user::address() {
+            request.extensions_mut().insert(address);
         }
         let answer = self.0.call(request);
         Box::pin(async move { Ok(answer.await) })

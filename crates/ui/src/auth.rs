@@ -2,14 +2,19 @@
 //! provider.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use mainstay_access::audit::Denial;
 use mainstay_access::rules::Claims;
 use mainstay_access::{AuthError, Caller};
 use mainstay_api::record::{AccessRecord, KeyRecord};
 use mainstay_base::Certificate;
 use mainstay_login::open_id::OpenId;
+
+/// What logins are called in the audit log.
+pub const LOG_IN: &str = "LogIn";
 
 /// A pending write of the access settings.
 pub type StoreFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
@@ -58,8 +63,11 @@ pub trait AuthBackend: Send + Sync {
     }
 
     /// Reports a successful login, for the audit log.
-    fn login_succeeded(&self, _: &Caller) {}
+    fn login_succeeded(&self, _: &Caller, _: Option<SocketAddr>) {}
 
     /// Reports a failed login. The reason goes to the log, not to the user.
-    fn login_failed(&self, _: &str) {}
+    fn login_failed(&self, _: &str, _: Option<SocketAddr>) {}
+
+    /// Reports a request that was denied before any call of the API, for the audit log.
+    fn request_denied(&self, _: Option<&Caller>, _: Denial<'_>) {}
 }

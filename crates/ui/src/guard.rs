@@ -13,6 +13,7 @@ use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN, REFERRER_POLICY, SET_COOKIE,
     X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -34,6 +35,11 @@ pub struct Host(pub String);
 
 /// The middleware around every route.
 pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> Response {
+    let address = request.extensions().get().copied();
+    user::from_address(address, check_request(ui, request, next)).await
+}
+
+async fn check_request(ui: Arc<Ui>, request: Request, next: Next) -> Response {
     let codec = context::codec(request.headers(), &ui.config.codec_endpoint);
     let host = host(&request).unwrap_or_default();
     // The response to an unknown host reveals no names or links.
@@ -41,7 +47,11 @@ pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> R
         true => authenticate(&ui, request, host, next)
             .await
             .unwrap_or_else(Problem::bare),
-        false => Problem::host(&host).bare(),
+        false => {
+            let problem = Problem::host(&host);
+            audit_denial(&ui, &request.into_parts().0, None, &problem.message);
+            problem.bare()
+        }
     };
     set_security_headers(response.headers_mut(), &codec);
     response
@@ -58,6 +68,9 @@ async fn authenticate(
     let user = match User::authenticate(ui, &parts, &host).await {
         Ok(user) => user.map(Arc::new),
         Err(problem) => {
+            if problem.is_denial() {
+                audit_denial(ui, &parts, None, &problem.message);
+            }
             return Ok(problem::page(
                 ui,
                 &RequestContext::of(ui, &parts.headers, &parts.extensions),
@@ -67,6 +80,7 @@ async fn authenticate(
         }
     };
     if user.is_none() && ui.api.auth().is_some() && !login::is_public(ui, parts.uri.path()) {
+        audit_denial(ui, &parts, None, "not logged in, or the session has ended");
         return Ok(login::redirect_to_login(ui, &parts, &host));
     }
     let known = user
@@ -75,7 +89,14 @@ async fn authenticate(
         .or_else(|| CsrfToken::of(&parts.headers));
     let body = match parts.method {
         Method::GET | Method::HEAD => body,
-        Method::POST => check_csrf(&parts.headers, body, &host, known.as_ref()).await?,
+        Method::POST => {
+            let checked = check_csrf(&parts.headers, body, &host, known.as_ref()).await;
+            checked.inspect_err(|problem| {
+                if problem.is_denial() {
+                    audit_denial(ui, &parts, user.as_deref(), &problem.message);
+                }
+            })?
+        }
         _ => return Err(Problem::method()),
     };
     let csrf_token = known.clone().or_else(CsrfToken::random).unwrap_or_default();
@@ -103,6 +124,17 @@ async fn authenticate(
         sessions::renew(auth, response.headers_mut(), &host, &user.session);
     }
     Ok(response)
+}
+
+/// The line leaves out the query, which holds the secret of a login link.
+fn audit_denial(ui: &Ui, request: &Parts, user: Option<&User>, reason: &str) {
+    let subject = format!("{} {}", request.method, request.uri.path());
+    ui.api.audit_denial(
+        user.map(|user| &*user.caller),
+        "WebRequest",
+        &subject,
+        reason,
+    );
 }
 
 /// The host and port that the browser thinks it is talking to.

@@ -44,7 +44,7 @@ use bytes::Bytes;
 use tower_service::Service;
 
 pub use api::{Call, ResponseFuture, Server};
-pub use auth::{AuthBackend, StoreFuture};
+pub use auth::{AuthBackend, LOG_IN, StoreFuture};
 pub use pages::workflow::document::{Document, DocumentRun};
 
 use api::Api;

@@ -47,6 +47,14 @@ impl Problem {
         }
     }
 
+    /// Whether a request was not allowed, as opposed to one that failed.
+    pub fn is_denial(&self) -> bool {
+        matches!(
+            self.status,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+        )
+    }
+
     /// Authentication is missing or has failed.
     pub fn unauthenticated(message: impl Into<String>) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "Log in", message, "")

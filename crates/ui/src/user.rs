@@ -2,6 +2,7 @@
 //! made on the user's behalf.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::http::header::AUTHORIZATION;
@@ -22,6 +23,7 @@ use crate::sessions;
 
 tokio::task_local! {
     static USER: Option<Arc<User>>;
+    static ADDRESS: Option<SocketAddr>;
 }
 
 /// An authenticated user of the web interface.
@@ -88,9 +90,23 @@ pub async fn on_behalf_of<T>(user: Option<Arc<User>>, work: impl Future<Output =
     USER.scope(user, work).await
 }
 
+/// Runs `work` for a browser at `address`, which the audit log names.
+pub fn from_address<T>(
+    address: Option<SocketAddr>,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    ADDRESS.scope(address, work)
+}
+
+/// The address of the current request's browser.
+pub fn address() -> Option<SocketAddr> {
+    ADDRESS.try_with(Clone::clone).ok().flatten()
+}
+
 /// Carries the current user into work that outlives the request.
 pub fn inherit<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
-    USER.scope(USER.try_with(Clone::clone).ok().flatten(), work)
+    let user = USER.try_with(Clone::clone).ok().flatten();
+    from_address(address(), USER.scope(user, work))
 }
 
 /// The current user's caller.

@@ -41,10 +41,15 @@ impl ArchivalService for Archival {
         Some(self.node.archival_record()?.address)
     }
 
-    fn configure(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>> {
+    fn configure(
+        &self,
+        record: ArchivalRecord,
+    ) -> BoxFuture<'_, Result<Option<ArchivalRecord>, Error>> {
         Box::pin(async move {
             if record.address.is_empty() {
-                return self.node.put_archival(ArchivalRecord::default()).await;
+                let old = self.node.current_archival_record().await?;
+                self.node.put_archival(ArchivalRecord::default()).await?;
+                return Ok(old);
             }
             if record.address.len().max(record.key_file.len()) > ADDRESS_MAX {
                 return Err(Error::invalid(format!(
@@ -57,12 +62,8 @@ impl ArchivalService for Archival {
                     record.every_s
                 )));
             }
-            if let Some(other) = self
-                .node
-                .current_archival_record()
-                .await?
-                .filter(|it| it.address != record.address)
-            {
+            let old = self.node.current_archival_record().await?;
+            if let Some(other) = old.as_ref().filter(|it| it.address != record.address) {
                 return Err(Error::FailedPrecondition(format!(
                     "histories are archived to {}; end that first: mainstay archival stop",
                     other.address
@@ -72,7 +73,8 @@ impl ArchivalService for Archival {
             prepared
                 .await
                 .map_err(|problem| Error::FailedPrecondition(problem.to_string()))?;
-            self.node.put_archival(record).await
+            self.node.put_archival(record).await?;
+            Ok(old)
         })
     }
 

@@ -58,8 +58,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         if enforce && !may_come_back {
             return Err(precondition(LOCKED_OUT));
         }
-        self.change_settings(|settings| settings.enforced = enforce)
+        let old = self
+            .change_settings(|settings| settings.enforced = enforce)
             .await?;
+        self.0.audit_setting("enforced", old.enforced, enforce);
         Ok(EnforceAccessResponse { remarks })
     }
 
@@ -101,11 +103,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(EndSessionsResponse {})
     }
 
-    /// Read-modify-write of the cluster's access settings, retried on conflict.
+    /// Read-modify-write of the cluster's access settings, retried on conflict. Returns the old settings.
     pub(super) async fn change_settings(
         &self,
         change: impl Fn(&mut AccessRecord),
-    ) -> CallResult<()> {
+    ) -> CallResult<AccessRecord> {
         let mut tries = CHANGE_TRIES;
         loop {
             // A linearizable read: by a copy that lags, the change could look as if it had been made already.
@@ -113,7 +115,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             let before = settings.clone();
             change(&mut settings);
             if settings == before {
-                return Ok(());
+                return Ok(before);
             }
             tries -= 1;
             match self
@@ -125,7 +127,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 .await
             {
                 Err(Error::Aborted(_)) if tries > 0 => {}
-                answer => return Ok(answer.map(drop)?),
+                answer => return Ok(answer.map(|_| before)?),
             }
         }
     }

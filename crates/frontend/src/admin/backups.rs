@@ -27,16 +27,13 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, "create_backup");
         let origin = CallOrigin::of(request.extensions());
         let request = CreateBackupRequest::from_bytes(request.into_inner())?;
+        let about = self.0.about(&request);
+        let mut audit = self.0.begin_audit(&POLICY, &origin, &about);
         let begun = match self.0.authorize(&POLICY, &origin, &request) {
             Ok(()) => self.0.service.back_up().await.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };
-        self.0.audit(
-            &POLICY,
-            &origin,
-            &self.0.about(&request),
-            begun.as_ref().err(),
-        );
+        audit.finish(begun.as_ref().err());
         let parts = begun.map_err(|refusal| status_of(&refusal))?;
         Ok(Box::pin(
             parts
@@ -62,13 +59,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         request: PutArchiveRequest,
     ) -> CallResult<PutArchiveResponse> {
-        Ok(PutArchiveResponse {
-            archive: self
-                .0
-                .service
-                .put_archive(request.archive.unwrap_or_default())
-                .await?,
-        })
+        let archive = self
+            .0
+            .change_archive(request.archive.unwrap_or_default())
+            .await?;
+        Ok(PutArchiveResponse { archive })
     }
 
     pub(super) async fn put_archival(
@@ -82,9 +77,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             .archival
             .as_ref()
             .ok_or_else(|| precondition("a test server has no archival"))?;
-        archival
-            .configure(request.archival.unwrap_or_default())
-            .await?;
+
+        let new = request.archival.unwrap_or_default();
+        let old = archival.configure(new.clone()).await?;
+        self.0.audit_archival_change(old.as_ref(), &new);
         Ok(PutArchivalResponse {})
     }
 

@@ -15,7 +15,7 @@ use mainstay_runtime::Runtime;
 
 use super::Admin;
 use crate::auth::{invalidity, with_current_grants};
-use crate::status::{CallResult, Refusal, invalid, not_found, precondition};
+use crate::status::{CallResult, Refusal, invalid, precondition};
 
 const NAME_LENGTH_MAX: usize = 100;
 const GRANTS_MAX: usize = 100;
@@ -57,6 +57,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             ..KeyRecord::default()
         };
         let record = self.put_key(record).await?;
+        self.0.audit_key(&record);
 
         // A deletion of the namespace that is logged after the key ends the key's grant. One that was logged before it
         // has ended the maker's, and this node knows that by now. The secret is then never shown, so the key is
@@ -166,6 +167,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             // A linearizable read, so that a key just created at another node is found.
             let access = self.0.service.newest_access().await?;
             let mut record = find_key(&access, caller, named)?;
+            self.0.audit_key(&record);
             let before = record.clone();
             change(&mut record)?;
             if record == before {
@@ -209,14 +211,17 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
     let found = access.keys.get(named).or_else(by_name);
     // The node that authenticated the caller may have been behind `access`.
     let caller = with_current_grants(access, caller);
-    let found = found.filter(|record| may_manage(&caller, record));
     let missing = || {
-        not_found(format!(
+        Error::not_found(format!(
             "there is no API key {named:?} that {} may change",
             caller.name
         ))
     };
-    Ok(found.ok_or_else(missing)?.as_ref().clone())
+    match found {
+        Some(record) if may_manage(&caller, record) => Ok(record.as_ref().clone()),
+        Some(_) => Err(Refusal::Concealed(Box::new(missing()))),
+        None => Err(missing().into()),
+    }
 }
 
 /// The principal recorded as creator or revoker, such as `local:root`.

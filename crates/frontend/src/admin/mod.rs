@@ -43,6 +43,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         );
         let request = (method.decode)(request.into_inner())?;
         let about = self.0.about(&*request);
+        let mut audit = self.0.begin_audit(&method.policy, &origin, &about);
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
             Ok(()) => {
                 let audited = self
@@ -59,8 +60,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             }
             answer => answer,
         };
-        self.0
-            .audit(&method.policy, &origin, &about, answer.as_ref().err());
+        audit.finish(answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 
@@ -199,9 +199,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         _: &Caller,
         request: UpgradeClusterRequest,
     ) -> CallResult<UpgradeClusterResponse> {
-        Ok(UpgradeClusterResponse {
-            level: self.0.service.upgrade_cluster(request.action()).await?,
-        })
+        let old_level = self.0.service.feature_level();
+        let level = self.0.service.upgrade_cluster(request.action()).await?;
+        self.0.audit_setting("feature_level", old_level, level);
+        Ok(UpgradeClusterResponse { level })
     }
 
     async fn clear_alarm(

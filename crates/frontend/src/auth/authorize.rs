@@ -1,5 +1,4 @@
-//! Authorization: checks a decoded request against the caller's roles (RBAC) and the namespace's rate limit, and emits
-//! its audit event.
+//! Authorization: checks a decoded request against the caller's roles (RBAC) and the namespace's rate limit.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,16 +7,14 @@ use http::Extensions;
 use mainstay_access::{Caller, CallerKind, Needs};
 use mainstay_api::temporal::common::v1::Principal;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::sync::lock;
 use mainstay_engine::Error;
 use mainstay_node::Service;
 use mainstay_runtime::Runtime;
 
+use super::Policy;
 use super::request::SavedCredentials;
-use super::{AuditEvent, Denial, Policy, Subject};
-use crate::log::About;
 use crate::method::AnyRequest;
-use crate::status::{CallResult, Refusal, status_of};
+use crate::status::{CallResult, Refusal};
 use crate::workflow_service::Frontend;
 
 /// The caller and source address of a request, as authentication left them in its extensions.
@@ -137,65 +134,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             name: caller.name.clone(),
         };
         Some(self.with_service(self.service.on_behalf_of(&principal)))
-    }
-
-    /// What logs and the audit event say of a request. Only the latter has a subject.
-    pub(crate) fn about(&self, request: &dyn AnyRequest) -> About {
-        let subject = if self.config.auth.audit.is_some() {
-            Subject::of(request)
-        } else {
-            None
-        };
-        About::new(request, subject)
-    }
-
-    /// A frontend whose handlers can complete the audit event of this call. `None` if the event has no subject.
-    pub(crate) fn with_audit(&self, about: &About) -> Option<Self> {
-        let subject = Arc::clone(about.subject()?);
-        let mut frontend = self.with_service(self.service.clone());
-        frontend.audit_subject = Some(subject);
-        Some(frontend)
-    }
-
-    /// Emits the audit event of a denial that has no authenticated caller, such as that of a forged token.
-    pub(crate) fn audit_denial(&self, denial: Denial<'_>) {
-        if let Some(audit) = &self.config.auth.audit {
-            audit.record(&denial.event(R::wall_clock()));
-        }
-    }
-
-    /// Emits the audit event of a finished call.
-    pub(crate) fn audit(
-        &self,
-        policy: &Policy,
-        origin: &CallOrigin,
-        about: &About,
-        refusal: Option<&Refusal>,
-    ) {
-        let Some(audit) = &self.config.auth.audit else {
-            return;
-        };
-        let text = refusal.map(|refusal| status_of(refusal).message().to_owned());
-        let is_denied = matches!(refusal, Some(Refusal::Denied(_) | Refusal::Unauthorized));
-        let subject = about
-            .subject()
-            .map(|subject| lock(subject).clone())
-            .unwrap_or_default();
-        audit.record(&AuditEvent {
-            at: R::wall_clock(),
-            caller: origin.caller.as_deref(),
-            address: origin.address,
-            method: policy.method,
-            kind: policy.kind,
-            namespace: about.namespace(),
-            subject: &subject.name,
-            change: &subject.change,
-            details: Some(&subject.details),
-            workflow_id: about.workflow_id(),
-            run_id: about.run_id(),
-            refusal: text.as_deref().filter(|_| is_denied),
-            failure: text.as_deref().filter(|_| !is_denied),
-        });
     }
 }
 

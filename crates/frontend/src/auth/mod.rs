@@ -9,6 +9,7 @@
 //! request without credentials has no caller and may do everything.
 
 mod anonymous;
+mod audit;
 mod authenticate;
 mod authorize;
 mod bearer;
@@ -18,8 +19,10 @@ mod cache;
 mod changes;
 mod policy;
 mod rate_limiter;
+mod redact;
 mod request;
 mod revocation;
+mod settings;
 mod subject;
 mod targets;
 

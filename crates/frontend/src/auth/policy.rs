@@ -30,6 +30,19 @@ const DESTRUCTIVE: [&str; 5] = [
     "StopBatchOperation",
     "Terminate",
 ];
+/// Name prefixes of methods that stop or throttle work, and of those that resume it. An update of a schedule counts,
+/// since it replaces the schedule's times and whether it is paused.
+const STOPPING: [&str; 9] = [
+    "CreateWorkflowRule",
+    "PatchSchedule",
+    "Pause",
+    "RequestCancel",
+    "ResetActivity",
+    "SetTaskQueueLimits",
+    "Unpause",
+    "UpdateSchedule",
+    "UpdateTaskQueueConfig",
+];
 /// Name prefixes of methods that decide which workers get tasks, or who may decide that.
 const ROUTING: [&str; 4] = [
     "SetCurrentDeployment",
@@ -110,6 +123,7 @@ pub(super) const fn kind_of(needs: Needs, method: &str) -> MethodKind {
                 MethodKind::Work
             } else if any_of.intersects(Rights::WRITE)
                 && !begins_with_any(method, &DESTRUCTIVE)
+                && !begins_with_any(method, &STOPPING)
                 && !begins_with_any(method, &ROUTING)
             {
                 MethodKind::Write
@@ -155,7 +169,9 @@ mod tests {
             ("PollWorkflowTaskQueue", MethodKind::Work),
             ("ResetStickyTaskQueue", MethodKind::Work),
             ("StartWorkflowExecution", MethodKind::Write),
-            ("ResetActivity", MethodKind::Write),
+            ("UpdateActivityOptions", MethodKind::Write),
+            ("ResetActivity", MethodKind::Change),
+            ("PauseWorkflowExecution", MethodKind::Change),
             ("TerminateWorkflowExecution", MethodKind::Change),
             ("DeleteSchedule", MethodKind::Change),
             ("StartBatchOperation", MethodKind::Change),

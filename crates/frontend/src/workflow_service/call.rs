@@ -120,6 +120,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             call.budget,
         );
         let about = self.about(&*request);
+        let mut audit = self.begin_audit(policy, &origin, &about);
         let authorized = self.authorize(policy, &origin, &*request);
         let enabled = authorized.and_then(|()| {
             self.config
@@ -160,7 +161,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.config.slow_call.get(),
             answer.as_ref().err(),
         );
-        self.audit(policy, &origin, &about, answer.as_ref().err());
+        audit.finish(answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 }

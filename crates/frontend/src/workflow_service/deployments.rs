@@ -92,10 +92,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         guards_queues: bool,
     ) -> CallResult<DeploymentChanged> {
         validate::length("Identity", &change.identity)?;
-        Ok(self
+
+        let audited = self.is_audited().then(|| change.clone());
+        let changed = self
             .service
             .change_deployment(namespace, change, guards_queues)
-            .await?)
+            .await?;
+        if let Some(change) = audited {
+            self.audit_deployment_change(&change, &changed);
+        }
+        Ok(changed)
     }
 
     pub(super) async fn describe_worker_deployment(

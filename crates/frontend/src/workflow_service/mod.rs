@@ -258,9 +258,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let namespace = match named {
             Some(namespace) if namespace.id != token.namespace_id => {
-                return Err(invalid(
+                return Err(Refusal::Concealed(Box::new(Error::invalid(
                     "Operation requested with a token from a different namespace.",
-                ));
+                ))));
             }
             Some(namespace) => namespace,
             None => {

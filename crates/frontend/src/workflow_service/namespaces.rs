@@ -102,7 +102,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ..base
         };
         check_size(&record)?;
-        self.service.put_namespace(record).await?;
+        let stored = self.service.put_namespace(record).await?;
+        self.audit_namespace_change(None, &stored);
         Ok(RegisterNamespaceResponse::default())
     }
 
@@ -300,10 +301,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<Namespace> {
         let (mut tries, gone) = (CHANGE_TRIES, || self.service.no_namespace(&read.name));
         let mut proposed = None;
+        let mut replaced: Option<Namespace> = None;
         loop {
             let found = self.namespace_with_id(&read.id).ok_or_else(gone)?;
             // Its response was lost. A second removal would be refused, since there is nothing left to remove.
             if proposed.as_ref() == Some(&*found) {
+                self.audit_namespace_change(replaced.as_deref(), &found);
                 return Ok(found);
             }
             let mut record = (*found).clone();
@@ -330,9 +333,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             });
             match self.service.put_namespace(record).await {
                 Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => {
-                    R::sleep(CHANGE_PAUSE.get()).await
+                    replaced = Some(found);
+                    R::sleep(CHANGE_PAUSE.get()).await;
                 }
-                answer => return Ok(answer?),
+                answer => {
+                    let stored = answer?;
+                    self.audit_namespace_change(Some(&found), &stored);
+                    return Ok(stored);
+                }
             }
         }
     }

@@ -1,13 +1,15 @@
 //! Task queues as people see them and configure them.
 
 use mainstay_api::temporal::enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType};
-use mainstay_api::temporal::taskqueue::v1::TaskQueuePartitionMetadata;
+use mainstay_api::temporal::taskqueue::v1::{
+    TaskQueue, TaskQueueConfig, TaskQueuePartitionMetadata,
+};
 use mainstay_api::temporal::workflowservice::v1::update_task_queue_config_request::RateLimitUpdate;
 use mainstay_api::temporal::workflowservice::v1::{
     DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListTaskQueuePartitionsRequest,
     ListTaskQueuePartitionsResponse, UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse,
 };
-use mainstay_node::Service;
+use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
 
 use super::{Call, Frontend};
@@ -89,10 +91,43 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         check_config(&request)?;
-        Ok(self
+
+        let old = self.config_for_audit(&namespace, &request).await;
+        let response = self
             .service
             .configure_task_queue(namespace, request)
-            .await?)
+            .await?;
+        if let (Some(old), Some(new)) = (&old, &response.config) {
+            self.audit_task_queue_change(old, new);
+        }
+        Ok(response)
+    }
+
+    /// The configuration that an update is about to replace. `None` without an audit log, or if the queue's owner does
+    /// not answer: that is no reason to refuse the update.
+    async fn config_for_audit(
+        &self,
+        namespace: &Namespace,
+        update: &UpdateTaskQueueConfigRequest,
+    ) -> Option<TaskQueueConfig> {
+        if !self.is_audited() || update.task_queue_type() == TaskQueueType::Unspecified {
+            return None;
+        }
+
+        let request = DescribeTaskQueueRequest {
+            task_queue: Some(TaskQueue {
+                name: update.task_queue.clone(),
+                ..TaskQueue::default()
+            }),
+            task_queue_type: update.task_queue_type,
+            report_config: true,
+            ..DescribeTaskQueueRequest::default()
+        };
+        let described = self
+            .service
+            .describe_task_queue(namespace.clone(), request)
+            .await;
+        Some(described.ok()?.config.unwrap_or_default())
     }
 }
 

@@ -708,6 +708,10 @@ impl Service for Fake {
         Err(Error::Unimplemented("not faked".into()))
     }
 
+    fn archive_settings(&self) -> Option<ArchiveRecord> {
+        None
+    }
+
     async fn put_archive(&self, _: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
         Err(Error::Unimplemented("not faked".into()))
     }

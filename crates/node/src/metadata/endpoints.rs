@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use mainstay_access::audit::Denial;
 use mainstay_api::log::change_nexus_endpoint::Change;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{
-    CalledEndpoint, ChangeNexusEndpoint, Command, InvalidInput, NexusFacts, reply::Reply,
+    CalledEndpoint, ChangeNexusEndpoint, Command, InvalidInput, NexusFacts, TaskToken, reply::Reply,
 };
 use mainstay_api::record::NexusEndpointRecord;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
@@ -88,6 +89,34 @@ pub(crate) async fn facts<R: Runtime>(
         invalid_inputs,
         operations_max: node.config().nexus.settings.get().operations_max,
     }))
+}
+
+/// Writes an audit line for each endpoint that a workflow task calls although its namespace is not among the callers.
+/// The engine then fails the task, and only the workflow's own history would tell of it.
+pub(crate) fn audit_forbidden<R: Runtime>(node: &Node<R>, token: &TaskToken, facts: &NexusFacts) {
+    for endpoint in facts
+        .endpoints
+        .iter()
+        .filter(|endpoint| !endpoint.is_allowed)
+    {
+        let namespace = node.state().registry.by_id(&token.namespace_id);
+        let namespace = namespace
+            .as_ref()
+            .map_or(&token.namespace_id, |namespace| &namespace.name);
+
+        node.audit_denial(Denial {
+            method: "ScheduleNexusOperation",
+            namespace,
+            workflow_id: &token.workflow_id,
+            run_id: &token.run_id,
+            subject: &endpoint.name,
+            reason: &format!(
+                "caller namespace {namespace:?} unauthorized for {:?}",
+                endpoint.name
+            ),
+            ..Denial::default()
+        });
+    }
 }
 
 fn called<R: Runtime>(

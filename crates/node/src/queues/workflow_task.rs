@@ -298,6 +298,9 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         invalid_inputs,
     )
     .await?;
+    if let Some(facts) = &nexus {
+        endpoints::audit_forbidden(node, &token, facts);
+    }
     let results = std::mem::take(&mut request.query_results);
     let held = node.state().queries.claim(&entity, run);
     let _updates = speculative_tasks::lock_updates(node, &entity, run);

@@ -13,8 +13,11 @@ pub trait ArchivalService: Debug + Send + Sync {
     /// Their location, as far as this node knows.
     fn address(&self) -> Option<String>;
 
-    /// Tests a location and stores it. Without an address, removes it.
-    fn configure(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>>;
+    /// Tests a location and stores it. Without an address, removes it. Returns the settings that it replaced.
+    fn configure(
+        &self,
+        record: ArchivalRecord,
+    ) -> BoxFuture<'_, Result<Option<ArchivalRecord>, Error>>;
 
     /// A page of the runs that match a filter, the last closed first.
     fn list(

@@ -556,6 +556,9 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     fn report_backup(&self, backup: BackupRecord)
     -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// The settings of continuous archiving, as far as this node knows them.
+    fn archive_settings(&self) -> Option<ArchiveRecord>;
+
     /// Starts or stops continuous archiving. Returns the stored setting.
     fn put_archive(
         &self,

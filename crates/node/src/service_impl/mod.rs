@@ -600,6 +600,10 @@ impl<R: Runtime> Service for Node<R> {
         restore_point::report(self, backup).await
     }
 
+    fn archive_settings(&self) -> Option<ArchiveRecord> {
+        self.archive_record()
+    }
+
     async fn put_archive(&self, archive: ArchiveRecord) -> Result<Option<ArchiveRecord>, Error> {
         archived_log::decide(self, archive).await
     }

@@ -28,6 +28,8 @@ use repeats::Repeats;
 
 /// The capacity of the queue to the writer.
 const QUEUE: usize = 10_000;
+/// The most bytes of text in that queue.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// How often the writer checks for counted denials, a rotated file, and space on a full disk.
 const TICK: Duration = Duration::from_secs(1);
 /// How long the last lines may take when the server stops.
@@ -36,8 +38,8 @@ const LAST_LINES: Duration = Duration::from_secs(1);
 /// Which calls are audited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum AuditLevel {
-    /// Terminations, deletions, resets, batches, logins, changes to namespaces, keys, deployment routing and the
-    /// cluster, and every denied call.
+    /// Terminations, cancellations, pauses, deletions, resets, batches, logins, changes to namespaces, schedules, task
+    /// queues, keys, deployment routing and the cluster, and every denied call.
     #[default]
     Changes,
     /// Also starts, signals and all other writes to workflows.
@@ -71,10 +73,19 @@ pub struct AuditLog {
 #[derive(Default)]
 struct WriterState {
     waiting: AtomicUsize,
+    waiting_bytes: AtomicUsize,
     /// Events dropped because the queue was full.
     lost: AtomicU64,
     /// Why the file cannot be written, if so.
     trouble: Mutex<Option<String>>,
+}
+
+impl WriterState {
+    /// An entry of this size has left the queue, or found no room in it.
+    fn dequeued(&self, size: usize) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.waiting_bytes.fetch_sub(size, Ordering::Relaxed);
+    }
 }
 
 impl AuditLog {
@@ -114,12 +125,20 @@ impl AuditSink for AuditLog {
             return;
         }
         let Some(queue) = &self.queue else { return };
+
+        let entry = Entry::of(event);
+        let size = entry.size();
+        let waiting = self.shared.waiting.fetch_add(1, Ordering::Relaxed);
+        let waiting_bytes = self.shared.waiting_bytes.fetch_add(size, Ordering::Relaxed);
+
         // Half of the queue is reserved for authorized calls, so that a flood of denials cannot hide one.
-        let is_crowded =
-            event.refusal.is_some() && self.shared.waiting.load(Ordering::Relaxed) > QUEUE / 2;
-        self.shared.waiting.fetch_add(1, Ordering::Relaxed);
-        if is_crowded || queue.try_send(Entry::of(event)).is_err() {
-            self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
+        let is_crowded = if entry.is_refusal() {
+            waiting > QUEUE / 2 || waiting_bytes > QUEUE_BYTES_MAX / 2
+        } else {
+            waiting_bytes > QUEUE_BYTES_MAX
+        };
+        if is_crowded || queue.try_send(entry).is_err() {
+            self.shared.dequeued(size);
             self.shared.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -182,7 +201,7 @@ impl Writer {
             Err(RecvTimeoutError::Disconnected) => return false,
         };
         while let Some(entry) = next {
-            self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.shared.dequeued(entry.size());
             if let Some(entry) = self.repeats.take(entry, Instant::now()) {
                 self.add(&entry);
             }

@@ -10,18 +10,15 @@ use mainstay_access::{AuthError, Authenticator, Caller};
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
 use mainstay_base::Certificate;
-use mainstay_frontend::auth::{AuditEvent, AuthConfig, MethodKind};
+use mainstay_frontend::auth::{AuditEvent, AuthConfig, Denial, MethodKind};
 use mainstay_login::authenticator::Login;
 use mainstay_login::open_id::{OpenId, OpenIdSettings};
 use mainstay_node::{Node, Service};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_ui::{AuthBackend, StoreFuture};
+use mainstay_ui::{AuthBackend, LOG_IN, StoreFuture};
 
 use crate::Failure;
-
-/// What logins are called in the audit log.
-const METHOD: &str = "LogIn";
 
 /// Flags of the web interface.
 #[derive(Clone, Debug, Default, Args)]
@@ -134,11 +131,12 @@ impl WebLogin {
         &self.node
     }
 
-    fn record(&self, caller: Option<&Caller>, refusal: Option<&str>) {
+    fn record(&self, caller: Option<&Caller>, address: Option<SocketAddr>, refusal: Option<&str>) {
         let event = AuditEvent {
             caller,
+            address,
             refusal,
-            ..AuditEvent::new(TokioRuntime::wall_clock(), METHOD, MethodKind::Change)
+            ..AuditEvent::new(TokioRuntime::wall_clock(), LOG_IN, MethodKind::Change)
         };
         self.callers
             .audit
@@ -214,18 +212,27 @@ impl AuthBackend for WebLogin {
         Ok(caller)
     }
 
-    fn login_succeeded(&self, caller: &Caller) {
+    fn login_succeeded(&self, caller: &Caller, address: Option<SocketAddr>) {
         tracing::info!(
             caller = caller.name,
             kind = caller.kind.name(),
             "a user logged in to the web interface"
         );
-        self.record(Some(caller), None);
+        self.record(Some(caller), address, None);
     }
 
-    fn login_failed(&self, reason: &str) {
+    fn login_failed(&self, reason: &str, address: Option<SocketAddr>) {
         tracing::warn!("a login to the web interface failed: {reason}");
-        self.record(None, Some(reason));
+        self.record(None, address, Some(reason));
+    }
+
+    fn request_denied(&self, caller: Option<&Caller>, denial: Denial<'_>) {
+        if let Some(audit) = &self.callers.audit {
+            audit.record(&AuditEvent {
+                caller,
+                ..denial.event(TokioRuntime::wall_clock())
+            });
+        }
     }
 }
 

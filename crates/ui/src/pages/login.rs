@@ -18,13 +18,13 @@ use maud::html;
 use serde::Deserialize;
 
 use super::csrf_field;
-use crate::auth::AuthBackend;
+use crate::auth::{AuthBackend, LOG_IN};
 use crate::context::{CsrfToken, RequestContext, cookie};
 use crate::guard::Host;
 use crate::link::parameters;
 use crate::problem::{self, Problem};
 use crate::shell::{Section, Shell};
-use crate::user::{by_token, now};
+use crate::user::{address, by_token, now};
 use crate::{Ui, sessions};
 
 mod link;
@@ -128,12 +128,20 @@ fn auth(ui: &Ui) -> Result<&dyn AuthBackend, Problem> {
         .ok_or_else(|| Problem::not_found("This server does not require a login."))
 }
 
+/// Writes the audit line of a login that is denied.
+fn audited(ui: &Ui, problem: Problem) -> Problem {
+    if problem.is_denial() {
+        ui.api.audit_denial(None, LOG_IN, "", &problem.message);
+    }
+    problem
+}
+
 /// Starts a session and redirects.
 async fn begin(ui: &Ui, host: &str, session: &Session, to: &str) -> Result<Response, Problem> {
     let auth = auth(ui)?;
     let mut response = Redirect::to(&destination(ui, to)).into_response();
     sessions::keep(auth, response.headers_mut(), host, session).await?;
-    auth.login_succeeded(&session.caller());
+    auth.login_succeeded(&session.caller(), address());
     Ok(response)
 }
 
@@ -202,7 +210,7 @@ pub async fn by_key(
         .map(|(_, session)| session);
     let begun = match &session {
         Ok(session) => begin(&ui, &host, session, &fields.to).await,
-        Err(problem) => Err(problem.clone()),
+        Err(problem) => Err(audited(&ui, problem.clone())),
     };
     Ok(begun.unwrap_or_else(|problem| render(&ui, &context, auth, &fields.to, Some(&problem))))
 }

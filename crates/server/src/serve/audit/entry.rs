@@ -1,11 +1,24 @@
-//! One line of the audit log.
+//! One line of the audit log. Callers choose most of its texts, so each is bounded, and control characters are escaped.
 
 use std::net::SocketAddr;
 
+use mainstay_access::audit::{AuditDetails, AuditValues};
 use mainstay_base::Timestamp;
+use mainstay_base::escape::printable_json;
 use mainstay_calendar::rfc3339_millis;
 use mainstay_frontend::auth::AuditEvent;
 use serde::Serialize;
+
+/// The most bytes of a name. Every valid id fits.
+const NAME_BYTES_MAX: usize = 1 << 10;
+/// The most bytes of `change`, of `reason`, and of all values of one object.
+const TEXT_BYTES_MAX: usize = 4 << 10;
+/// The most bytes of one value, so that it leaves room for the others of its object.
+const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX / 2;
+/// Ends a text that was cut.
+const CUT: &str = "…";
+const ABANDONED: &str =
+    "the client went away or its deadline passed; the call may have taken effect";
 
 /// An owned copy of an audit event.
 #[derive(Clone, Debug)]
@@ -27,6 +40,7 @@ pub struct Details {
     namespace: String,
     subject: String,
     change: String,
+    details: AuditDetails,
     workflow_id: String,
     run_id: String,
     outcome: &'static str,
@@ -59,6 +73,14 @@ struct Line<'a> {
     workflow_id: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     run_id: &'a str,
+    #[serde(skip_serializing_if = "AuditValues::is_empty")]
+    details: &'a AuditValues,
+    #[serde(skip_serializing_if = "AuditValues::is_empty")]
+    before: &'a AuditValues,
+    #[serde(skip_serializing_if = "AuditValues::is_empty")]
+    after: &'a AuditValues,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
     outcome: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     reason: &'a str,
@@ -70,33 +92,68 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+/// A text with at most so many of its bytes, and a mark if it had more.
+fn bounded(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    text[..text.floor_char_boundary(bytes_max)].to_owned() + CUT
+}
+
+fn bounded_values(values: &AuditValues) -> AuditValues {
+    // Short values get their room first, so that a long filter cannot push out the others.
+    let mut by_length: Vec<_> = values.iter().collect();
+    by_length.sort_by_key(|(_, value)| value.len());
+
+    let mut bytes_left = TEXT_BYTES_MAX;
+    let mut bounded_values = AuditValues::new();
+    for (name, value) in by_length {
+        let value = bounded(value, bytes_left.min(VALUE_BYTES_MAX));
+        bytes_left = bytes_left.saturating_sub(value.len());
+        bounded_values.insert(name, value);
+    }
+    bounded_values
+}
+
+fn bounded_details(details: &AuditDetails) -> AuditDetails {
+    AuditDetails {
+        is_dry_run: details.is_dry_run,
+        facts: bounded_values(&details.facts),
+        before: bounded_values(&details.before),
+        after: bounded_values(&details.after),
+    }
+}
+
 impl Entry {
     pub fn of(event: &AuditEvent<'_>) -> Self {
         let (outcome, reason) = match (event.refusal, event.failure) {
             (Some(reason), _) => ("refused", reason),
             (None, Some(reason)) => ("failed", reason),
+            (None, None) if event.is_abandoned => ("unknown", ABANDONED),
             (None, None) => ("done", ""),
         };
         // A call that was allowed without a caller was anonymous.
         let nobody = if outcome == "refused" { "" } else { "anybody" };
+        let name = |text: &str| bounded(text, NAME_BYTES_MAX);
         let what = Details {
             caller: event
                 .caller
-                .map(|caller| caller.name.clone())
+                .map(|caller| name(&caller.name))
                 .unwrap_or_default(),
             how: event.caller.map_or(nobody, |caller| caller.kind.name()),
             key_id: event
                 .caller
                 .map(|caller| caller.key_id.clone())
                 .unwrap_or_default(),
-            method: event.method.to_owned(),
-            namespace: event.namespace.to_owned(),
-            subject: event.subject.to_owned(),
-            change: event.change.to_owned(),
-            workflow_id: event.workflow_id.to_owned(),
-            run_id: event.run_id.to_owned(),
+            method: name(event.method),
+            namespace: name(event.namespace),
+            subject: name(event.subject),
+            change: bounded(event.change, TEXT_BYTES_MAX),
+            details: event.details.map(bounded_details).unwrap_or_default(),
+            workflow_id: name(event.workflow_id),
+            run_id: name(event.run_id),
             outcome,
-            reason: reason.to_owned(),
+            reason: bounded(reason, TEXT_BYTES_MAX),
         };
         Self {
             at: event.at,
@@ -119,6 +176,30 @@ impl Entry {
                 ..Details::default()
             },
         }
+    }
+
+    /// The bytes of its texts.
+    pub fn size(&self) -> usize {
+        let what = &self.what;
+        let texts = [
+            &what.caller,
+            &what.key_id,
+            &what.method,
+            &what.namespace,
+            &what.subject,
+            &what.change,
+            &what.workflow_id,
+            &what.run_id,
+            &what.reason,
+        ];
+        let objects = [
+            &what.details.facts,
+            &what.details.before,
+            &what.details.after,
+        ];
+
+        let values = objects.into_iter().flat_map(AuditValues::values);
+        texts.into_iter().chain(values).map(String::len).sum()
     }
 
     pub fn is_refusal(&self) -> bool {
@@ -146,12 +227,16 @@ impl Entry {
             change: &what.change,
             workflow_id: &what.workflow_id,
             run_id: &what.run_id,
+            details: &what.details.facts,
+            before: &what.details.before,
+            after: &what.details.after,
+            dry_run: what.details.is_dry_run,
             outcome: what.outcome,
             reason: &what.reason,
             repeated: self.repeated,
         };
         // Texts and numbers alone always have a form in JSON.
-        serde_json::to_string(&line).unwrap_or_default() + "\n"
+        printable_json(&serde_json::to_string(&line).unwrap_or_default()) + "\n"
     }
 }
 
@@ -159,6 +244,7 @@ impl Entry {
 #[cfg(test)]
 pub fn example() -> String {
     let word = || "a".to_owned();
+    let values = || AuditValues::from([("NAME", word())]);
     let what = Details {
         caller: word(),
         how: "key",
@@ -167,6 +253,12 @@ pub fn example() -> String {
         namespace: word(),
         subject: word(),
         change: word(),
+        details: AuditDetails {
+            is_dry_run: true,
+            facts: values(),
+            before: values(),
+            after: values(),
+        },
         workflow_id: word(),
         run_id: word(),
         outcome: "refused",

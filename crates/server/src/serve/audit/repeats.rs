@@ -10,6 +10,8 @@ use super::entry::{Details, Entry};
 const WHILE: Duration = Duration::from_secs(60);
 /// How many different ones are told apart. Beyond it each has a line of its own.
 const KINDS_MAX: usize = 1_000;
+/// A denial with more bytes of text is not remembered either, which bounds the memory.
+const ENTRY_BYTES_MAX: usize = 4 << 10;
 
 /// The denials of the last minute.
 #[derive(Default)]
@@ -33,7 +35,7 @@ impl Repeats {
             repeat.last = entry;
             return None;
         }
-        if self.0.len() < KINDS_MAX {
+        if self.0.len() < KINDS_MAX && entry.size() <= ENTRY_BYTES_MAX {
             self.0.insert(
                 key,
                 Repeat {

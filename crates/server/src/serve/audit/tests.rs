@@ -22,6 +22,7 @@ fn event<'a>(kind: MethodKind, method: &'a str, refusal: Option<&'a str>) -> Aud
         run_id: "",
         refusal,
         failure: None,
+        is_abandoned: false,
     }
 }
 

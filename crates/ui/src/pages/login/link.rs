@@ -34,7 +34,7 @@ pub async fn confirm(
     let link = links
         .iter()
         .find(|link| given.is_of(link))
-        .ok_or_else(used)?;
+        .ok_or_else(|| audited(&ui, used()))?;
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in as " (link.name) "?" }
@@ -69,7 +69,7 @@ pub async fn by_link(
             .login_links
             .iter()
             .position(|link| given.is_of(link))
-            .ok_or_else(used)?;
+            .ok_or_else(|| audited(&ui, used()))?;
         let link = settings.login_links.remove(place);
         match auth.store(settings).await {
             Ok(()) => return begin(&ui, &host, &session(auth, &link)?, "").await,

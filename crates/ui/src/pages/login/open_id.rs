@@ -36,13 +36,13 @@ fn name(auth: &dyn AuthBackend, host: &str, state: &str) -> String {
 fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
     match error {
         AuthError::Rejected(reason) => {
-            auth.login_failed(&reason);
+            auth.login_failed(&reason, address());
             Problem::unauthenticated(
                 "The identity provider's response was rejected or gives you no role. The server's log says why.",
             )
         }
         AuthError::Unavailable(reason) => {
-            auth.login_failed(&reason);
+            auth.login_failed(&reason, address());
             Problem::unavailable("The identity provider is unavailable. The server's log says why.")
         }
     }
@@ -96,15 +96,14 @@ pub async fn finish_login(
         .and_then(|text| sessions::unseal::<PendingLogin>(auth, Purpose::Login, text));
     let pending = pending.filter(|pending| !pending.is_expired(now()));
     let pending = pending.ok_or_else(|| {
-        Problem::unauthenticated(
-            "This login took longer than 15 minutes, was already completed, or began in another browser.",
-        )
+        let message = "This login took longer than 15 minutes, was already completed, or began in another browser.";
+        audited(&ui, Problem::unauthenticated(message))
     })?;
     if !callback.error.is_empty() {
-        auth.login_failed(&format!(
-            "the identity provider returned {:?}",
-            callback.error
-        ));
+        auth.login_failed(
+            &format!("the identity provider returned {:?}", callback.error),
+            address(),
+        );
         return Err(Problem::unauthenticated(
             "The identity provider did not log you in.",
         ));
