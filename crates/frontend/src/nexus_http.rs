@@ -105,7 +105,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Result<Response<Bytes>, server::Refusal> {
         server::check_method(&head)?;
         let mut request = Request::from_parts(head, Body::empty());
-        self.authenticate(SERVICE, POLICY.method, &mut request, None)
+        self.authenticate_route(SERVICE, POLICY.method, &mut request)
             .await
             .map_err(handler_error_of)?;
         let (head, _) = request.into_parts();
@@ -283,7 +283,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
 
         let mut request = Request::from_parts(head.clone(), Body::empty());
-        self.authenticate(SERVICE, COMPLETION_POLICY.method, &mut request, None)
+        self.authenticate_route(SERVICE, COMPLETION_POLICY.method, &mut request)
             .await
             .map_err(handler_error_of)?;
         let origin = CallOrigin::of(request.extensions());

@@ -158,6 +158,34 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         request: &mut Request<Body>,
         connection: Option<&ConnectionCache>,
     ) -> CallResult<()> {
+        self.authenticate_as(service, method, is_public, request, connection)
+            .await
+    }
+
+    /// Authenticates a request on an HTTP route that needs a role. Its method need not be one of the service's, so
+    /// [`Self::authenticate`] would take it for an unknown one and let an anonymous request pass.
+    ///
+    /// # Errors
+    /// If the credentials are invalid or cannot be verified now, or are missing while authentication is required.
+    pub(crate) async fn authenticate_route(
+        &self,
+        service: &str,
+        method: &str,
+        request: &mut Request<Body>,
+    ) -> CallResult<()> {
+        let never_public = |_: &str, _: &str| false;
+        self.authenticate_as(service, method, never_public, request, None)
+            .await
+    }
+
+    async fn authenticate_as(
+        &self,
+        service: &str,
+        method: &str,
+        is_public: fn(&str, &str) -> bool,
+        request: &mut Request<Body>,
+        connection: Option<&ConnectionCache>,
+    ) -> CallResult<()> {
         let now = R::wall_clock();
         let client = connection
             .map(|connection| connection.client)
