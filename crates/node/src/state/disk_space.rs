@@ -10,6 +10,10 @@ use tokio::sync::Notify;
 /// There are one or two samples a second, and SDKs retry within 10 s.
 const RESULT_RETRY_SAMPLES: u32 = 20;
 
+/// The disk is sampled early once the entries since the last sample may have taken this fraction of the reserve. Another
+/// program can take all other space at any moment, and a busy node could use up its reserve before the next second.
+const RESERVE_FRACTION_PER_SAMPLE: u64 = 8;
+
 /// One sample.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct StoreUsage {
@@ -27,6 +31,8 @@ pub(crate) struct DiskSpace {
     usage: Mutex<StoreUsage>,
     room: AtomicI64,
     room_for_results: AtomicI64,
+    /// How many more bytes may be proposed before the disk is sampled early.
+    bytes_until_sample: AtomicI64,
     is_exhausted: AtomicBool,
     /// For so many more samples, a worker whose result was refused may still be retrying.
     result_retries: AtomicU32,
@@ -42,6 +48,7 @@ impl DiskSpace {
             usage: Mutex::default(),
             room: AtomicI64::new(i64::MAX),
             room_for_results: AtomicI64::new(i64::MAX),
+            bytes_until_sample: AtomicI64::new(i64::MAX),
             is_exhausted: AtomicBool::new(false),
             result_retries: AtomicU32::new(0),
             changed: Notify::new(),
@@ -63,15 +70,35 @@ impl DiskSpace {
             signed(budget.room_for_results(usage.both())),
             Ordering::Relaxed,
         );
+
+        // A node that knows that it is full has nothing to learn early. A sample would only make it forget the results
+        // that it has counted, and that are not on the disk yet.
+        let is_full = budget.room(usage.both()) == 0;
+        let bytes_until_sample = if is_full {
+            i64::MAX
+        } else {
+            signed(budget.reserve_bytes / RESERVE_FRACTION_PER_SAMPLE)
+        };
+        self.bytes_until_sample
+            .store(bytes_until_sample, Ordering::Relaxed);
+
         self.is_exhausted
             .store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
     }
 
     /// Counts an entry twice: for the log and for the state.
     pub(crate) fn proposed(&self, bytes: usize) {
-        self.room.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
-        self.room_for_results
-            .fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+        let written = 2 * bytes as i64;
+        self.room.fetch_sub(written, Ordering::Relaxed);
+        self.room_for_results.fetch_sub(written, Ordering::Relaxed);
+
+        let left_before = self
+            .bytes_until_sample
+            .fetch_sub(written, Ordering::Relaxed);
+        let is_sample_due = (1..=written).contains(&left_before);
+        if is_sample_due {
+            self.changed.notify_one();
+        }
     }
 
     pub(crate) fn usage(&self) -> StoreUsage {
