@@ -228,12 +228,17 @@ fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
         .iter()
         .filter(|node| node.status.answers && !node.member.leaving)
         .count();
+    // A voter that is no longer a member of the cluster will never vote again.
+    let usable_voters = |group: &GroupStatus| {
+        let is_member = |id: &&u64| nodes.iter().any(|node| node.member.node_id == **id);
+        group.voters.iter().filter(is_member).count()
+    };
     let (mut headless, mut thin) = (Vec::new(), Vec::new());
     for (number, replicas) in groups {
         let led = replicas.iter().find(|(_, group)| group.leads);
         match led {
             None => headless.push(number),
-            Some((_, group)) if group.voters.len() < wanted.min(serving) => thin.push(number),
+            Some((_, group)) if usable_voters(group) < wanted.min(serving) => thin.push(number),
             Some(_) => {}
         }
         let most = replicas
@@ -309,6 +314,7 @@ mod tests {
 
     fn node(name: &str, answers: bool) -> NodeStatus {
         let member = MemberRecord {
+            node_id: u64::from(name.as_bytes()[0] - b'a') + 1,
             name: name.into(),
             alive: answers,
             version: "1".into(),
@@ -338,6 +344,12 @@ mod tests {
             ..GetClusterStatusResponse::default()
         })
         .join("\n")
+    }
+
+    #[test]
+    fn a_voter_that_is_no_member_does_not_count() {
+        let problems = found(vec![node("a", true), node("b", true), node("d", true)]);
+        assert!(problems.contains("fewer than 3 voters"), "{problems}");
     }
 
     #[test]

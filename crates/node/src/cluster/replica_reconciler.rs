@@ -301,16 +301,29 @@ fn postpone_departures<R: Runtime>(
 /// Whether any group from number `first` on may still have a replica on a node.
 fn is_in_group<R: Runtime>(node: &Node<R>, id: u64, first: u32) -> bool {
     let record = node.state().replica_assignments.now();
-    let undecided = (0..)
-        .zip(node.groups())
-        .filter(|(number, _)| *number >= first && replicas_of(&record, *number).is_none());
-    undecided
-        .map(|(_, group)| group.members())
-        .any(|group| group.voters.contains(&id) || group.learners.contains(&id))
-        || record
-            .shards
-            .iter()
-            .any(|known| known.nodes.contains(&id) || !known.placed)
+    let is_in_decision = record
+        .shards
+        .iter()
+        .any(|known| known.nodes.contains(&id) || !known.placed);
+
+    // The new shard of a split counts from the moment of its decision, since it begins with the voters of that moment.
+    let last = node.state().slots.placement().shards();
+    let mut undecided = (first..=last).filter(|number| replicas_of(&record, *number).is_none());
+
+    is_in_decision || undecided.any(|number| may_be_in_undecided_group(node, id, number))
+}
+
+/// Whether a node may have a replica of a group about which nothing was decided. Only this node's own replica can tell.
+fn may_be_in_undecided_group<R: Runtime>(node: &Node<R>, id: u64, number: u32) -> bool {
+    let Ok(group) = node.group(number) else {
+        return true;
+    };
+    let members = group.members();
+    let is_member = |id: u64| members.voters.contains(&id) || members.learners.contains(&id);
+
+    // A replica that the group's leader has not added yet is empty, and knows nothing of the members.
+    let knows_members = is_member(node.id());
+    !knows_members || is_member(id)
 }
 
 /// Marks a replaced member as removed when no group has it any more.
