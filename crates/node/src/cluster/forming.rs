@@ -16,6 +16,8 @@
 //! Nobody knows names before the greetings. So if a node shows a certificate, it must fit the name in its greeting.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -160,6 +162,54 @@ impl<R: Runtime> Bootstrap<R> {
         join_all(greetings).await
     }
 
+    /// Greets the addresses of `--join`, and returns each with its answer.
+    ///
+    /// A DNS name may stand for several nodes, and a greeting reaches only the first that accepts. If that is this node, the
+    /// name's other addresses are greeted too.
+    async fn greet_seeds(
+        &self,
+        join: &[String],
+    ) -> Vec<(String, Result<Option<Greeting>, String>)> {
+        let mut answers = Vec::new();
+        let mut hidden = Vec::new();
+
+        for (address, answer) in join.iter().zip(self.greet_each(join).await) {
+            let member = match &answer {
+                Ok(Some(greeting)) => greeting.member.as_ref(),
+                Ok(None) | Err(_) => None,
+            };
+            if member.is_some_and(|member| member.node_id == self.me.node_id) {
+                match self.other_addresses_of(address).await {
+                    Ok(others) => hidden.extend(others),
+                    // It may stand for other nodes, so it counts as silent.
+                    Err(_) => answers.push((address.clone(), Ok(None))),
+                }
+            }
+            answers.push((address.clone(), answer));
+        }
+
+        let hidden_answers = self.greet_each(&hidden).await;
+        answers.extend(hidden.into_iter().zip(hidden_answers));
+        answers
+    }
+
+    /// The addresses at which other nodes may be, of a name at which this node has answered.
+    async fn other_addresses_of(&self, name: &str) -> io::Result<Vec<String>> {
+        let mut addresses = R::resolve(name).await?;
+
+        // `localhost` is one machine, although a node mostly listens at only one of its two addresses.
+        let is_localhost = |address: &SocketAddr| {
+            address.ip() == Ipv4Addr::LOCALHOST || address.ip() == Ipv6Addr::LOCALHOST
+        };
+        if addresses.len() == 1 || addresses.iter().all(is_localhost) {
+            return Ok(Vec::new());
+        }
+
+        let advertised = R::resolve(&self.me.peer_address).await.unwrap_or_default();
+        addresses.retain(|address| !advertised.contains(address));
+        Ok(addresses.iter().map(SocketAddr::to_string).collect())
+    }
+
     /// Sets the addresses that others have told, where none is known. A new node must reach the metadata group's leader, which
     /// may be neither a founder nor named in `--join`.
     pub(super) fn introduce_others(&self) {
@@ -185,10 +235,10 @@ impl<R: Runtime> Bootstrap<R> {
         let mut silent = Vec::new();
         let mut names_others = false;
 
-        for (address, answer) in join.iter().zip(self.greet_each(join).await) {
+        for (address, answer) in self.greet_seeds(join).await {
             let Some(greeting) = answer? else {
-                silent.push(address.as_str());
-                names_others |= *address != self.me.peer_address;
+                names_others |= address != self.me.peer_address;
+                silent.push(address);
                 continue;
             };
             if let Some(cluster) = greeting.cluster {
@@ -218,7 +268,7 @@ impl<R: Runtime> Bootstrap<R> {
             names_others = true;
             // Nobody would found the cluster if such a node counted as the one with the lowest name.
             if !greeting.joins_only {
-                others.insert(member.name.clone(), (member, address.clone()));
+                others.insert(member.name.clone(), (member, address));
             }
         }
 
