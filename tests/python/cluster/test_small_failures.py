@@ -257,6 +257,31 @@ def test_a_leader_whose_apply_hangs_hands_its_shard_over(cluster_of: Callable[..
     assert cluster.probe(hung, "/readyz")[0] == 200
 
 
+def test_a_replica_that_applies_an_entry_which_its_group_discarded_raises_an_alarm(cluster_of: Callable[..., Cluster]) -> None:
+    cluster = cluster_of()
+    *buggy, odd = cluster.servers
+    for server in buggy:
+        server.variables += (("TEST_ENGINE_FAILPOINT", "struck"),)
+    cluster.start_whole()
+
+    # While it runs, the others would ask it before their verdict, and be rebuilt from it.
+    odd.stop()
+    client = PlainClient(buggy[0])
+
+    def is_discarded() -> bool:
+        with pytest.raises(grpc.RpcError) as refusal:
+            client.start("struck")
+        return "discarded it" in refusal.value.details()
+
+    # The entry is tried again only after the verdict.
+    until(is_discarded)
+    until(is_discarded)
+    odd.start(60)
+
+    report = until(lambda: cluster.command("check").stdout, lambda seen: "node node-3 raised an alarm" in seen)
+    assert "the group discarded entries" in report and "Its rows are kept in" in report, report
+
+
 def test_a_diverged_replica_leaves_a_checkpoint_and_an_alarm(cluster_of: Callable[..., Cluster]) -> None:
     cluster = cluster_of()
     odd = cluster.servers[2]

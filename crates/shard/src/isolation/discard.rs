@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use mainstay_api::log::{ConfirmDiscards, Entry, Reply, command::Op};
 use mainstay_api::record::{DiscardedEntry, DiscardsRecord, EntityName, SetAsideRecord};
 use mainstay_api::wire::decode_stored;
-use mainstay_base::{Failpoint, Slot, sometimes};
+use mainstay_base::{Failpoint, Reason, Slot, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::{StateView, StorageError};
 use prost::Message;
@@ -262,10 +262,11 @@ pub(crate) fn confirm(
         .filter(|index| *index <= last)
         .collect();
     if own != theirs {
-        return Err(corrupt(
-            WHAT,
-            format!("the group discarded entries {theirs:?}, and this replica {own:?}"),
-        ));
+        // The rows are readable, so this must count as a divergence, which raises an alarm, and not as damage.
+        let condition = Reason::ReplicaDiverged.text();
+        return Err(StorageError::Corrupt(format!(
+            "{condition}{last} differ: the group discarded entries {theirs:?}, and this replica {own:?}"
+        )));
     }
     discards.unconfirmed.drain(..own.len());
     discards.confirmed_through = last;
