@@ -2,18 +2,20 @@
 if the primary cannot reach the bucket."""
 
 import shutil
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
 import pytest
-from bucket_relay import relay_to
-from cluster.nodes import Nodes
+from bucket_relay import Request, relay_to
+from cluster.nodes import Nodes, OneShard
 from plain_client import PlainClient
 from s3 import S3
 from standby import Standby
 from support import Server, until
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest, OperatorServiceStub
 from test_archive import archived_now, unmounted
 from test_archive_buckets import find, without_credentials  # noqa: F401
 from test_backups import done, mainstay, refused
@@ -38,6 +40,12 @@ def refusal(server: Server) -> str:
     except grpc.RpcError as error:
         return error.details()
     return ""
+
+
+def await_first_lease(server: Server) -> None:
+    """A node looks for a new lease twice a second, and then refuses calls until the bucket has answered."""
+    time.sleep(1.5)
+    until(lambda: not refusal(server))
 
 
 def test_a_copy_of_the_directory_is_not_promoted_unless_the_operator_insists(tmp_path: Path, archive: Path, primary: Server) -> None:  # noqa: F811
@@ -78,6 +86,7 @@ def test_a_promotion_returns_only_after_a_primary_without_its_bucket_has_stopped
         server.variables = (("AWS_ENDPOINT_URL", line.address),)
         with server:
             done(mainstay("backup", "start", bucket.place, "--every", "1s", "--lease", f"{LEASE_S}s", "--address", server.address))
+            await_first_lease(server)
             PlainClient(server).schedule_activity("due", {})
             archived_now(server.address)
             with Standby(bucket.place, tmp_path / "b") as standby:
@@ -101,6 +110,7 @@ def test_a_lease_ends_with_an_unmounted_share_and_returns_with_it_or_with_backup
         done(mainstay("backup", "start", archive, "--lease", f"{LEASE_S}s", *address))
         archived_now(server.address)
         assert f"a lease of {LEASE_S} seconds" in done(mainstay("backup", "status", *address))
+        await_first_lease(server)
         client.schedule_activity("due", {})
 
         with unmounted(archive):
@@ -131,3 +141,50 @@ def test_one_node_without_the_bucket_works_on_the_lease_of_the_others(tmp_path: 
             assert all(EXPIRED in refusal(server) for server in nodes.servers)
         finally:
             nodes.kill()
+
+
+def test_a_node_does_not_work_while_it_waits_for_its_first_lease(tmp_path: Path, bucket: S3) -> None:
+    server = Server(data_dir=tmp_path / "a", log=tmp_path / "log")
+    may_answer = threading.Event()
+
+    def delay_reads_of_closed(request: Request) -> None:
+        if request.path.endswith("/closed"):
+            may_answer.wait(60)
+
+    with relay_to(bucket.server.server_port) as line:
+        server.variables = (("AWS_ENDPOINT_URL", line.address),)
+        line.refusal = delay_reads_of_closed
+        with server:
+            # With this lease, the first request times out after five seconds.
+            done(mainstay("backup", "start", bucket.place, "--lease", "60s", "--address", server.address))
+            try:
+                until(lambda: EXPIRED in refusal(server), within_s=3)
+            finally:
+                may_answer.set()
+            until(lambda: not refusal(server))
+
+
+def test_a_node_with_an_expired_lease_becomes_ready_and_creates_its_namespace_later(tmp_path: Path, archive: Path) -> None:  # noqa: F811
+    nodes = OneShard(3, tmp_path)
+    restarted = nodes.servers[2]
+    try:
+        nodes.start()
+
+        # A node creates `default` at its start, if there is none.
+        with grpc.insecure_channel(restarted.address) as channel:
+            OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="default"), timeout=30)
+        done(mainstay("backup", "start", archive, "--lease", f"{LEASE_S}s", "--address", restarted.address))
+
+        with unmounted(archive):
+            time.sleep(LEASE_S + 1)
+            with pytest.raises(grpc.RpcError, match=EXPIRED):
+                PlainClient(restarted, "new").call("RegisterNamespace", workflow_execution_retention_period={"seconds": 86_400})
+
+            restarted.stop()
+            restarted.start(60)
+            until(lambda: mainstay("health", "--address", restarted.address), lambda ended: ended.returncode == 0, within_s=45)
+            assert "default is not found" in refusal(restarted)
+
+        until(lambda: not refusal(restarted))
+    finally:
+        nodes.kill()

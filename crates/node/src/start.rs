@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use mainstay_api::command_gate::Condition;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::NamespaceState;
 use mainstay_base::{Knob, features};
@@ -46,6 +47,9 @@ use crate::upkeep::{clock_history, disk_space, flush, load_samples, scheduling_l
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
 const MEET_WITHIN: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
+/// How often a node that has started without its configured namespaces tries to create them.
+const NAMESPACES_RETRY: Knob<Duration> =
+    Knob::near("start: namespaces retry", Duration::from_secs(1));
 /// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
 const RECENT_BYTES: Knob<usize> =
     Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
@@ -173,14 +177,43 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             .members
             .iter()
             .any(|member| me == Some((member.node_id, member.incarnation)));
+        // A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads and
+        // `backup stop` meanwhile.
+        let postpones_namespaces = node
+            .archive_record()
+            .is_some_and(|archive| archive.lease_s != 0);
+
         if registered
-            && ensure_configured_namespaces(node).await.is_ok()
+            && (postpones_namespaces || ensure_configured_namespaces(node).await.is_ok())
             && access::renew_lease(node).await.is_ok()
         {
             node.state().has_met.store(true, Ordering::Release);
+            if postpones_namespaces {
+                R::spawn_supervised(
+                    "configured namespaces",
+                    ensure_namespaces_with_lease(node.clone()),
+                );
+            }
             return;
         }
         R::sleep(Knob::near("start: wait in meet", Duration::from_millis(50)).get()).await;
+    }
+}
+
+/// Creates the configured namespaces as soon as the node has its lease on the archive.
+async fn ensure_namespaces_with_lease<R: Runtime>(node: Node<R>) {
+    let is_about_lease = |hold| {
+        matches!(
+            hold,
+            Condition::PromotionUnchecked | Condition::LeaseExpired
+        )
+    };
+
+    while node.every(NAMESPACES_RETRY.get()).await {
+        let has_lease = node.holds().find(is_about_lease).is_none();
+        if has_lease && ensure_configured_namespaces(&node).await.is_ok() {
+            return;
+        }
     }
 }
 

@@ -48,6 +48,10 @@ impl Archiver {
             until,
         };
 
+        // A node that learns of the lease late may be beside a promoted standby already, so it must not work while it waits for
+        // its first answer. This shortens no lease that it has on this archive.
+        self.node.extend_archive_lease(lease_until(Duration::ZERO));
+
         let fence = self.node.fence();
         let asked_at = self.node.uptime();
         let timeout = period.min(ANSWER_WITHIN.get());
@@ -58,7 +62,6 @@ impl Archiver {
                 period
             }
             Ok(Ok(Some(successor))) => {
-                self.node.extend_archive_lease(lease_until(Duration::ZERO));
                 if fence.phase() != Phase::Superseded {
                     let _tried_again = self.supersede(fence.epoch, successor).await;
                 }
@@ -70,8 +73,9 @@ impl Archiver {
                 let of_peers = self.node.archive_lease_of_peers().await;
                 let of_peers = of_peers.filter(|lease| lease.begun_ns == record.begun_ns);
                 sometimes!(of_peers.is_some(), "lease: taken from another node");
-                self.node
-                    .extend_archive_lease(of_peers.unwrap_or(lease_until(Duration::ZERO)));
+                if let Some(lease) = of_peers {
+                    self.node.extend_archive_lease(lease);
+                }
                 self.schedule.poll_every
             }
         }

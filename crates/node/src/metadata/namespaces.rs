@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstay_api::command_gate::CommandKind;
 use mainstay_api::peer::call;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_base::{Knob, RunId, features, sometimes};
@@ -12,6 +13,7 @@ use mainstay_runtime::{Instant, Runtime, join_all};
 use mainstay_shard::METADATA_GROUP;
 
 use crate::node::Node;
+use crate::routing::command_gate;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
 use crate::routing::metadata;
 use crate::routing::propose::{self, Proposal, put};
@@ -128,6 +130,9 @@ async fn store_now<R: Runtime>(
             ));
         }
     }
+
+    // Apply refuses this behind a fence, but knows nothing of the lease.
+    command_gate::admit_at_held_leader(node, CommandKind::Work)?;
     record.revision += 1;
     let proposal = Proposal {
         term: leadership.leading.then_some(leadership.term),

@@ -92,12 +92,20 @@ fn obstacle_at_entry<R: Runtime>(
 
 /// Refuses a command at its leader, before any work is done for it.
 pub(super) fn admit_at_leader<R: Runtime>(node: &Node<R>, kind: CommandKind) -> Result<(), Error> {
-    let refuses = |condition: Condition| condition.refuses_at_leader(kind);
-    if full_disks::is_exhausted(node) && refuses(Condition::DiskExhausted) {
+    if full_disks::is_exhausted(node) && Condition::DiskExhausted.refuses_at_leader(kind) {
         return Err(refusal(node, Condition::DiskExhausted));
     }
 
-    match node.holds().find(refuses) {
+    admit_at_held_leader(node, kind)
+}
+
+/// The part of the leader's check that concerns the fence and the lease. A namespace is stored past the rest, so that it can be
+/// deleted on a full disk.
+pub(crate) fn admit_at_held_leader<R: Runtime>(
+    node: &Node<R>,
+    kind: CommandKind,
+) -> Result<(), Error> {
+    match node.holds().find(|hold| hold.refuses_at_leader(kind)) {
         Some(hold) => Err(refusal(node, hold)),
         None => Ok(()),
     }
