@@ -186,13 +186,7 @@ impl Evidence {
 
         // A failing disk damages many replicas at once, which must leave room for the evidence of a divergence.
         let count_max = if has_diverged { CHECKPOINTS_MAX } else { 1 };
-        let evidence = match self.checkpoint(replica, state, count_max) {
-            Ok(Checkpoint { path, .. }) => format!(
-                "Its rows are kept in {path}, which you may delete. To see a workflow as it was there: \
-                 mainstay data history {path} WORKFLOW_ID"
-            ),
-            Err(cause) => format!("Its rows were not kept: {cause}"),
-        };
+        let evidence = describe(self.checkpoint(group, replica.applied, state, count_max));
 
         if !has_diverged {
             tracing::warn!(
@@ -213,15 +207,26 @@ impl Evidence {
         let _persisted = self.persist();
     }
 
+    /// Checkpoints a group whose rows differ from a copy of them. Returns the sentences for the alarm. Blocks.
+    pub(crate) fn keep_divergent_rows(
+        &self,
+        group: u32,
+        applied: u64,
+        state: &dyn StateStore,
+    ) -> String {
+        describe(self.checkpoint(group, applied, state, CHECKPOINTS_MAX))
+    }
+
     fn checkpoint(
         &self,
-        replica: &QuarantinedReplica<'_>,
+        group: u32,
+        applied: u64,
         state: &dyn StateStore,
         count_max: usize,
     ) -> Result<Checkpoint, NoCheckpoint> {
         // Several groups may be rebuilt at once, and each must count the checkpoints of the others.
         let _one_at_a_time = lock(&self.saved);
-        let name = format!("group-{}-entry-{}", replica.group, replica.applied);
+        let name = format!("group-{group}-entry-{applied}");
         let existing = self.store.checkpoints()?;
 
         // A rebuild that has failed is tried again on the same rows.
@@ -233,6 +238,17 @@ impl Evidence {
         let usage = state.usage()?;
         check_bounds(&existing, count_max, usage.used, self.budget.room(usage))?;
         Ok(self.store.make_checkpoint(&name)?)
+    }
+}
+
+/// Tells an operator where a checkpoint is, or why there is none.
+fn describe(checkpoint: Result<Checkpoint, NoCheckpoint>) -> String {
+    match checkpoint {
+        Ok(Checkpoint { path, .. }) => format!(
+            "Its rows are kept in {path}, which you may delete. To see a workflow as it was there: \
+             mainstay data history {path} WORKFLOW_ID"
+        ),
+        Err(cause) => format!("Its rows were not kept: {cause}"),
     }
 }
 

@@ -132,7 +132,10 @@ pub struct Shard {
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
     pub(crate) changed: Mutex<Option<ChangedKeys>>,
+    /// Never held while the store is read or written, since async tasks take it.
     pub(crate) slot_digests: Mutex<SlotDigests>,
+    /// Held while a batch is digested and written. Only threads that may block take it.
+    pub(crate) write_lock: Mutex<()>,
     pub(crate) commands: CommandCounts,
 }
 
@@ -161,6 +164,7 @@ impl Shard {
             failpoint: Failpoint::default(),
             changed: Mutex::default(),
             slot_digests: Mutex::default(),
+            write_lock: Mutex::default(),
             commands: CommandCounts::new(),
         }
     }

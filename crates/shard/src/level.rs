@@ -89,6 +89,7 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     {
         split.is_abortable = false;
         split.abort = None;
+        split.verified_digest = None;
     }
     if level < features::REPLACEMENTS_DURING_SPLITS
         && let Some(Op::PutReplicas(put)) = &mut command.op

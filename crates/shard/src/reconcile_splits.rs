@@ -5,9 +5,9 @@
 //!
 //! | what one of them knows | what is done offline |
 //! |---|---|
-//! | it was aborted | the source keeps the slots, and the target is retired |
+//! | it was aborted, and neither shard has acted on a commit | the source keeps the slots, and the target is retired |
 //! | the slots were frozen, or anything later | the target gets the rows that it lacks and serves them, and the source is frozen |
-//! | neither | nothing: the recovered cluster compares the rows again, and goes on |
+//! | neither | a commit is taken back. The recovered cluster compares the rows again, and goes on |
 //!
 //! The recovered cluster deletes the spare rows of the last split. It expects only one split to be under way, so those of
 //! earlier ones are deleted here.
@@ -80,8 +80,12 @@ pub fn reconcile_splits(
         let source = group(groups, split.source)?.shard.serving()?;
         let target = group(groups, split.target)?.shard.serving()?;
 
-        let was_aborted =
+        // The metadata group's log may end with an abort that a deposed leader had proposed in vain. What a shard does
+        // only after the commit proves that, and cannot be undone.
+        let was_handed_over = target.has_arrived() || source.has_begun_to_drop(split.target);
+        let knows_abort =
             split.is_aborted() || source.has_undone(split.target) || target.is_retired();
+        let was_aborted = knows_abort && !was_handed_over;
         let was_frozen =
             split.is_published() || source.has_left_to(split.target) || target.has_arrived();
         if was_aborted {
@@ -92,6 +96,10 @@ pub fn reconcile_splits(
                 copied_again.push(split.clone());
             }
             finish_handover(groups, split, is_last)?;
+        } else if split.verified_digest.is_some() {
+            // The source has lost the freeze, so its rows change again, and the copy must be verified anew.
+            split.verified_digest = None;
+            split.is_abortable = true;
         }
     }
     forget_unknown_aborts(groups, last_target)?;
@@ -215,6 +223,7 @@ fn finish_handover(
     }
     let has_dropped = source.serving()?.has_dropped(split.target);
     split.is_abortable = false;
+    split.abort = None;
     split.set_phase(if has_dropped {
         Phase::Done
     } else {

@@ -5,6 +5,10 @@
 //!
 //! It covers the rows that the source deletes afterwards. Those that belong to no slot go on changing after the freeze, and
 //! so have no value that replicas could be compared by.
+//!
+//! The commit of a split stores the digest, so another hash function would need a feature level.
+
+use std::sync::Arc;
 
 use mainstay_base::sync::lock;
 use mainstay_storage::{StateBatch, StateOp, StateView, StorageError};
@@ -38,11 +42,16 @@ pub(crate) struct SlotDigests {
 
 struct RunningDigest {
     generation: DigestGeneration,
-    slots: Slots,
-    sections: Vec<Section>,
+    rows: Arc<DigestedRows>,
     /// What the writes since the beginning of the scan have added, and after its end also what it has found.
     sum: u64,
     is_scanned: bool,
+}
+
+/// The rows that a digest covers.
+struct DigestedRows {
+    slots: Slots,
+    sections: Vec<Section>,
 }
 
 impl SlotDigests {
@@ -50,6 +59,12 @@ impl SlotDigests {
     fn of_ticket(&mut self, ticket: DigestTicket) -> Option<&mut RunningDigest> {
         let is_last = self.last_ticket == ticket;
         self.running.as_mut().filter(|_| is_last)
+    }
+
+    /// The ticket of the running digest, and what it covers.
+    fn current(&self) -> Option<(DigestTicket, Arc<DigestedRows>)> {
+        let running = self.running.as_ref()?;
+        Some((self.last_ticket, Arc::clone(&running.rows)))
     }
 }
 
@@ -73,8 +88,10 @@ impl Shard {
         digests.last_ticket.0 += 1;
         digests.running = Some(RunningDigest {
             generation,
-            slots,
-            sections: moved_sections(slots),
+            rows: Arc::new(DigestedRows {
+                slots,
+                sections: moved_sections(slots),
+            }),
             sum: 0,
             is_scanned: false,
         });
@@ -86,15 +103,18 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode. Then the digest never gets a value.
     pub fn scan_for_slot_digest(&self, ticket: DigestTicket) -> Result<(), StorageError> {
-        // The view is taken under the lock, so that each write is either in it or in the sum.
-        let (slots, view) = {
+        // The view is taken between two writes, so that each write is either in it or in the sum.
+        let write_lock = lock(&self.write_lock);
+        let slots = {
             let mut digests = lock(&self.slot_digests);
             let Some(running) = digests.of_ticket(ticket) else {
                 return Ok(());
             };
             running.sum = 0;
-            (running.slots, self.store().view())
+            running.rows.slots
         };
+        let view = self.store().view();
+        drop(write_lock);
 
         let mut sum = 0_u64;
         let mut rows = 0_u64;
@@ -138,31 +158,41 @@ impl Shard {
         }
     }
 
-    /// Writes a batch that has each key once. The lock is held meanwhile, so a caller that sees the rows gets their digest.
+    /// Writes a batch that has each key once. The digest changes first, so a caller that sees the rows gets their digest.
     pub(crate) fn write_digested(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let mut digests = lock(&self.slot_digests);
-        let Some(mut running) = digests.running.take() else {
+        let _write_lock = lock(&self.write_lock);
+        let current = lock(&self.slot_digests).current();
+        let Some((ticket, rows)) = current else {
             return self.store().write(batch);
         };
 
-        // After any error the digest stays ended, and the next request for it begins another.
-        let followed = running.follow(self.store(), &batch, self.keys().number().len());
-        self.store().write(batch)?;
-        if followed.is_ok() {
-            digests.running = Some(running);
+        // After any error the digest is ended, and the next request for it begins another.
+        match rows.change_by(self.store(), &batch, self.keys().number().len()) {
+            Ok(change) => {
+                if let Some(running) = lock(&self.slot_digests).of_ticket(ticket) {
+                    running.sum = running.sum.wrapping_add(change);
+                }
+            }
+            Err(_) => self.end_slot_digest(ticket),
         }
-        Ok(())
+
+        let written = self.store().write(batch);
+        if written.is_err() {
+            self.end_slot_digest(ticket);
+        }
+        written
     }
 }
 
-impl RunningDigest {
-    /// Changes the sum as a batch is about to change the rows. `prefix` is the length of the shard's number in keys.
-    fn follow(
-        &mut self,
+impl DigestedRows {
+    /// What a batch that is about to be written adds to the sum. `prefix` is the length of the shard's number in keys.
+    fn change_by(
+        &self,
         rows: &dyn StateView,
         batch: &StateBatch,
         prefix: usize,
-    ) -> Result<(), StorageError> {
+    ) -> Result<u64, StorageError> {
+        let mut change = 0_u64;
         for op in batch.ops() {
             let (whole_key, new_value) = match op {
                 StateOp::Put(key, value) => (key, Some(value)),
@@ -178,14 +208,14 @@ impl RunningDigest {
 
             if let Some(old_value) = rows.get(whole_key)? {
                 let old_hash = hash_of_row(self.slots, key, &old_value)?;
-                self.sum = self.sum.wrapping_sub(old_hash);
+                change = change.wrapping_sub(old_hash);
             }
             if let Some(new_value) = new_value {
                 let new_hash = hash_of_row(self.slots, key, new_value)?;
-                self.sum = self.sum.wrapping_add(new_hash);
+                change = change.wrapping_add(new_hash);
             }
         }
-        Ok(())
+        Ok(change)
     }
 }
 

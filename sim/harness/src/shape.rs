@@ -178,6 +178,10 @@ pub enum WrongRow {
     InLeader,
     /// Only one follower has it.
     InFollower,
+    /// The same, and the leader dies after the commit. So the voters that are left have no majority.
+    InFollowerOfLostLeader,
+    /// The same, and the copy has the row too, as if that follower had led and compared before it learnt of the commit.
+    InCopyOfLostLeader,
     /// All replicas get it after the rows were copied, like a write that the split has failed to track.
     Untracked,
 }

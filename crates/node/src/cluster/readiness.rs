@@ -75,17 +75,26 @@ impl<R: Runtime> Node<R> {
         if let Some(shard) = self.state().health.now().frozen_shard
             && let Some(group) = groups.get_mut(shard as usize)
         {
-            group.problem.get_or_insert_with(|| long_freeze(shard));
+            group
+                .problem
+                .get_or_insert_with(|| long_freeze(self, shard));
         }
         groups
     }
 }
 
-fn long_freeze(shard: u32) -> String {
-    format!(
-        "a split has frozen half of the slots of shard {shard} for seconds; check its replicas, or end the split: \
-         mainstay cluster abort-split {shard}"
-    )
+fn long_freeze<R: Runtime>(node: &Node<R>, shard: u32) -> String {
+    let placement = node.state().slots.placement();
+    let is_abortable = placement
+        .under_way()
+        .is_some_and(|split| split.is_abortable);
+
+    let advice = if is_abortable {
+        format!("check its replicas, or end the split: mainstay cluster abort-split {shard}")
+    } else {
+        "the split cannot be aborted, so start or replace the nodes that are down".to_owned()
+    };
+    format!("a split has frozen half of the slots of shard {shard} for seconds; {advice}")
 }
 
 fn machine_problem(findings: &Findings) -> Option<String> {
@@ -298,7 +307,7 @@ pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     own.into_iter()
         .chain(stale)
         .chain(stall)
-        .chain(frozen_shard.map(long_freeze))
+        .chain(frozen_shard.map(|shard| long_freeze(node, shard)))
         .chain(relays)
         .chain(one_way)
         .collect()

@@ -99,6 +99,15 @@ pub(crate) fn commit(
             return Err(format!("the split of shard {} was aborted", split.source));
         }
 
+        // Two leaders may each have verified a copy. Only the first one's rows may be handed over.
+        let first_digest = *split.verified_digest.get_or_insert(commit.verified_digest);
+        if first_digest != commit.verified_digest {
+            return Err(format!(
+                "the split of shard {} was committed with other rows",
+                split.source
+            ));
+        }
+
         split.is_abortable = false;
         Ok(())
     })

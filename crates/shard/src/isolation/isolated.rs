@@ -13,6 +13,7 @@ use mainstay_api::record::{
     DiscardsRecord, Done, MessageOutcome, SetAsideRecord, TaskRow, message_outcome::Outcome,
     task_row::Kind,
 };
+use mainstay_base::{Slot, features};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_storage::StorageError;
 
@@ -131,10 +132,19 @@ pub(crate) fn admit(
     command: &mut Command,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Vec<usize>, Error>, StorageError> {
-    if pass.level >= mainstay_base::features::MIGRATIONS
+    if pass.level >= features::MIGRATIONS
         && let Err(refusal) = holds::admit(&pass.overlay, command, effects)?
     {
         return Ok(Err(refusal));
+    }
+    if let Some(Op::RemoveNamespace(removed)) = &command.op
+        && pass.level >= features::VERIFIED_SPLITS
+        && split_holds_marks(pass, &removed.namespace_id)?
+    {
+        // The job that deletes namespaces tries again, at all shards.
+        return Ok(Err(Error::FailedPrecondition(
+            "a split is moving workflows of the namespace that are set aside".into(),
+        )));
     }
     let is_background = is_background(command);
     if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
@@ -167,6 +177,23 @@ pub(crate) fn admit(
         return Ok(Err(Error::not_found("the workflow is set aside")));
     }
     Ok(Ok(Vec::new()))
+}
+
+/// Whether a namespace has marks in slots that a split has frozen here, or is importing. They are part of the digest by
+/// which the copy is verified, so they must stay until a shard serves their slots again.
+fn split_holds_marks(pass: &Pass<'_>, namespace_id: &str) -> Result<bool, StorageError> {
+    if !pass.serving.is_splitting() {
+        return Ok(false);
+    }
+
+    for (_, value) in purge::rows_below(&pass.overlay, &pass.overlay.keys.all_set_aside())? {
+        let mark: SetAsideRecord = decode(WHAT, &value)?;
+        let slot = Slot::of(&mark.namespace_id, &mark.workflow_id).get();
+        if mark.namespace_id == namespace_id && !pass.serving.serves(slot) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// As much of the task that a command starts as its queue needs to find it.

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::log::reply::Reply;
 use mainstay_api::log::{
-    Command, ConfirmDiscards, Empty, Entry, FireTimers, PutNamespace, StartStandaloneActivity,
-    StartWorkflow, command::Op,
+    BeginArrival, Command, ConfirmDiscards, Empty, EndArrival, Entry, FireTimers, HoldSlots,
+    PutNamespace, RemoveNamespace, StartStandaloneActivity, StartWorkflow, UndoSplit, command::Op,
 };
-use mainstay_api::record::{NamespaceRecord, SetAsideRecord, TimerRow};
+use mainstay_api::record::{NamespaceRecord, SetAsideRecord, SlotsLeft, TimerRow};
 use mainstay_api::temporal::common::v1::{ActivityType, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::{Failpoint, features};
+use mainstay_base::{Failpoint, SLOT_COUNT, features};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_shard::{Effect, EntryOutcome, Shard, confirmed_by};
 use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView, StorageError};
@@ -489,5 +489,57 @@ fn force_spares_other_runs_and_other_kinds_with_the_same_entity_id() {
         );
         assert_eq!(replica.status(ID), Some(Status::Terminated));
         replica.assert_whole();
+    }
+}
+
+#[test]
+fn namespace_is_not_removed_while_a_split_holds_its_marks() {
+    let slots = SlotsLeft {
+        target: 2,
+        to: SLOT_COUNT.into(),
+        ..SlotsLeft::default()
+    };
+    let as_source = (
+        Op::HoldSlots(HoldSlots { slots: Some(slots) }),
+        Op::UndoSplit(UndoSplit { target: 2 }),
+    );
+    let as_target = (
+        Op::BeginArrival(BeginArrival { session: 1 }),
+        Op::EndArrival(EndArrival {
+            session: 1,
+            ..EndArrival::default()
+        }),
+    );
+    let remove = |namespace_id: &str| {
+        Op::RemoveNamespace(RemoveNamespace {
+            namespace_id: namespace_id.into(),
+        })
+    };
+    let has_mark = |replica: &Replica| {
+        let isolated = replica.shard.isolated_entities().expect("reads");
+        isolated.has("n", "bad").expect("reads")
+    };
+
+    for (stop_serving, serve) in [as_source, as_target] {
+        let with_held_mark = |level| {
+            let mut replica = Replica::at(level);
+            replica.failpoint.set(Some("bad".into()));
+            replica.refusal("bad", terminate("bad"));
+            replica.confirm(&["bad"]);
+            replica.done("", stop_serving.clone());
+            replica
+        };
+
+        let mut replica = with_held_mark(features::VERIFIED_SPLITS);
+        replica.done("", remove("without marks"));
+        replica.refusal("", remove("n"));
+        assert!(has_mark(&replica), "the digest of the slots has changed");
+        replica.done("", serve.clone());
+        replica.done("", remove("n"));
+        assert!(!has_mark(&replica));
+
+        let mut released = with_held_mark(features::VERIFIED_SPLITS - 1);
+        released.done("", remove("n"));
+        assert!(!has_mark(&released), "old logs are applied as they were");
     }
 }

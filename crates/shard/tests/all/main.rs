@@ -3,6 +3,7 @@
 mod access;
 mod bounded;
 mod deployments;
+mod hung_write;
 mod isolation;
 mod lost_messages;
 mod retries;

@@ -9,8 +9,8 @@ use mainstay_api::log::{self, Command, Entry, Reply, TaskToken, command::Op, rep
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::split_record::Phase;
 use mainstay_api::record::{
-    NamespaceRecord, SlotsLeft, SplitRecord, SplitVoter, SplitsRecord, TaskRow, TimerRow,
-    VisibilityRecord,
+    NamespaceRecord, SlotsLeft, SplitAbort, SplitRecord, SplitVoter, SplitsRecord, TaskRow,
+    TimerRow, VisibilityRecord,
 };
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
@@ -890,7 +890,14 @@ impl Decisions {
     }
 
     fn commit(&mut self) -> Result<Reply, Error> {
-        self.propose(Op::CommitSplit(log::CommitSplit { target: TARGET }))
+        self.commit_digest(7)
+    }
+
+    fn commit_digest(&mut self, verified_digest: u64) -> Result<Reply, Error> {
+        self.propose(Op::CommitSplit(log::CommitSplit {
+            target: TARGET,
+            verified_digest,
+        }))
     }
 
     fn abort(&mut self) -> Result<Reply, Error> {
@@ -909,6 +916,7 @@ fn of_commit_and_abort_only_the_first_succeeds() {
     assert_eq!(committed.put(Phase::Served), Phase::Copying, "too early");
     committed.commit().expect("is first");
     committed.commit().expect("can be repeated");
+    committed.commit_digest(8).expect_err("is of other rows");
     assert_eq!(committed.put(Phase::Copying), Phase::Copying);
     committed.abort().expect_err("is too late");
     assert_eq!(committed.put(Phase::Aborted), Phase::Copying);
@@ -1044,4 +1052,54 @@ fn recovery_works_wherever_the_logs_of_an_aborted_split_end() {
         Phase::Aborted,
     ];
     assert_eq!(phases, expected);
+}
+
+#[test]
+fn recovery_ignores_an_uncommitted_abort_of_a_split_that_went_on() {
+    let (mut world, split, split_from) = copied_world();
+    world.end(1);
+    let some_rows = log::DropSlots {
+        target: TARGET,
+        rows_max: 5,
+    };
+    world.at(SOURCE, Op::DropSlots(some_rows)).expect("drops");
+
+    // The log of a deposed leader. That of the group had the commit in this place.
+    let mut decisions = Decisions::begin(&split);
+    let abort = log::AbortSplit {
+        target: TARGET,
+        abort: Some(SplitAbort::default()),
+    };
+    decisions.propose(Op::AbortSplit(abort)).expect("is first");
+
+    recover_everywhere(&world, &decisions, split_from);
+
+    let hosts = [
+        &decisions.host,
+        &world.hosts[&SOURCE],
+        &world.hosts[&TARGET],
+    ];
+    let mut groups = Vec::from(hosts.map(|host| host.recovered_at(host.log.len()).1));
+    let reconciled = reconcile_splits(&mut groups, 1).expect("reconciles");
+    let split = &reconciled.placement.splits()[0];
+    assert_eq!((split.phase(), &split.abort), (Phase::Served, &None));
+}
+
+#[test]
+fn recovery_takes_back_a_commit_whose_freeze_is_lost() {
+    let (world, split, split_from) = copied_world();
+    let mut decisions = Decisions::begin(&split);
+    decisions.commit().expect("is first");
+    let stored = decisions.host.shard.splits().expect("reads");
+    assert_eq!(stored.splits[0].verified_digest, Some(7));
+
+    let mut groups = vec![
+        decisions.host.recovered_at(2).1,
+        world.hosts[&SOURCE].recovered_at(split_from).1,
+        world.hosts[&TARGET].recovered_at(1).1,
+    ];
+    let reconciled = reconcile_splits(&mut groups, 1).expect("reconciles");
+
+    // The source's rows change again, so no copy would ever have that digest.
+    assert_eq!(reconciled.placement.splits(), [decisions.split]);
 }

@@ -2,16 +2,18 @@
 //!
 //! No key of an entity looks like that row's, so this comes after all oracles that read rows.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mainstay_api::record::SplitRecord;
 use mainstay_base::{features, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Disk, SimRuntime, draw, marks, trace};
+use mainstay_sim_runtime::{Crash, Disk, Handle, NodeId, SimRuntime, draw, marks, trace};
 use mainstay_storage::StateBatch;
 
 use crate::fault::recent;
+use crate::fault::timeline::Scope;
 use crate::oracle::{replicas_agree, slots};
 use crate::shape::{Shape, WrongRow};
 use crate::violation::{Invariant, ensure};
@@ -45,9 +47,14 @@ pub async fn check_split(shape: &Shape, world: &World) {
     trace::event(format!("shard {source} gets a wrong row: {wrong_row:?}"));
     plant(wrong_row, &holders, leader, key(source, slot));
 
+    // The commit may come before the operator's response.
+    let paused_leader = loses_leader(wrong_row).then(pause_leader_after_commit);
     let Some(split) = splits::split(world, source).await else {
         return;
     };
+    if let Some(paused_leader) = paused_leader {
+        lose_leader(world, &split, wrong_row, &paused_leader).await;
+    }
     if !await_end(world, split.target).await.is_published() {
         return;
     }
@@ -79,17 +86,95 @@ pub fn check_no_other(shape: &Shape) {
     );
 }
 
+fn loses_leader(wrong_row: WrongRow) -> bool {
+    matches!(
+        wrong_row,
+        WrongRow::InFollowerOfLostLeader | WrongRow::InCopyOfLostLeader
+    )
+}
+
+/// Pauses the next node that has committed a split, before the new shard serves. The cell then names that node.
+fn pause_leader_after_commit() -> Arc<OnceLock<NodeId>> {
+    let paused_leader = Arc::new(OnceLock::new());
+
+    // If the split is refused or aborted, the cell is dropped, and a later split must find no breakpoint.
+    let cell = Arc::downgrade(&paused_leader);
+    marks::break_at(splits::AFTER_COMMIT, move |machine| {
+        if let Some(cell) = cell.upgrade() {
+            cell.get_or_init(|| machine);
+            Handle::current().pause(machine);
+        }
+        true
+    });
+    paused_leader
+}
+
+/// Kills the leader when it is paused, and keeps it down until the other nodes have published the split.
+async fn lose_leader(
+    world: &World,
+    split: &SplitRecord,
+    wrong_row: WrongRow,
+    paused_leader: &OnceLock<NodeId>,
+) {
+    let has_ended = || known_split(world, split.target).is_some_and(|split| split.is_over());
+    let is_paused_or_over = || paused_leader.get().is_some() || has_ended();
+    await_condition("is neither committed nor aborted", is_paused_or_over).await;
+
+    let is_paused = |node: &SimNode| paused_leader.get() == Some(&node.handle.id());
+    let Some(leader) = world.nodes.iter().position(is_paused) else {
+        return;
+    };
+    let _crash = recent::begin("crash");
+    let _impairment = world.timeline.begin(Scope::Node(leader));
+    world.nodes[leader].crash(Crash::Process);
+
+    if wrong_row == WrongRow::InCopyOfLostLeader {
+        let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
+        for node in replicas_agree::holders(split.target, &nodes) {
+            write_wrong_row(&node.disk, key(split.target, split.from));
+        }
+    }
+
+    let is_published = || known_split(world, split.target).is_some_and(|it| it.is_published());
+    await_condition("stays frozen without its lost leader", is_published).await;
+    sometimes!("split: published without the leader that has committed it");
+    world.restart(leader).await;
+}
+
+/// `failure` says what the split does if the condition never holds.
+async fn await_condition(failure: &str, holds: impl Fn() -> bool) {
+    let deadline = trace::now() + SPLIT_TIMEOUT;
+    while !holds() {
+        ensure(
+            trace::now() < deadline,
+            Invariant::EverythingCompletes,
+            || format!("a split with a wrong row {failure}"),
+        );
+        SimRuntime::sleep(Duration::from_millis(250)).await;
+    }
+}
+
+/// The split with this target, as a running node knows it.
+fn known_split(world: &World, target: u32) -> Option<SplitRecord> {
+    let node = world.nodes.iter().find(|node| node.is_up())?;
+    let table = slots::table(&node.disk, world.shards);
+    let split = table.splits().iter().find(|split| split.target == target);
+    split.cloned()
+}
+
+fn write_wrong_row(disk: &Disk, key: Vec<u8>) {
+    let mut batch = StateBatch::new();
+    batch.put(key, "wrong");
+    disk.stored_state().write(batch).expect("the disk is sound");
+}
+
 fn key(group: u32, slot: u32) -> Vec<u8> {
     let slot = (slot as u16).to_be_bytes();
     [&group.to_be_bytes()[..], &[ENTITY_SPACE], &slot, b"wrong"].concat()
 }
 
 fn plant(wrong_row: WrongRow, holders: &[&SimNode], leader: Option<u64>, key: Vec<u8>) {
-    let write = move |disk: &Disk| {
-        let mut batch = StateBatch::new();
-        batch.put(key.clone(), "wrong");
-        disk.stored_state().write(batch).expect("the disk is sound");
-    };
+    let write = move |disk: &Disk| write_wrong_row(disk, key.clone());
 
     if wrong_row == WrongRow::Untracked {
         let disks = Vec::from_iter(holders.iter().map(|node| node.disk.clone()));
@@ -102,7 +187,15 @@ fn plant(wrong_row: WrongRow, holders: &[&SimNode], leader: Option<u64>, key: Ve
 
     let is_victim =
         |node: &&&SimNode| (Some(node.id()) == leader) == (wrong_row == WrongRow::InLeader);
-    if let Some(victim) = holders.iter().find(is_victim) {
+    let mut candidates = holders.iter().filter(is_victim);
+
+    // The last follower mostly wins the election, and it is worst if the next leader has the row.
+    let victim = if loses_leader(wrong_row) {
+        candidates.next_back()
+    } else {
+        candidates.next()
+    };
+    if let Some(victim) = victim {
         write(&victim.disk);
     }
 }
@@ -119,8 +212,5 @@ async fn await_end(world: &World, target: u32) -> SplitRecord {
         SimRuntime::sleep(Duration::from_secs(1)).await;
     }
 
-    let node = world.nodes.iter().find(|node| node.is_up());
-    let table = slots::table(&node.expect("one runs").disk, world.shards);
-    let split = table.splits().iter().find(|split| split.target == target);
-    split.expect("it was decided").clone()
+    known_split(world, target).expect("it was decided")
 }

@@ -24,12 +24,14 @@ use crate::violation::{Invariant, ensure};
 /// The mark between the copy of all rows and the freeze.
 pub(crate) const BEFORE_FREEZE: &str = "split: replicas scan their rows for a digest";
 const FROZEN: &str = "split: slots frozen";
+/// The mark between the commit and the entry that lets the new shard serve.
+pub(crate) const AFTER_COMMIT: &str = "split: about to hand over";
 
 /// The marks that a split passes if nothing aborts it.
 const STEPS: [&str; 5] = [
     BEFORE_FREEZE,
     FROZEN,
-    "split: about to hand over",
+    AFTER_COMMIT,
     "split: new shard ready but not yet published",
     "split: moved rows dropped",
 ];

@@ -76,7 +76,7 @@ fn last_split_of<R: Runtime>(node: &Node<R>, shard: u32) -> Result<SplitRecord, 
 }
 
 /// The split with this target, as this node knows it.
-fn split_to<R: Runtime>(node: &Node<R>, target: u32) -> Option<SplitRecord> {
+pub(super) fn split_to<R: Runtime>(node: &Node<R>, target: u32) -> Option<SplitRecord> {
     let placement = node.state().slots.placement();
     let mut splits = placement.splits().iter();
     splits.find(|split| split.target == target).cloned()
@@ -96,14 +96,20 @@ async fn propose_abort<R: Runtime>(
         .map(drop)
 }
 
-/// Rules an abort out, or fails if it has been decided.
-pub(super) async fn commit<R: Runtime>(node: &Node<R>, split: &SplitRecord) -> Result<(), Error> {
+/// Rules an abort out, and records the digest of the verified copy. Fails if the split was aborted, or committed with
+/// another digest.
+pub(super) async fn commit<R: Runtime>(
+    node: &Node<R>,
+    split: &SplitRecord,
+    verified_digest: u64,
+) -> Result<(), Error> {
     if !split.is_abortable {
         return Ok(());
     }
 
     let commit = CommitSplit {
         target: split.target,
+        verified_digest,
     };
     propose::propose(node, METADATA_GROUP, command(Op::CommitSplit(commit)))
         .await

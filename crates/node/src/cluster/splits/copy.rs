@@ -10,7 +10,7 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Leadership;
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
-use mainstay_shard::{ChangeTracker, ServedSlots, Shard};
+use mainstay_shard::{ChangeTracker, METADATA_GROUP, ServedSlots, Shard};
 use mainstay_storage::StorageError;
 
 use super::verify::Verifier;
@@ -54,12 +54,19 @@ pub(super) async fn move_slots<R: Runtime>(
         sometimes!("split: resumed after all rows were imported");
         return Ok(());
     }
+    if session.finds_committed_copy().await? {
+        sometimes!("split: copy of an earlier leader's commit handed over");
+        session.hand_over().await?;
+        tracing::info!(
+            component = "splits",
+            "shard-id" = split.target,
+            "all rows were imported and verified before"
+        );
+        return Ok(());
+    }
+
     session.await_verdicts().await?;
-    session
-        .propose(Op::BeginArrival(BeginArrival {
-            session: session.id,
-        }))
-        .await?;
+    session.begin().await?;
     let source = node.shard(split.source)?;
     let is_frozen = source
         .serving()
@@ -88,18 +95,9 @@ pub(super) async fn move_slots<R: Runtime>(
         "split: changed rows copied during the freeze"
     );
     session.ensure_imported().await?;
-    session.verify(compares_all).await?;
-    abort::commit(node, split).await?;
-    let end = EndArrival {
-        session: session.id,
-        now_ns: source.now().map_err(unreadable)?,
-        sequence_base: highest_sequence_index(source).map_err(unreadable)?,
-    };
-    sometimes!("split: about to hand over");
-    session.propose(Op::EndArrival(end)).await?;
-    if !session.target_slots().await?.has_arrived() {
-        return Err(Error::Moved);
-    }
+    let verified_digest = session.verify(compares_all).await?;
+    abort::commit(node, split, verified_digest).await?;
+    session.hand_over().await?;
     let frozen_ms = frozen.elapsed().as_millis() as u64;
     tracing::info!(
         component = "splits",
@@ -158,6 +156,58 @@ impl<'a, R: Runtime> Session<'a, R> {
             .shard(self.split.target)?
             .serving()
             .map_err(unreadable)
+    }
+
+    /// From here on the target refuses the imports of earlier sessions. Does nothing the second time.
+    async fn begin(&self) -> Result<(), Error> {
+        self.propose(Op::BeginArrival(BeginArrival { session: self.id }))
+            .await
+    }
+
+    /// Whether the split is committed, and the target still has the rows that were verified for that.
+    ///
+    /// Such a copy must not be compared again: this replica may be the one that was outvoted, and a voter of the majority may
+    /// be gone. No abort could end a wait for that voter, or for a verdict.
+    async fn finds_committed_copy(&self) -> Result<bool, Error> {
+        let SplitRecord { source, target, .. } = *self.split;
+        let serving = self.node.shard(source)?.serving().map_err(unreadable)?;
+        if !serving.has_left_to(target) {
+            return Ok(false);
+        }
+
+        // This node may not have applied the commit of the last leader yet.
+        if self.split.is_abortable {
+            reads::catch_up(self.node, METADATA_GROUP).await?;
+        }
+        let verifier = self.verifier();
+        let Some(committed_digest) = verifier.committed_digest() else {
+            return Ok(false);
+        };
+
+        self.begin().await?;
+        self.ensure_imported().await?;
+        let copy_digest = self
+            .while_leading(verifier.await_digest_here(target))
+            .await?;
+        Ok(copy_digest == committed_digest)
+    }
+
+    /// Lets the target serve the slots.
+    async fn hand_over(&self) -> Result<(), Error> {
+        let source = self.node.shard(self.split.source)?;
+        let end = EndArrival {
+            session: self.id,
+            now_ns: source.now().map_err(unreadable)?,
+            sequence_base: highest_sequence_index(source).map_err(unreadable)?,
+        };
+
+        sometimes!("split: about to hand over");
+        self.propose(Op::EndArrival(end)).await?;
+        if self.target_slots().await?.has_arrived() {
+            Ok(())
+        } else {
+            Err(Error::Moved)
+        }
     }
 
     /// Fails if another leader copies, or began to.
@@ -279,16 +329,24 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Fails unless the copy has the rows of a majority of the source's replicas.
-    async fn verify(&self, has_compared_all: bool) -> Result<(), Error> {
-        let verifier = self.verifier();
-        let mut verified = pin!(verifier.verify(has_compared_all));
+    /// Fails unless the copy has the rows of a majority of the source's replicas. Returns their digest.
+    async fn verify(&self, has_compared_all: bool) -> Result<u64, Error> {
+        self.while_leading(self.verifier().verify(has_compared_all))
+            .await?
+    }
+
+    /// Waits for something that has no timeout, until the leadership ends.
+    async fn while_leading<T: Send>(
+        &self,
+        work: impl Future<Output = T> + Send,
+    ) -> Result<T, Error> {
+        let mut work = pin!(work);
 
         loop {
             self.ensure_leads()?;
             let next_look = R::Instant::now() + LOOK_EVERY.get();
-            if let Some(verified) = self.node.within(next_look, &mut verified).await {
-                return verified;
+            if let Some(output) = self.node.within(next_look, &mut work).await {
+                return Ok(output);
             }
         }
     }

@@ -162,6 +162,7 @@ pub(crate) async fn decide_split<R: Runtime>(
         reason,
         is_abortable: node.level().now() >= features::ABORTABLE_SPLITS,
         abort: None,
+        verified_digest: None,
     };
     let shards = placement.first_shards();
     propose::propose(

@@ -3,6 +3,8 @@
 //! The copy comes from the leader's replica alone, and all new replicas would agree on a mistake in it. So every voter of the
 //! source keeps a digest of the moving rows, and so does the leader's replica of the target. They scan their rows before the
 //! freeze and follow each write from then on, so the freeze only waits for one answer from each.
+//!
+//! The commit records the digest. A majority has had it then, so afterwards one replica that has it is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
+use mainstay_api::admin::alarm::Kind;
 use mainstay_api::peer::{ReadSlotDigest, SlotDigest, call};
 use mainstay_api::record::SplitRecord;
 use mainstay_api::record::split_record::Phase;
@@ -18,7 +21,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, Select2, select2};
 use mainstay_shard::{DigestGeneration, DigestTicket};
 
-use super::{LOOK_EVERY, RETRY_AFTER};
+use super::{LOOK_EVERY, RETRY_AFTER, abort};
 use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
@@ -57,9 +60,21 @@ enum Stage {
 struct Votes {
     digests: BTreeMap<u64, u64>,
     voter_count: usize,
+    /// The digest with which the split was committed, if it was.
+    committed: Option<u64>,
 }
 
 impl Votes {
+    /// The digest of the right rows: that of the commit if a voter still has it, and otherwise the majority's.
+    fn winner(&self) -> Option<u64> {
+        self.committed_if_found().or_else(|| self.majority())
+    }
+
+    fn committed_if_found(&self) -> Option<u64> {
+        let is_found = |committed: &u64| self.digests.values().any(|digest| digest == committed);
+        self.committed.filter(is_found)
+    }
+
     /// The digest that more than half of all voters have.
     fn majority(&self) -> Option<u64> {
         let count = |digest: u64| self.digests.values().filter(|it| **it == digest).count();
@@ -71,6 +86,8 @@ impl Votes {
     fn are_enough(&self, stage: Stage) -> bool {
         match stage {
             Stage::Scanned => 2 * self.digests.len() > self.voter_count,
+            // A majority for other rows may have come of a snapshot of the replica that was outvoted.
+            Stage::Final if self.committed.is_some() => self.committed_if_found().is_some(),
             Stage::Final => self.majority().is_some(),
         }
     }
@@ -95,9 +112,10 @@ impl<R: Runtime> Verifier<'_, R> {
         .await;
     }
 
-    /// Fails unless the copy has the rows of a majority of the source's voters. The slots must be frozen, and the target's
-    /// replica here must have applied all imports. `has_compared_all`: all rows were compared during the freeze.
-    pub(super) async fn verify(&self, has_compared_all: bool) -> Result<(), Error> {
+    /// Fails unless the copy has the rows of a majority of the source's voters, and returns their digest. The slots must be
+    /// frozen, and the target's replica here must have applied all imports. `has_compared_all`: all rows were compared during
+    /// the freeze.
+    pub(super) async fn verify(&self, has_compared_all: bool) -> Result<u64, Error> {
         let SplitRecord { source, target, .. } = *self.split;
 
         // Busy followers apply their logs late, unless a heartbeat tells them what is committed.
@@ -111,7 +129,7 @@ impl<R: Runtime> Verifier<'_, R> {
         )
         .await;
 
-        let Some(majority) = votes.majority() else {
+        let Some(majority) = votes.winner() else {
             return Err(Error::Aborted(format!(
                 "the replicas of shard {source} differ in the slots that move, and none of them has a majority"
             )));
@@ -144,10 +162,40 @@ impl<R: Runtime> Verifier<'_, R> {
             }
         }
 
+        if copy_digest != votes.committed.unwrap_or(majority) {
+            self.raise_alarm().await;
+        }
+
         if votes.digests.values().any(|digest| *digest != majority) {
             self.find_odd_replica();
         }
-        Ok(())
+        Ok(majority)
+    }
+
+    /// The digest with which the split was committed, as far as this node knows by now.
+    pub(super) fn committed_digest(&self) -> Option<u64> {
+        abort::split_to(self.node, self.split.target)?.verified_digest
+    }
+
+    /// Tells the operator that the new shard will serve other rows than it should, and checkpoints those of both shards.
+    async fn raise_alarm(&self) {
+        let SplitRecord { source, target, .. } = *self.split;
+        let node = self.node.clone();
+
+        R::disk(move || {
+            let applied = node.applied(source).unwrap_or_default();
+            let evidence = node.evidence();
+            let checkpoint = evidence.keep_divergent_rows(source, applied, &*node.0.stores.state);
+            let text = format!(
+                "shard {target} takes over slots of shard {source} with a copy that differs from the right rows, because the \
+                 split cannot be aborted. Report this as a bug. Shard {source} is about to delete these slots. {checkpoint}"
+            );
+            evidence.raise(Kind::Divergence, target, text, node.now());
+
+            // `cluster::alarms` tries again, and says what has failed.
+            let _persisted = evidence.persist();
+        })
+        .await;
     }
 
     /// Has a follower with other rows quarantined by the usual comparison, while the source still has those rows.
@@ -175,26 +223,28 @@ impl<R: Runtime> Verifier<'_, R> {
     /// Collects the voters' digests until they are enough, or all have answered.
     async fn await_votes(&self, stage: Stage) -> Votes {
         loop {
-            // A lost voter never answers, so the count begins again when it is replaced.
+            // A lost voter never answers, so the count begins again when it is replaced, or an earlier leader's commit arrives.
             let voters = self.voters();
-            let voters_change = async {
-                while self.voters() == voters {
+            let committed = self.committed_digest();
+            let rules_change = async {
+                while self.voters() == voters && self.committed_digest() == committed {
                     R::sleep(LOOK_EVERY.get()).await;
                 }
             };
 
             if let Select2::First(votes) =
-                select2(self.collect(&voters, stage), voters_change).await
+                select2(self.collect(&voters, committed, stage), rules_change).await
             {
                 return votes;
             }
         }
     }
 
-    async fn collect(&self, voters: &BTreeSet<u64>, stage: Stage) -> Votes {
+    async fn collect(&self, voters: &BTreeSet<u64>, committed: Option<u64>, stage: Stage) -> Votes {
         let mut votes = Votes {
             digests: BTreeMap::new(),
             voter_count: voters.len(),
+            committed,
         };
         let mut answers = FuturesUnordered::new();
         for voter in voters.iter().copied() {
@@ -243,7 +293,7 @@ impl<R: Runtime> Verifier<'_, R> {
     }
 
     /// Waits for the digest of this node's replica of the source or the target.
-    async fn await_digest_here(&self, group: u32) -> u64 {
+    pub(super) async fn await_digest_here(&self, group: u32) -> u64 {
         let mut backoff = BACKOFF.get();
         loop {
             if let Ok(Some(digest)) = digest_here(self.node, self.split, group, self.session) {
@@ -343,6 +393,7 @@ mod tests {
         Votes {
             digests: (1..).zip(digests.iter().copied()).collect(),
             voter_count,
+            committed: None,
         }
     }
 
@@ -356,5 +407,18 @@ mod tests {
         let two_that_differ = votes(&[7, 8], 3);
         assert!(two_that_differ.are_enough(Stage::Scanned));
         assert!(!two_that_differ.are_enough(Stage::Final));
+    }
+
+    #[test]
+    fn digest_of_the_commit_outweighs_a_majority_while_any_voter_may_have_it() {
+        let committed = |digests: &[u64]| Votes {
+            committed: Some(7),
+            ..votes(digests, 3)
+        };
+
+        assert!(committed(&[8, 7]).are_enough(Stage::Final));
+        assert!(!committed(&[8, 8]).are_enough(Stage::Final));
+        assert_eq!(committed(&[8, 8, 7]).winner(), Some(7));
+        assert_eq!(committed(&[8, 8, 8]).winner(), Some(8));
     }
 }

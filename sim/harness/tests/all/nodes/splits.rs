@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mainstay_api::admin::alarm::Kind;
 use mainstay_api::admin::{
     AbortSplitRequest, ChangeMemberRequest, MemberChange, SplitShardRequest,
 };
@@ -12,7 +13,7 @@ use mainstay_api::record::split_record::Phase;
 use mainstay_base::{EntityKind, Slot, features};
 use mainstay_node::{Node, Service};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::marks;
+use mainstay_sim_runtime::{delays, marks, trace};
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
 use super::cluster::{Cluster, events, execute, namespace, start_workflow, until};
@@ -24,6 +25,8 @@ const TARGET: u32 = 5;
 const MOVING_SLOTS: std::ops::Range<u16> = 2_048..4_096;
 /// The key space of entities.
 const ENTITY_SPACE: u8 = 1;
+/// That of the rows of lists.
+const LIST_SPACE: u8 = 4;
 
 /// Leaders and replicas have found their places by then.
 const SETTLED_AFTER: Duration = Duration::from_secs(30);
@@ -148,6 +151,45 @@ fn plant_untracked_row(cluster: &Cluster) {
     });
 }
 
+/// Gives all replicas of the source a row that no comparison can copy: that of a list, under another key than its own.
+fn plant_row_that_cannot_be_copied(cluster: &Cluster) {
+    let space = |space: u8| [&SOURCE.to_be_bytes()[..], &[space]].concat();
+
+    for (at, host) in cluster.hosts.iter().enumerate() {
+        let mut batch = StateBatch::new();
+        let mut plant = |key: &[u8], value: &[u8]| {
+            batch.put([key, b"planted"].concat(), value.to_vec());
+            false
+        };
+        let rows = cluster.state(at);
+        let scanned = rows.scan(&space(LIST_SPACE), &space(LIST_SPACE + 1), &mut plant);
+        scanned.expect("memory is readable");
+        host.state.write(batch).expect("memory can be written");
+    }
+}
+
+#[test]
+fn differing_copy_that_cannot_be_aborted_is_handed_over_with_an_alarm() {
+    simulate(async {
+        let case = Case::new(3, 4).await;
+        plant_row_that_cannot_be_copied(&case.cluster);
+
+        case.split().await;
+        let is_handed_over = || marks::was_reached("split: new shard ready but not yet published");
+        until("it is handed over", is_handed_over).await;
+
+        let status = case.node().cluster_status().await;
+        let alarms = Vec::from_iter(status.nodes.iter().flat_map(|node| &node.alarms));
+        let [alarm] = alarms[..] else {
+            panic!("one alarm is expected: {alarms:?}");
+        };
+        assert_eq!((alarm.kind(), alarm.group), (Kind::Divergence, TARGET));
+        // These nodes have nowhere to put the checkpoint that was asked for.
+        assert!(alarm.text.contains("no data directory"), "{alarm:?}");
+        case.cluster.stop().await;
+    });
+}
+
 #[test]
 fn wrong_row_of_the_leader_does_not_reach_the_new_shard() {
     simulate(async {
@@ -214,6 +256,28 @@ fn operator_ends_a_freeze_by_an_abort_and_splits_the_shard_later() {
         assert!(refusal.contains("shard 6 serves its slots"), "{refusal}");
         case.finish().await;
     });
+}
+
+#[test]
+fn long_freeze_is_reported_with_the_abort_only_if_that_is_possible() {
+    for level in [4, features::NEWEST] {
+        simulate(async move {
+            let case = Case::new(3, level).await;
+            marks::break_at("split: slots frozen", |_| {
+                delays::hang_running_task(trace::now() + FREEZE_TIMEOUT);
+                true
+            });
+
+            case.split().await;
+            let problem = || case.node().readiness().remove(SOURCE as usize).problem;
+            let is_frozen = |problem: String| problem.starts_with("a split has frozen");
+            until("it is reported", || problem().is_some_and(is_frozen)).await;
+
+            let problem = problem().expect("was reported");
+            assert_eq!(problem.contains("abort-split 1"), level > 4, "{problem}");
+            case.cluster.stop().await;
+        });
+    }
 }
 
 #[test]
