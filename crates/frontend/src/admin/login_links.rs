@@ -1,5 +1,6 @@
 //! One-time login links: they start a web session for the caller who requested them.
 
+use std::cmp::Reverse;
 use std::fmt::Write;
 
 use mainstay_access::Caller;
@@ -103,8 +104,31 @@ fn add(settings: &mut AccessRecord, link: &LoginLink, now: Timestamp) {
     settings
         .login_links
         .retain(|other| now < Timestamp::from_nanos(other.until_ns));
+
+    if settings.login_links.len() >= UNUSED_MAX {
+        make_room(&mut settings.login_links, link);
+    }
     if settings.login_links.len() < UNUSED_MAX {
         settings.login_links.push(link.clone());
+    }
+}
+
+/// Drops the oldest link of the caller that has the most, if that one has more than the new link's caller. Otherwise one
+/// team could take every place, and lock the others out.
+fn make_room(links: &mut Vec<LoginLink>, new: &LoginLink) {
+    let count_of_same_caller = |link: &LoginLink| {
+        let is_same_caller =
+            |other: &&LoginLink| other.kind == link.kind && other.name == link.name;
+        links.iter().filter(is_same_caller).count()
+    };
+
+    // The links are in the order of their age, and the first of several equal ones is found.
+    let counts = links.iter().map(count_of_same_caller).enumerate();
+    let busiest = counts.min_by_key(|(_, count)| Reverse(*count));
+    if let Some((oldest, count)) = busiest
+        && count > count_of_same_caller(new)
+    {
+        links.remove(oldest);
     }
 }
 
@@ -113,6 +137,31 @@ mod tests {
     use mainstay_access::CallerKind;
 
     use super::*;
+
+    #[test]
+    fn one_caller_cannot_take_every_place() {
+        let now = Timestamp::from_parts(1_000_000, 0);
+        let link = |name: &str, secret: usize| {
+            let until = now + Duration::from_secs(1);
+            link_of(
+                &Caller::admin(CallerKind::Key, name),
+                &secret.to_string(),
+                until,
+            )
+        };
+        let mut settings = AccessRecord::default();
+        for secret in 0..UNUSED_MAX {
+            add(&mut settings, &link("greedy", secret), now);
+        }
+
+        let of_other = link("other", UNUSED_MAX);
+        add(&mut settings, &of_other, now);
+        add(&mut settings, &link("greedy", UNUSED_MAX + 1), now);
+
+        assert_eq!(settings.login_links.len(), UNUSED_MAX);
+        assert_eq!(settings.login_links.first(), Some(&link("greedy", 1)));
+        assert_eq!(settings.login_links.last(), Some(&of_other));
+    }
 
     #[test]
     fn links_make_room_when_they_are_too_old() {
