@@ -13,9 +13,8 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from secured import done
-from test_reflection import learn
-
 from support import Server, free_port, until
+from test_reflection import learn
 
 SERVICES = [
     "temporal.api.workflowservice.v1.WorkflowService",

@@ -8,7 +8,6 @@ from pathlib import Path
 import grpc
 import pytest
 from audited import Audited, audited
-
 from support import until
 
 

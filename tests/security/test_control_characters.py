@@ -10,7 +10,6 @@ from urllib.parse import quote
 import pytest
 from audited import Audited, audited
 from secured import done
-
 from support import until
 
 CONTROLS = "\x1b\x7f\x9b\u200f\u2028\u202e\u2066"

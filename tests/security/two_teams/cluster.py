@@ -9,10 +9,9 @@ from pathlib import Path
 
 import grpc
 from secured import Node, Site, Way, mainstay
+from support import succeeds, until
 from tokens import Issuer
 from wire_calls import Wire, WireError
-
-from support import succeeds, until
 
 from .canaries import Audience, Canaries
 from .outside import Outside, outside

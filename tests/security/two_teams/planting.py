@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 import billing
 from google.protobuf import json_format
 from google.protobuf.message import Message
-from wire_calls import Run, WireError, commands
-
 from support import succeeds, until
+from wire_calls import Run, WireError, commands
 
 from .canaries import Audience
 from .cluster import BILLING, DAY_S, OPERATOR, OWNER, OWNING_ADMIN, SHOP, SHOP_WRITER, Cluster
