@@ -96,6 +96,11 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
     {
         put.includes_split_target = false;
     }
+    if level < features::TOKEN_SOURCES
+        && let Some(Op::EndNexusAttempt(attempt)) = &mut command.op
+    {
+        attempt.token_source = None;
+    }
     if level < features::LINKS_END_WITH_SECRETS
         && let Some(Op::PutAccess(put)) = &mut command.op
         && let Some(put_access::Row::Access(settings)) = &mut put.row

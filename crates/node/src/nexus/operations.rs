@@ -8,7 +8,7 @@ use mainstay_api::log::{NexusOperationReference, NexusResult};
 use mainstay_api::record::{NexusOperationRecord, NexusTokenSource};
 use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::nexus::v1::{Request, StartOperationRequest, request};
-use mainstay_base::{features, sometimes};
+use mainstay_base::sometimes;
 use mainstay_engine::{Error, outbound, rules};
 use mainstay_nexus::address::SYSTEM_CALLBACK;
 use mainstay_nexus::endpoints::{Endpoint, allows};
@@ -182,10 +182,9 @@ pub(super) async fn start<R: Runtime>(
     let result = call(node, caller, &target, header, variant).await;
 
     let has_token = matches!(result.result, Some(Outcome::Started(_)));
-    let records_source = has_token && node.level().now() >= features::TOKEN_SOURCES;
     Ok(AttemptResult {
         result,
-        token_source: records_source.then(|| operation_token::source_at(&target.endpoint)),
+        token_source: has_token.then(|| operation_token::source_at(&target.endpoint)),
     })
 }
 
