@@ -38,6 +38,8 @@ pub const CAPABILITIES: &[&str] = &[
     "rotate-key",
     "revoke-key",
     "try-key",
+    "intrude-on-team",
+    "use-key-of-deleted-namespace",
     "add-search-attributes",
     "await-close-event",
     "burst-call",

@@ -137,6 +137,8 @@ pub enum Invariant {
     GoodKeysOpen,
     /// No node accepts a key long after its end.
     EndedKeysClose,
+    /// No team changes another's workflows, except through a Nexus endpoint that it may call.
+    TeamsStayApart,
     /// A valid request is refused only with a status that allows a retry.
     ValidRequestsSucceed,
     /// No node says of a namespace whose registration was acknowledged that it does not exist.

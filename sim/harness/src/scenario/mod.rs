@@ -57,7 +57,7 @@ pub enum Scenario {
     /// level rises.
     Upgrade,
     /// As `faults`, on three or five nodes that require API keys, while keys of every role are created, rotated and
-    /// revoked.
+    /// revoked, and two teams try to act on each other.
     Access,
     /// As `cluster`, while backups are made. In the end everything completes in a new cluster that is made of the last
     /// one.

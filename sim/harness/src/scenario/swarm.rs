@@ -149,6 +149,11 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 10),
         span,
     );
+    add_teams(
+        &mut shape,
+        &mut Prng::new(u128::from(seed) << 64 | 41),
+        span,
+    );
     // Models know the newest behaviour, and count attempts.
     if shape.level == features::NEWEST && !shape.has_chaos {
         shape.tenants.extend(Tenant::draw_models(
@@ -271,6 +276,15 @@ fn add_nexus(shape: &mut Shape, prng: &mut Prng, span: Duration) {
     };
     shape.faults.extend(one_in(prng, 2).then_some(fault));
     shape.tenants.push(tenant);
+}
+
+/// Two teams join the runs with API keys. Earlier feature levels do not keep them apart, and runs with chaos or an
+/// engine bug have no tenants.
+fn add_teams(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    if shape.access && shape.level == features::NEWEST && !shape.has_chaos && !has_engine_bug(shape)
+    {
+        shape.tenants.push(Tenant::draw_teams(prng, span));
+    }
 }
 
 /// Adds delays of tasks, and the tenants that keep many tasks busy with the same rows. Those find little without

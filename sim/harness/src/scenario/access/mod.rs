@@ -2,14 +2,14 @@
 //!
 //! An operator creates API keys for the run's own clients and workers and enforces authentication. The usual workload
 //! runs with those keys, and none of its calls may be denied. Meanwhile key admins create, rotate and revoke keys of
-//! every role, and probes use valid and expired ones at each node. `oracle/access.rs` judges the outcomes.
+//! every role, and probes use valid and expired ones at each node. `oracle/access.rs` judges the outcomes. Two
+//! teams with keys of their own try to act on each other (`workload/tenants/teams`).
 
 mod bootstrap;
 mod key_admins;
 mod key_registry;
 mod probes;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use crate::client::credentials;
 use crate::fault::{Fault, Kind};
 use crate::shape::Shape;
+use crate::workload::tenants::Tenant;
 use crate::world::World;
 use key_registry::KeyRegistry;
 
@@ -38,6 +39,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let count = prng.below(7);
     shape.faults = Fault::draw(prng, count, nodes, span);
     add(&mut shape, prng, span);
+    shape.tenants.push(Tenant::draw_teams(prng, span));
     shape
 }
 
@@ -75,7 +77,7 @@ fn isolate(shape: &mut Shape, prng: &mut Prng, nodes: usize, span: Duration, mil
 
 /// Drops the keys of an earlier run on this thread.
 pub fn forget() {
-    credentials::install(BTreeMap::new());
+    credentials::forget();
 }
 
 /// Gives keys to the run's own clients and workers, and enforces authentication.

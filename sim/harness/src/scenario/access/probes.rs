@@ -13,8 +13,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::{Code, Request, Status};
 
-use super::bootstrap::make_key;
 use super::key_registry::{Credential, KeyRegistry};
+use crate::client::credentials::make_key;
 use crate::client::{Bearer, CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist, passing};
 use crate::coverage;
 use crate::fault::timeline::Timeline;
@@ -233,7 +233,7 @@ impl Visitor {
 /// A poll waits at each node under a key that is revoked: all end at once, in words that say why.
 pub(super) async fn check_polls_cancelled(addresses: &[SocketAddr]) {
     let client = Client::new(addresses, 0, "keeper");
-    let made = make_key(&client, "last", "default:worker").await;
+    let made = make_key(&client, "last", &["default:worker"]).await;
     let polls = addresses.iter().map(|address| {
         let (client, key) = (
             Client::of(Bearer::Nobody, &[*address], 0, "visitor"),

@@ -197,8 +197,8 @@ pub(super) async fn describe(
     }
 }
 
-/// Returns when the record is gone, which is deleted last.
-async fn delete(namespace: &Namespace, id: &str) {
+/// Returns when the namespace's name is free.
+pub(super) async fn begin_deletion(namespace: &Namespace, id: &str) {
     coverage::met("delete-namespace");
     // By id, so that a try that arrives late cannot delete the new one.
     let request = DeleteNamespaceRequest {
@@ -218,6 +218,11 @@ async fn delete(namespace: &Namespace, id: &str) {
         _ => {}
     }
     trace::event(format!("namespace {id} is deleted"));
+}
+
+/// Returns when the record is gone, which is deleted last.
+async fn delete(namespace: &Namespace, id: &str) {
+    begin_deletion(namespace, id).await;
     let by_id = api::DescribeNamespaceRequest {
         id: id.into(),
         ..Default::default()
@@ -228,7 +233,7 @@ async fn delete(namespace: &Namespace, id: &str) {
     trace::event(format!("namespace {id} is gone"));
 }
 
-async fn register_again(namespace: &Namespace) -> NamespaceInfo {
+pub(super) async fn register_again(namespace: &Namespace) -> NamespaceInfo {
     let by_name = api::DescribeNamespaceRequest {
         namespace: namespace.name.into(),
         ..Default::default()

@@ -32,6 +32,7 @@ mod rate_limits;
 mod schedule_changes;
 mod search_attributes;
 mod signal_order;
+mod teams;
 
 mod time_skipping;
 mod topology;
@@ -65,6 +66,7 @@ use rate_limits::RateLimits;
 use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
 use signal_order::SignalOrder;
+use teams::Teams;
 
 use time_skipping::TimeSkipping;
 use waiters::Waiters;
@@ -129,6 +131,8 @@ pub enum Kind {
     FanOut(FanOut),
     /// Queries and updates that follow signals closely.
     SignalOrder(SignalOrder),
+    /// Two teams with their own API keys, which try to change each other's workflows.
+    Teams(Teams),
     /// Calls of all methods, generated from their descriptors.
     Generated(Generated),
     /// Random steps on one kind of entity, each compared with a reference model.
@@ -173,6 +177,7 @@ impl Kind {
             Self::HotQueue => "hot-queue",
             Self::FanOut(_) => outbox_mistakes::NAMESPACE,
             Self::SignalOrder(_) => "signal-order",
+            Self::Teams(_) => teams::NAMESPACE,
             Self::Generated(_) => generated::NAMESPACE,
             Self::Model(model) => model.name(),
             Self::Calls(_) => "script",
@@ -242,6 +247,14 @@ impl Tenant {
         Self {
             at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
             kind: Kind::Nexus(Nexus::draw(prng, !has_keys)),
+        }
+    }
+
+    /// The tenant of two teams.
+    pub fn draw_teams(prng: &mut Prng, span: Duration) -> Self {
+        Self {
+            at: Duration::from_micros(prng.below(span.as_micros() as u64 / 2)),
+            kind: Kind::Teams(Teams::draw(prng)),
         }
     }
 
@@ -491,6 +504,7 @@ impl Tenant {
             Kind::HotQueue => hot_queue::work(&namespace).await,
             Kind::FanOut(it) => it.work(&namespace).await,
             Kind::SignalOrder(it) => it.work(&namespace).await,
+            Kind::Teams(it) => it.work(&namespace).await,
             Kind::TimeSkipping(it) => it.work(&namespace).await,
             Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,

@@ -9,7 +9,11 @@ use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::common::v1::{Payload, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{EventType, IndexedValueType, WorkflowIdReusePolicy};
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_api::temporal::operatorservice::v1::AddSearchAttributesRequest;
+use mainstay_api::temporal::nexus::v1::endpoint_target::Variant;
+use mainstay_api::temporal::nexus::v1::{EndpointSpec, EndpointTarget};
+use mainstay_api::temporal::operatorservice::v1::{
+    AddSearchAttributesRequest, CreateNexusEndpointRequest, ListNexusEndpointsRequest,
+};
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1 as api;
@@ -126,6 +130,14 @@ impl Namespace {
         }
     }
 
+    /// The same over a new connection, with another API key.
+    pub(super) fn with_bearer(&self, bearer: Bearer) -> Self {
+        Self {
+            former_id: self.former_id.clone(),
+            ..Self::of(bearer, self.name, self.addresses.clone())
+        }
+    }
+
     /// How many machines its cluster has.
     pub(super) fn machines(&self) -> u8 {
         self.addresses.len() as u8
@@ -223,6 +235,47 @@ impl Namespace {
             }
             _ => {}
         }
+    }
+
+    /// Returns the path of its URL.
+    pub(super) async fn create_endpoint(&self, name: &str, target: Variant) -> String {
+        coverage::met("create-nexus-endpoint");
+        let spec = EndpointSpec {
+            name: name.into(),
+            description: None,
+            target: Some(EndpointTarget {
+                variant: Some(target),
+            }),
+        };
+        let mut failures = 0;
+        loop {
+            match retry!(
+                self,
+                operator.create_nexus_endpoint,
+                CreateNexusEndpointRequest {
+                    spec: Some(spec.clone())
+                }
+            ) {
+                // Until the upgrade is finalized.
+                Err(status) if status.message().contains("feature level") => {
+                    back_off(&mut failures).await
+                }
+                // An earlier try may have made it.
+                Err(status) if status.code() != Code::AlreadyExists => {
+                    self.refused("create_nexus_endpoint", &status)
+                }
+                _ => break,
+            }
+        }
+        let request = ListNexusEndpointsRequest {
+            name: name.into(),
+            ..Default::default()
+        };
+        succeed!(self, operator.list_nexus_endpoints, request)
+            .endpoints
+            .pop()
+            .expect("it was made")
+            .url_prefix
     }
 
     pub(super) async fn add_search_attributes(&self, attributes: &[(&str, IndexedValueType)]) {

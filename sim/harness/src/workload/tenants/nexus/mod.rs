@@ -15,20 +15,17 @@ use futures_util::future::{join_all, select};
 use mainstay_api::temporal::common::v1::{Payloads, WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{EventType, NexusOperationIdReusePolicy};
 use mainstay_api::temporal::nexus::v1::endpoint_target::{External, Variant, Worker};
-use mainstay_api::temporal::nexus::v1::{EndpointSpec, EndpointTarget};
-use mainstay_api::temporal::operatorservice::v1::{
-    CreateNexusEndpointRequest, ListNexusEndpointsRequest,
-};
+use mainstay_api::temporal::operatorservice::v1::ListNexusEndpointsRequest;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
-use tonic::Code;
 
-use super::namespace::{Namespace, back_off, json, retry, succeed};
+use super::namespace::{Namespace, json, succeed};
 use crate::client::{CALL_TIMEOUT, TASK_QUEUE, insist};
 use crate::conventions::PARTNER;
 use crate::coverage;
+pub(super) use oracle::{Outcome, ended, text};
 
 /// The namespace of the callers, and that of the handlers. Both clusters have both.
 pub(super) const CALLERS: &str = "nexus";
@@ -177,12 +174,14 @@ impl Nexus {
         if let Some(other) = &other {
             let other_url =
                 mainstay_sim_node::http_origin(&(PARTNER..=PARTNER)) + &other.set_up().await;
-            own.endpoint(REMOTE, Variant::External(External { url: other_url }))
+            own.callers
+                .create_endpoint(REMOTE, Variant::External(External { url: other_url }))
                 .await;
             // It also allows callbacks to the first cluster.
             let url = mainstay_sim_node::http_origin(&(1..=callers.machines())) + &own_path;
             other
-                .endpoint(REMOTE, Variant::External(External { url }))
+                .callers
+                .create_endpoint(REMOTE, Variant::External(External { url }))
                 .await;
         }
         let sides: Vec<&Side> = [&own].into_iter().chain(&other).collect();
@@ -253,54 +252,15 @@ impl Side {
     async fn set_up(&self) -> String {
         self.callers.register().await;
         self.handlers.register().await;
-        self.endpoint(
-            LOCAL,
-            Variant::Worker(Worker {
-                namespace: HANDLERS.into(),
-                task_queue: TASK_QUEUE.into(),
-            }),
-        )
-        .await
-    }
-
-    async fn endpoint(&self, name: &str, target: Variant) -> String {
-        coverage::met("create-nexus-endpoint");
-        let spec = EndpointSpec {
-            name: name.into(),
-            description: None,
-            target: Some(EndpointTarget {
-                variant: Some(target),
-            }),
-        };
-        let mut failures = 0;
-        loop {
-            match retry!(
-                self.callers,
-                operator.create_nexus_endpoint,
-                CreateNexusEndpointRequest {
-                    spec: Some(spec.clone())
-                }
-            ) {
-                // Until the upgrade is finalized.
-                Err(status) if status.message().contains("feature level") => {
-                    back_off(&mut failures).await
-                }
-                // An earlier try may have made it.
-                Err(status) if status.code() != Code::AlreadyExists => {
-                    self.callers.refused("create_nexus_endpoint", &status)
-                }
-                _ => break,
-            }
-        }
-        let request = ListNexusEndpointsRequest {
-            name: name.into(),
-            ..Default::default()
-        };
-        succeed!(self.callers, operator.list_nexus_endpoints, request)
-            .endpoints
-            .pop()
-            .expect("it was made")
-            .url_prefix
+        self.callers
+            .create_endpoint(
+                LOCAL,
+                Variant::Worker(Worker {
+                    namespace: HANDLERS.into(),
+                    task_queue: TASK_QUEUE.into(),
+                }),
+            )
+            .await
     }
 
     async fn call(&self, number: usize, caller: &Caller) {

@@ -24,14 +24,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// How an operation has ended.
 #[derive(Debug, PartialEq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Completed(String),
     Failed(String),
     Canceled,
     TimedOut,
 }
 
-pub(super) fn text(payload: Option<&Payload>) -> String {
+pub(crate) fn text(payload: Option<&Payload>) -> String {
     payload
         .map(|payload| String::from_utf8_lossy(&payload.data).into_owned())
         .unwrap_or_default()
@@ -47,7 +47,7 @@ pub(super) fn result_of(behaviour: Behaviour, label: &str) -> String {
 }
 
 /// The Scheduled event of the operation that an event ends, and how.
-pub(super) fn ended(event: &HistoryEvent) -> Option<(i64, Outcome)> {
+pub(crate) fn ended(event: &HistoryEvent) -> Option<(i64, Outcome)> {
     let cause = |failure: &Option<Failure>| {
         failure
             .clone()
