@@ -44,7 +44,6 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) =
             self.namespace_of_token(&request.namespace, &sealed, Kind::QueryTask)?;
-        request.namespace = namespace.name.clone();
         if self
             .blobs(&namespace)
             .is_too_large(request.query_result.as_ref())

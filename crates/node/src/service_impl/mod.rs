@@ -249,10 +249,12 @@ impl<R: Runtime> Service for Node<R> {
 
     async fn answer_query(
         &self,
-        _: Namespace,
+        namespace: Namespace,
         token: TaskToken,
-        request: api::RespondQueryTaskCompletedRequest,
+        mut request: api::RespondQueryTaskCompletedRequest,
     ) -> Result<(), Error> {
+        // A worker may leave it out, and the leader compares it with the query's.
+        request.namespace.clone_from(&namespace.name);
         leader_calls::at_leader(self, AnswerQuery { token, request }, Duration::ZERO).await
     }
 
