@@ -360,6 +360,7 @@ fn disturb_splits(shape: &mut Shape, prng: &mut Prng, span: Duration) {
             WrongRow::InLeader,
             WrongRow::InLeader,
             WrongRow::InFollower,
+            WrongRow::InFollowerOfLostLeader,
             WrongRow::Untracked,
         ];
         shape.wrong_row = Some(pick(prng, &wrong_rows));
