@@ -84,6 +84,11 @@ fn nodes_may_be_restarted_one_after_the_other() {
 }
 
 #[test]
+fn keys_hold_and_teams_stay_apart() {
+    all_pass(Scenario::Access, 1..=4);
+}
+
+#[test]
 fn a_backup_is_one_moment_of_the_cluster() {
     all_pass(Scenario::Backup, 1..=4);
 }
