@@ -21,6 +21,7 @@ use mainstay_runtime::Runtime;
 use crate::group::Inner;
 use crate::peer::RAFT_SERVICE;
 use crate::state::install;
+use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::INSTALL_WITHIN;
 use crate::wire::rpc::{self, Method};
 use crate::{Group, Machine};
@@ -53,10 +54,19 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Puts the replica here in quarantine: it serves nothing until it is rebuilt from the leader's. If it leads, it
     /// hands over first. Answers false if the group has no other member, since then nothing can be rebuilt.
     pub fn quarantine(&self, reason: &str) -> bool {
+        self.begin_quarantine(|quarantine| quarantine.begin(reason))
+    }
+
+    /// The same for a replica that differs from that of `sound_node`. If it leads, it hands over to that node.
+    pub fn quarantine_as_diverged(&self, reason: &str, sound_node: u64) -> bool {
+        self.begin_quarantine(|quarantine| quarantine.begin_for_divergence(reason, sound_node))
+    }
+
+    fn begin_quarantine(&self, begin: impl FnOnce(&Quarantine)) -> bool {
         if self.0.peers.is_none() || self.is_single_node() {
             return false;
         }
-        self.0.quarantine.begin(reason);
+        begin(&self.0.quarantine);
         self.0.changes.notify();
         true
     }
@@ -73,7 +83,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
     /// Hands leadership to the first voter that takes it.
     async fn hand_over(&self) {
-        for voter in self.members().voters {
+        // Replicas are rebuilt from the leader. If most of them have the same mistake, they could otherwise hand the group
+        // around and copy that mistake from each other for ever.
+        let sound_node = self.0.quarantine.sound_node();
+        let mut voters: Vec<u64> = self.members().voters.into_iter().collect();
+        voters.sort_by_key(|voter| Some(*voter) != sound_node);
+
+        for voter in voters {
             if voter != self.0.node && self.transfer_leader(voter).await.is_ok() {
                 return;
             }

@@ -40,6 +40,8 @@ pub(crate) struct Quarantine {
 struct State {
     reason: Option<String>,
     dormant: bool,
+    /// A node whose replica is known to be right where this one is wrong.
+    sound_node: Option<u64>,
 }
 
 impl Quarantine {
@@ -62,6 +64,18 @@ impl Quarantine {
             self.active.store(true, Ordering::Release);
             self.begun.notify_one();
         }
+    }
+
+    /// Puts the replica in quarantine because it differs from that of `sound_node`, which is right.
+    pub fn begin_for_divergence(&self, reason: &str, sound_node: u64) {
+        // First, so that the rebuild task finds it when it wakes.
+        self.lock().sound_node = Some(sound_node);
+        self.begin(reason);
+    }
+
+    /// The node that is known to have a sound replica, if this one has diverged.
+    pub fn sound_node(&self) -> Option<u64> {
+        self.lock().sound_node
     }
 
     /// The replica has a sound state again.
@@ -104,6 +118,7 @@ impl Quarantine {
         *state = State {
             reason: Some(NO_MEMBER.to_owned()),
             dormant: true,
+            sound_node: None,
         };
         self.active.store(true, Ordering::Release);
     }
@@ -115,6 +130,7 @@ impl Quarantine {
             *state = State {
                 reason: Some(ROWS_DELETED.to_owned()),
                 dormant: false,
+                sound_node: None,
             };
             self.begun.notify_one();
         }

@@ -102,7 +102,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
                 let reason = format!(
                     "{condition}{index} differ: that entry failed here, and node {other} applied it"
                 );
-                return Ok(groups::quarantine(node, group, &reason));
+                return Ok(consensus.quarantine_as_diverged(&reason, other));
             }
             None => {}
         }
