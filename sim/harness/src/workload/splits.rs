@@ -26,11 +26,14 @@ impl Performer {
         {
             Ok(answer) => {
                 trace::event(format!("shard {shard} is to be split: {:?}", answer.split));
-                self.ledger
-                    .promises()
-                    .splits
-                    .extend(answer.split.as_ref().map(|split| split.target));
-                if let Some((writers, split)) = writers.zip(answer.split) {
+                let Some(split) = answer.split else {
+                    return true;
+                };
+
+                // Two calls at the same moment may both get this split. Their writers would signal the same workflows, and
+                // take each other's signals for duplicates.
+                let is_first_answer = self.ledger.promises().splits.insert(split.target);
+                if is_first_answer && let Some(writers) = writers {
                     writers.write_during(&split).await;
                 }
                 true
