@@ -253,6 +253,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &namespace.name,
             Budget::default(),
         );
+        let about = self.about(&response_in(&namespace.name));
+        let mut audit = self.begin_audit(&COMPLETION_POLICY, &origin, &about);
         let signed = self.with_principal(&COMPLETION_POLICY, &origin);
         let service = &signed.as_ref().unwrap_or(self).service;
         let completed = service
@@ -260,14 +262,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
             .map_err(Refusal::from);
         measured.end(&completed);
-
-        let about = self.about(&response_in(&namespace.name));
-        self.audit(
-            &COMPLETION_POLICY,
-            &origin,
-            &about,
-            completed.as_ref().err(),
-        );
+        audit.finish(completed.as_ref().err());
         completed.map_err(handler_error_of)
     }
 
