@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use mainstay_api::admin::{
     GetClusterStatusResponse, GroupStatus, NodeStatus, ShardSlots, WhoAmIResponse,
 };
-use mainstay_api::record::{KeyRecord, ShardReplicas, SplitRecord};
+use mainstay_api::record::{EndedGrant, KeyRecord, ShardReplicas, SplitRecord};
 use mainstay_api::temporal::workflowservice::v1::CountWorkflowExecutionsResponse;
 use mainstay_api::temporal::workflowservice::v1::count_workflow_executions_response::AggregationGroup;
 use mainstay_ops::registry::METRICS;
@@ -202,7 +202,14 @@ fn keys_of_json_stay() {
         ),
         (
             "auth key create|list|rotate|revoke -o json",
-            auth::keys::json(&KeyRecord::default(), Some("")).to_string(),
+            auth::keys::json(
+                &KeyRecord {
+                    ended_grants: vec![EndedGrant::default()],
+                    ..KeyRecord::default()
+                },
+                Some(""),
+            )
+            .to_string(),
         ),
         (
             "auth whoami -o json",

@@ -375,7 +375,6 @@ pub fn json(key: &KeyRecord, text: Option<&str>) -> Value {
         "id": key.id,
         "name": key.name,
         "grants": key.grants,
-        "ended_grants": ended_grants,
         "created": time(key.created_ns),
         "created_by": key.created_by,
         "expires": time(key.expires_ns),
@@ -385,6 +384,10 @@ pub fn json(key: &KeyRecord, text: Option<&str>) -> Value {
         "calls_per_second": key.calls_per_second,
         "older_secret_until": older_until(key).and_then(time),
     });
+    // Without it, a key is listed exactly as earlier releases listed it.
+    if !ended_grants.is_empty() {
+        all["ended_grants"] = ended_grants.into();
+    }
     if let Some(text) = text {
         all["key"] = text.into();
     }
