@@ -21,7 +21,6 @@ use mainstay_runtime::Runtime;
 use crate::group::Inner;
 use crate::peer::RAFT_SERVICE;
 use crate::state::install;
-use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::INSTALL_WITHIN;
 use crate::wire::rpc::{self, Method};
 use crate::{Group, Machine};
@@ -54,19 +53,19 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Puts the replica here in quarantine: it serves nothing until it is rebuilt from the leader's. If it leads, it
     /// hands over first. Answers false if the group has no other member, since then nothing can be rebuilt.
     pub fn quarantine(&self, reason: &str) -> bool {
-        self.begin_quarantine(|quarantine| quarantine.begin(reason))
+        self.begin_quarantine(reason, None)
     }
 
     /// The same for a replica that differs from that of `sound_node`. If it leads, it hands over to that node.
     pub fn quarantine_as_diverged(&self, reason: &str, sound_node: u64) -> bool {
-        self.begin_quarantine(|quarantine| quarantine.begin_for_divergence(reason, sound_node))
+        self.begin_quarantine(reason, Some(sound_node))
     }
 
-    fn begin_quarantine(&self, begin: impl FnOnce(&Quarantine)) -> bool {
+    fn begin_quarantine(&self, reason: &str, sound_node: Option<u64>) -> bool {
         if self.0.peers.is_none() || self.is_single_node() {
             return false;
         }
-        begin(&self.0.quarantine);
+        self.0.quarantine.begin_with(reason, sound_node);
         self.0.changes.notify();
         true
     }

@@ -58,19 +58,18 @@ impl Quarantine {
 
     /// Puts the replica in quarantine. The first reason stays.
     pub fn begin(&self, reason: &str) {
+        self.begin_with(reason, None);
+    }
+
+    /// The same, with the node whose replica is right where this one is wrong, if that is known.
+    pub fn begin_with(&self, reason: &str, sound_node: Option<u64>) {
         let mut state = self.lock();
+        state.sound_node = sound_node.or(state.sound_node);
         if state.reason.is_none() {
             state.reason = Some(reason.to_owned());
             self.active.store(true, Ordering::Release);
             self.begun.notify_one();
         }
-    }
-
-    /// Puts the replica in quarantine because it differs from that of `sound_node`, which is right.
-    pub fn begin_for_divergence(&self, reason: &str, sound_node: u64) {
-        // First, so that the rebuild task finds it when it wakes.
-        self.lock().sound_node = Some(sound_node);
-        self.begin(reason);
     }
 
     /// The node that is known to have a sound replica, if this one has diverged.
