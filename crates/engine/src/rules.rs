@@ -211,6 +211,12 @@ pub fn nexus_header(
     }
 }
 
+/// Why a namespace cannot call an endpoint that does not list it among its callers.
+#[must_use]
+pub fn forbidden_caller(namespace: &str, endpoint: &str) -> String {
+    format!("caller namespace {namespace:?} unauthorized for {endpoint:?}")
+}
+
 /// Whether only a server may set this header of a Nexus request. The name must be in lower case.
 #[must_use]
 pub fn is_reserved_nexus_header(name: &str) -> bool {

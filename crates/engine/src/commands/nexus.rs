@@ -95,10 +95,7 @@ fn endpoint_id(c: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
         .find(|endpoint| endpoint.name == name)
     {
         Some(endpoint) if endpoint.is_allowed => Ok(endpoint.id.clone()),
-        Some(_) => Err(bad(format!(
-            "caller namespace {:?} unauthorized for {name:?}",
-            c.tx.namespace()?.name
-        ))),
+        Some(_) => Err(bad(rules::forbidden_caller(&c.tx.namespace()?.name, name))),
         None => Err(bad(format!("endpoint {name:?} not found"))),
     }
 }

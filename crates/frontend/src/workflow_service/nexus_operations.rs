@@ -10,7 +10,7 @@ use mainstay_api::temporal::workflowservice::v1::describe_nexus_operation_execut
 use mainstay_api::temporal::workflowservice::v1::poll_nexus_operation_execution_response::Outcome as Polled;
 use mainstay_api::temporal::workflowservice::v1::*;
 use mainstay_base::{EntityKind, features};
-use mainstay_engine::{Error, outbound, standalone};
+use mainstay_engine::{Error, outbound, rules, standalone};
 use mainstay_nexus::endpoints;
 use mainstay_node::service::{Namespace, Service};
 use mainstay_runtime::Runtime;
@@ -47,9 +47,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::request_id::<R>(&mut request.request_id)?;
         let endpoint = self.endpoint_named(&request.endpoint).await?;
         if !endpoints::allows(&endpoint, &namespace.id) {
-            return Err(Refusal::PermissionDenied(format!(
-                "caller namespace {:?} unauthorized for {:?}",
-                namespace.name, endpoint.name
+            return Err(Refusal::PermissionDenied(rules::forbidden_caller(
+                &namespace.name,
+                &endpoint.name,
             )));
         }
         let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);

@@ -11,7 +11,7 @@ use mainstay_api::log::{
 use mainstay_api::record::NexusEndpointRecord;
 use mainstay_api::temporal::command::v1::{self as commands, command::Attributes};
 use mainstay_base::{RunId, features, sometimes};
-use mainstay_engine::Error;
+use mainstay_engine::{Error, rules};
 use mainstay_nexus::endpoints::allows;
 use mainstay_nexus::system;
 use mainstay_runtime::Runtime;
@@ -110,10 +110,7 @@ pub(crate) fn audit_forbidden<R: Runtime>(node: &Node<R>, token: &TaskToken, fac
             workflow_id: &token.workflow_id,
             run_id: &token.run_id,
             subject: &endpoint.name,
-            reason: &format!(
-                "caller namespace {namespace:?} unauthorized for {:?}",
-                endpoint.name
-            ),
+            reason: &rules::forbidden_caller(namespace, &endpoint.name),
             ..Denial::default()
         });
     }

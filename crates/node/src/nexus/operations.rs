@@ -101,10 +101,7 @@ async fn target_of<R: Runtime>(
         ))));
     };
     if !is_usable(&endpoint) {
-        let text = format!(
-            "caller namespace {:?} unauthorized for {:?}",
-            caller.name, endpoint.name
-        );
+        let text = rules::forbidden_caller(&caller.name, &endpoint.name);
         owner.audit_denial(node, method, &endpoint.name, &text);
         return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
     }
