@@ -116,6 +116,10 @@ pub struct Shape {
     pub script: Option<Script>,
     /// A deliberate bug.
     pub mutant: Option<Mutant>,
+    /// Those whose steps and checks join the usual work.
+    pub focuses: Vec<Focus>,
+    /// Set if this focus plays the run by itself, in place of the usual work.
+    pub sole_focus: Option<Focus>,
 }
 
 /// One node with nothing to do. A stored shape has this for each field that is newer than it.
@@ -167,8 +171,43 @@ impl Default for Shape {
             conformance_part: None,
             script: None,
             mutant: None,
+            focuses: Vec::new(),
+            sole_focus: None,
         }
     }
+}
+
+/// A mechanism or a kind of mistake at which a run is aimed. It needs a state that random faults rarely build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Focus {
+    /// A node starts from an old copy of its directory while another one is behind.
+    CommitFloor,
+    /// Replicas whose rows or logs differ.
+    Divergence,
+    /// Replicas that are quarantined and rebuilt.
+    Quarantine,
+    /// Entries that fail in apply, and the verdicts on them.
+    Discards,
+    /// Messages between shards that are repeated and come late.
+    LowWaterMarks,
+    /// A shard that is split amid writes.
+    Splits,
+    /// Shards that a quorum loss has left at different points.
+    Reconcile,
+    /// A primary that is fenced while its standby is promoted.
+    Fence,
+    /// Nodes whose clocks disagree.
+    ClockCheck,
+    /// Changes that move a due time, whose effect is then awaited.
+    DueTimes,
+    /// Refusals with their accepted twins, and booleans of requests sent both ways.
+    Guards,
+    /// Metadata that is deleted and made again while a node is away.
+    StaleCaches,
+    /// Calm runs in which a policy must make a decision.
+    DueDecisions,
+    /// Work that reaches limits in bytes.
+    ByteLimits,
 }
 
 /// A row that no entry wrote, in the slots that a split moves.

@@ -169,6 +169,35 @@ pub enum Invariant {
     SplitsHaveCauses,
     /// A calm cluster does no more work than was recorded.
     CostsStayWithinBudget,
+
+    /// A replica that has forgotten a commit helps to elect no leader that lacks it, if a node that it reaches knows of it.
+    CommitFloorHolds,
+    /// A replica whose rows or log differ from those of the majority is found, and no other one is blamed.
+    DivergenceIsFound,
+    /// A quarantined replica serves nothing and copies its rows to no other, until it is rebuilt from a sound one.
+    QuarantineHolds,
+    /// All replicas end with the same verdict on an entry that failed, and its caller is told that one.
+    VerdictsAgree,
+    /// A low-water mark passes only messages that their sender has settled, and passes all of those in the end.
+    LowWaterMarksAreExact,
+    /// A split moves exactly the rows of its slots, and one shard at most accepts writes for a slot at any time.
+    SplitsKeepRows,
+    /// After a quorum loss the shards fit each other, and have all that the surviving node knew to be committed.
+    ShardsAreReconciled,
+    /// A primary commits no change of a workflow behind its fence or after the end of its lease.
+    FenceHolds,
+    /// A wrong clock that a majority contradicts dates no entry, and keeps no node with a right clock from serving.
+    WrongClocksAreOutvoted,
+    /// After a change of a due time, its effect comes at the new time without any further call, and not at the old one.
+    ChangesTakeEffect,
+    /// A guard refuses exactly what it must, and each boolean of a request decides what it says.
+    GuardsAreExact,
+    /// A node that was away has in its caches exactly the metadata of its rows.
+    MetadataCachesAreFresh,
+    /// In a calm cluster, a policy makes each decision that is due.
+    DueDecisionsAreMade,
+    /// Work that reaches a limit in bytes is split, paged or refused, and nothing of it is lost.
+    ByteLimitsHold,
 }
 
 impl Invariant {

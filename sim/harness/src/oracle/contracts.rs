@@ -23,7 +23,11 @@ struct Facts {
     delivered: BTreeSet<(u16, u64)>,
     /// Kept for [`check`], since a node would take a panic in apply for a bug of the engine.
     breach: Option<String>,
+    listeners: Vec<Listener>,
 }
+
+/// Is told each fact with the number of its node. It runs inside production code, so it must not panic.
+type Listener = Box<dyn FnMut(usize, Fact<'_>)>;
 
 thread_local! {
     static FACTS: RefCell<Facts> = RefCell::default();
@@ -41,6 +45,9 @@ pub fn begin(machines: Vec<NodeId>) {
                 return;
             };
             delays::charge_apply(node, &fact);
+            for listener in &mut facts.listeners {
+                listener(node, fact);
+            }
             if !facts.admits(node, fact) {
                 facts.breach.get_or_insert_with(|| {
                     format!("at {:?} node {node} is wrong: {fact:?}", trace::now())
@@ -48,6 +55,11 @@ pub fn begin(machines: Vec<NodeId>) {
             }
         })
     }));
+}
+
+/// Tells another oracle the facts of the watched nodes from now on. The listener must not call into this module.
+pub fn listen(listener: impl FnMut(usize, Fact<'_>) + 'static) {
+    FACTS.with_borrow_mut(|facts| facts.listeners.push(Box::new(listener)));
 }
 
 impl Facts {

@@ -2,6 +2,7 @@
 
 pub mod byte_bounds;
 mod divergence;
+mod focus;
 mod partial_outage;
 mod probing;
 mod recorded_log;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, join, join_all, join3, select};
+use futures_util::future::{Either, join, join_all, join4, select};
 use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
@@ -174,7 +175,10 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
         conventions::encrypt();
         observations::begin()
     });
-    let report = cluster(&shape, kept).await;
+    let report = match shape.sole_focus {
+        Some(sole_focus) => focus::alone(sole_focus, &shape).await,
+        None => cluster(&shape, kept).await,
+    };
     oracle::contracts::check();
     oracle::memory::check_needed_no_correction();
     wrong_rows::check_no_other(&shape);
@@ -196,7 +200,16 @@ async fn judge(shape: Shape, kept: Kept) -> Report {
     }
 }
 
-async fn cluster(shape: &Shape, kept: Kept) -> Report {
+/// A cluster that has just been booted.
+struct Booted {
+    world: World,
+    ledger: Arc<Ledger>,
+    /// The faults of the shape that last for the whole run.
+    _lasting_faults: [Option<recent::Disturbance>; 3],
+}
+
+/// Boots the machines of a shape, with the oracles that watch a run from its beginning.
+fn boot(shape: &Shape) -> Booted {
     trace::event(format!(
         "{} operations, {} faults, {} shards",
         shape.operations.len(),
@@ -206,19 +219,38 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
     access::forget();
     balancer::forget();
     byte_bounds::begin();
+
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = oracle::never_early::TOLERANCE + shape.trusted_jump();
     ledger.promises().clock_behind = shape.behind();
+
     recent::watch();
     if shape.delays.is_some() {
         delays::watch_elections();
     }
-    let _damage = shape.beyond.then(|| recent::begin("damage"));
-    let _slow_disks = shape.disks.is_some().then(|| recent::begin("slow-disk"));
-    let _loss = (shape.loss > 0).then(|| recent::begin("loss"));
+    let lasting_faults = [
+        shape.beyond.then(|| recent::begin("damage")),
+        shape.disks.is_some().then(|| recent::begin("slow-disk")),
+        (shape.loss > 0).then(|| recent::begin("loss")),
+    ];
 
     let world = World::boot(shape, &ledger);
     oracle::contracts::begin(world.nodes.iter().map(|node| node.handle.id()).collect());
+
+    Booted {
+        world,
+        ledger,
+        _lasting_faults: lasting_faults,
+    }
+}
+
+async fn cluster(shape: &Shape, kept: Kept) -> Report {
+    let Booted {
+        world,
+        ledger,
+        _lasting_faults,
+    } = boot(shape);
+
     if let Some(part) = shape.conformance_part {
         conformance::play(&world, &ledger, shape, part).await;
         return Report {
@@ -317,10 +349,11 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         .filter(|tenant| tenant.has_partner())
         .map(|tenant| partner::run(tenant.at));
     let mistakes = shape.outbox_mistakes.map(|it| it.order(&world.nodes));
-    let breaking = join3(
+    let breaking = join4(
         join_all(shape.faults.iter().map(|fault| fault.strike(world))),
         join_all(partners),
         join_all(mistakes),
+        focus::during_faults(shape, world, &ledger),
     );
     let breaking = async {
         if shape.access {
@@ -482,6 +515,7 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         divergence::check(shape, world).await;
         wrong_rows::check_split(shape, world).await;
         world.restart_workers();
+        focus::after_recovery(shape, world).await;
     }
     // What was shown is still there after another power loss.
     drop(recent::begin("crash"));

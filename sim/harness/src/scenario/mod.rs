@@ -8,10 +8,12 @@ pub mod baseline;
 mod cluster;
 pub(crate) mod conformance;
 mod engine_bug;
+mod focus;
 pub(crate) mod kept_tokens;
 pub mod lost_majority;
 mod members;
 mod old_level;
+mod one_tenant;
 mod single_node;
 pub(crate) mod standby;
 mod standby_lease;
@@ -80,6 +82,36 @@ pub enum Scenario {
     EngineBug,
     /// As `faults`, on three or five nodes, of which one starts again with its clock a day ahead or behind.
     WrongClock,
+    /// One tenant in an otherwise idle cluster. The seed chooses it.
+    OneTenant,
+    /// A node starts from an old copy of its directory while another one is behind.
+    CommitFloor,
+    /// Replicas whose rows or logs differ.
+    Divergence,
+    /// Replicas that are quarantined and rebuilt.
+    Quarantine,
+    /// Entries that fail in apply, and the verdicts on them.
+    Discards,
+    /// Messages between shards that are repeated and come late.
+    LowWaterMarks,
+    /// A shard that is split amid writes.
+    Splits,
+    /// Shards that a quorum loss has left at different points.
+    Reconcile,
+    /// A primary that is fenced while its standby is promoted.
+    Fence,
+    /// Nodes whose clocks disagree.
+    ClockCheck,
+    /// Changes that move a due time, whose effect is then awaited.
+    DueTimes,
+    /// Refusals with their accepted twins, and booleans of requests sent both ways.
+    Guards,
+    /// Metadata that is deleted and made again while a node is away.
+    StaleCaches,
+    /// Calm runs in which a policy must make a decision.
+    DueDecisions,
+    /// Work that reaches limits in bytes.
+    ByteLimits,
 }
 
 impl Shape {
@@ -111,6 +143,21 @@ impl Shape {
             Scenario::Versions => versions::draw_shape,
             Scenario::EngineBug => engine_bug::draw_shape,
             Scenario::WrongClock => wrong_clock::draw_shape,
+            Scenario::OneTenant => one_tenant::draw_shape,
+            Scenario::CommitFloor => focus::commit_floor::draw_shape,
+            Scenario::Divergence => focus::divergence::draw_shape,
+            Scenario::Quarantine => focus::quarantine::draw_shape,
+            Scenario::Discards => focus::discards::draw_shape,
+            Scenario::LowWaterMarks => focus::low_water_marks::draw_shape,
+            Scenario::Splits => focus::splits::draw_shape,
+            Scenario::Reconcile => focus::reconcile::draw_shape,
+            Scenario::Fence => focus::fence::draw_shape,
+            Scenario::ClockCheck => focus::clock_check::draw_shape,
+            Scenario::DueTimes => focus::due_times::draw_shape,
+            Scenario::Guards => focus::guards::draw_shape,
+            Scenario::StaleCaches => focus::stale_caches::draw_shape,
+            Scenario::DueDecisions => focus::due_decisions::draw_shape,
+            Scenario::ByteLimits => focus::byte_limits::draw_shape,
         };
         draw(&mut Prng::new(u128::from(seed)), seed)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mainstay_base::{Prng, features, mark};
 use mainstay_sim_runtime::Crash;
 
-use super::{access, archive, engine_bug, lost_majority, members, upgrade, wrong_clock};
+use super::{access, archive, engine_bug, focus, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::outbox_mistakes::{Fate, OutboxMistakes};
 use crate::fault::{Blow, Fault, Kind, Moment, delays};
 use crate::shape::{Autoscaling, Shape, WrongRow};
@@ -229,6 +229,7 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         &mut Prng::new(u128::from(seed) << 64 | 23),
         span,
     );
+    focus::join_swarm(&mut shape, span);
     if shape.faults.iter().any(|fault| fault.kind.fills_disk()) {
         // The simulated reserve is a megabyte, where a real one holds a second of the largest commands.
         shape.tenants.retain(|tenant| !tenant.writes_megabytes());

@@ -1,0 +1,92 @@
+//! The steps and checks of each [`Focus`]. `scenario/focus` draws the shapes that have one.
+
+mod byte_limits;
+mod clock_check;
+mod commit_floor;
+mod discards;
+mod divergence;
+mod due_decisions;
+mod due_times;
+mod fence;
+mod guards;
+mod low_water_marks;
+mod quarantine;
+mod reconcile;
+mod splits;
+mod stale_caches;
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+
+use super::Report;
+use crate::ledger::Ledger;
+use crate::shape::{Focus, Shape};
+use crate::world::World;
+
+/// Plays a whole run, from the boot to the last check. Without the usual work and its oracles a run is short, so that a
+/// mutant meets many of them.
+pub(super) async fn alone(focus: Focus, shape: &Shape) -> Report {
+    let playing = match focus {
+        Focus::CommitFloor => commit_floor::alone(shape).boxed_local(),
+        Focus::Divergence => divergence::alone(shape).boxed_local(),
+        Focus::Quarantine => quarantine::alone(shape).boxed_local(),
+        Focus::Discards => discards::alone(shape).boxed_local(),
+        Focus::LowWaterMarks => low_water_marks::alone(shape).boxed_local(),
+        Focus::Splits => splits::alone(shape).boxed_local(),
+        Focus::Reconcile => reconcile::alone(shape).boxed_local(),
+        Focus::Fence => fence::alone(shape).boxed_local(),
+        Focus::ClockCheck => clock_check::alone(shape).boxed_local(),
+        Focus::DueTimes => due_times::alone(shape).boxed_local(),
+        Focus::Guards => guards::alone(shape).boxed_local(),
+        Focus::StaleCaches => stale_caches::alone(shape).boxed_local(),
+        Focus::DueDecisions => due_decisions::alone(shape).boxed_local(),
+        Focus::ByteLimits => byte_limits::alone(shape).boxed_local(),
+    };
+    playing.await
+}
+
+/// Takes the steps of a shape's focuses beside its faults. The run counts as healed only when they have ended.
+pub(super) async fn during_faults(shape: &Shape, world: &World, ledger: &Arc<Ledger>) {
+    let steps = shape.focuses.iter().map(|focus| match focus {
+        Focus::CommitFloor => commit_floor::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Divergence => divergence::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Quarantine => quarantine::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Discards => discards::during_faults(shape, world, ledger).boxed_local(),
+        Focus::LowWaterMarks => low_water_marks::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Splits => splits::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Reconcile => reconcile::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Fence => fence::during_faults(shape, world, ledger).boxed_local(),
+        Focus::ClockCheck => clock_check::during_faults(shape, world, ledger).boxed_local(),
+        Focus::DueTimes => due_times::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Guards => guards::during_faults(shape, world, ledger).boxed_local(),
+        Focus::StaleCaches => stale_caches::during_faults(shape, world, ledger).boxed_local(),
+        Focus::DueDecisions => due_decisions::during_faults(shape, world, ledger).boxed_local(),
+        Focus::ByteLimits => byte_limits::during_faults(shape, world, ledger).boxed_local(),
+    });
+    join_all(steps).await;
+}
+
+/// Plays the focuses in the recovered cluster, one after the other. The histories of the usual work must stay as they are.
+pub(super) async fn after_recovery(shape: &Shape, world: &World) {
+    for focus in &shape.focuses {
+        let playing = match focus {
+            Focus::CommitFloor => commit_floor::after_recovery(shape, world).boxed_local(),
+            Focus::Divergence => divergence::after_recovery(shape, world).boxed_local(),
+            Focus::Quarantine => quarantine::after_recovery(shape, world).boxed_local(),
+            Focus::Discards => discards::after_recovery(shape, world).boxed_local(),
+            Focus::LowWaterMarks => low_water_marks::after_recovery(shape, world).boxed_local(),
+            Focus::Splits => splits::after_recovery(shape, world).boxed_local(),
+            Focus::Reconcile => reconcile::after_recovery(shape, world).boxed_local(),
+            Focus::Fence => fence::after_recovery(shape, world).boxed_local(),
+            Focus::ClockCheck => clock_check::after_recovery(shape, world).boxed_local(),
+            Focus::DueTimes => due_times::after_recovery(shape, world).boxed_local(),
+            Focus::Guards => guards::after_recovery(shape, world).boxed_local(),
+            Focus::StaleCaches => stale_caches::after_recovery(shape, world).boxed_local(),
+            Focus::DueDecisions => due_decisions::after_recovery(shape, world).boxed_local(),
+            Focus::ByteLimits => byte_limits::after_recovery(shape, world).boxed_local(),
+        };
+        playing.await;
+    }
+}
