@@ -42,17 +42,29 @@ impl Shard {
         Ok(ChangeTracker(self))
     }
 
-    /// Writes under the tracker's lock, so that whoever takes a key reads its new value.
+    /// Tracks the keys of a batch and writes it. Readers of these keys must call [`Self::await_write`] first.
     pub(crate) fn write_tracked(&self, batch: StateBatch) -> Result<(), StorageError> {
+        let _write_lock = lock(&self.write_lock);
+        self.track(&batch);
+        self.write_digested(batch)
+    }
+
+    /// Blocks until the write that is under way has ended. Its keys may have been taken already, or it may have begun before
+    /// the tracker did. In both cases the old values would be copied, and nothing would correct them.
+    pub(crate) fn await_write(&self) {
+        drop(lock(&self.write_lock));
+    }
+
+    /// Async tasks take the lock of the keys, so it is not held during the write, which may hang.
+    fn track(&self, batch: &StateBatch) {
         let mut changed = lock(&self.changed);
         if changed
             .as_mut()
-            .is_some_and(|changed| !changed.add(&batch, self.keys.number().len()))
+            .is_some_and(|changed| !changed.add(batch, self.keys.number().len()))
         {
             sometimes!("split: too many changed keys");
             *changed = None;
         }
-        self.write_digested(batch)
     }
 }
 

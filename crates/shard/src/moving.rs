@@ -126,6 +126,7 @@ pub struct Differences {
 
 impl Shard {
     /// Compares the rows of some slots with those of the shard that takes them over, behind a position (at first an empty one).
+    /// Blocks.
     ///
     /// # Errors
     /// If a store fails or holds bytes that do not decode.
@@ -135,6 +136,8 @@ impl Shard {
         slots: (u32, u32),
         position: &[u8],
     ) -> Result<Differences, StorageError> {
+        self.await_write();
+
         let slots = Slots::of(slots.0, slots.1)?;
         let mut found = Differences::default();
         let (mut looked_at, mut bytes) = (0, 0);
@@ -190,7 +193,7 @@ impl Shard {
         Ok(found)
     }
 
-    /// Takes the first of some changed keys, and returns what makes the target like the source in them.
+    /// Takes the first of some changed keys, and returns what makes the target like the source in them. Blocks.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -199,6 +202,8 @@ impl Shard {
         slots: (u32, u32),
         keys: &mut BTreeSet<Vec<u8>>,
     ) -> Result<Vec<ImportedRow>, StorageError> {
+        self.await_write();
+
         let slots = Slots::of(slots.0, slots.1)?;
         let (sections, mut rows, mut bytes) = (slots.sections(), Vec::new(), 0);
         while bytes < BYTES_MAX.get()

@@ -159,8 +159,8 @@ impl Shard {
     }
 
     /// Writes a batch that has each key once. The digest changes first, so a caller that sees the rows gets their digest.
+    /// The caller holds the write lock.
     pub(crate) fn write_digested(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let _write_lock = lock(&self.write_lock);
         let current = lock(&self.slot_digests).current();
         let Some((ticket, rows)) = current else {
             return self.store().write(batch);

@@ -1,5 +1,7 @@
-//! Tasks ask for the digest of a split's slots on the threads that all tasks share. A write that hangs must not block them.
+//! Tasks ask for the digest and the changed keys of a split's slots on the threads that all tasks share. A write that hangs
+//! must not block them. It must block the threads that copy rows, which would miss it otherwise.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -15,6 +17,8 @@ use mainstay_storage::{
 const SLOTS: (u32, u32) = (0, 256);
 /// Only a call that is blocked takes so long.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// A call that is not blocked mostly ends within this time.
+const MOMENT: Duration = Duration::from_millis(200);
 
 /// A store whose writes tell that they have begun, and hang until the sender of `released` is dropped.
 struct HangingStore {
@@ -72,8 +76,8 @@ fn generation(session: u64) -> DigestGeneration {
     }
 }
 
-#[test]
-fn digest_is_read_ended_and_begun_while_a_write_hangs() {
+/// A shard on a [`HangingStore`], the receiver that is told of its writes, and the sender that releases them.
+fn hanging_shard() -> (Shard, Receiver<()>, Sender<()>) {
     let (begun, has_begun) = mpsc::channel();
     let (release, released) = mpsc::channel();
     let store = HangingStore {
@@ -81,7 +85,12 @@ fn digest_is_read_ended_and_begun_while_a_write_hangs() {
         begun,
         released: Mutex::new(released),
     };
-    let shard = Shard::new(1, Arc::new(store));
+    (Shard::new(1, Arc::new(store)), has_begun, release)
+}
+
+#[test]
+fn digest_is_read_ended_and_begun_while_a_write_hangs() {
+    let (shard, has_begun, release) = hanging_shard();
     let begin = |session| {
         let ticket = shard.begin_slot_digest(SLOTS, generation(session));
         ticket.expect("they are slots").expect("it is new")
@@ -107,4 +116,56 @@ fn digest_is_read_ended_and_begun_while_a_write_hangs() {
     });
 
     assert_eq!(answer, Ok(()), "the calls wait for the write");
+}
+
+#[test]
+fn changes_are_tracked_and_taken_while_a_write_hangs() {
+    let (shard, has_begun, release) = hanging_shard();
+
+    let (answered, has_answered) = mpsc::channel();
+    let answer = thread::scope(|scope| {
+        scope.spawn(|| shard.apply(&[], Bytes::new()).expect("applies"));
+        has_begun.recv().expect("the position is written");
+
+        scope.spawn(|| {
+            let changes = shard.track_changes(SLOTS).expect("they are slots");
+            assert!(!changes.is_filling());
+            assert_eq!(changes.take(), Some(BTreeSet::new()));
+            drop(changes);
+            answered.send(()).expect("the test waits");
+        });
+        let answer = has_answered.recv_timeout(TIMEOUT);
+        drop(release);
+        answer
+    });
+
+    assert_eq!(answer, Ok(()), "the calls wait for the write");
+}
+
+#[test]
+fn rows_are_not_copied_while_a_write_hangs() {
+    let (shard, has_begun, release) = hanging_shard();
+    let target = Shard::new(2, Arc::new(MemoryState::default()));
+
+    let (copied, has_copied) = mpsc::channel();
+    let early_copy = thread::scope(|scope| {
+        scope.spawn(|| shard.apply(&[], Bytes::new()).expect("applies"));
+        has_begun.recv().expect("the position is written");
+
+        scope.spawn(|| {
+            shard.differences(&target, SLOTS, &[]).expect("compares");
+            copied.send("all rows").expect("the test waits");
+        });
+        scope.spawn(|| {
+            let mut keys = BTreeSet::new();
+            shard.changed_rows(SLOTS, &mut keys).expect("reads");
+            copied.send("changed rows").expect("the test waits");
+        });
+        let early_copy = has_copied.recv_timeout(MOMENT).ok();
+        drop(release);
+        early_copy
+    });
+
+    assert_eq!(early_copy, None);
+    assert_eq!(has_copied.try_iter().count(), 2);
 }
