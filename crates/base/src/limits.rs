@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::features;
+use crate::{Knob, features};
 
 /// The limits that an operator can change. They are carried as one value, so that a further one is added here, where it is read from the
 /// configuration, and where log entries hold it (`mainstay_api::log::Entry::limits`).
@@ -215,7 +215,7 @@ pub const SCHEDULE_RULES_MAX: usize = 1_000;
 /// Largest heartbeat of a worker, in bytes.
 pub const WORKER_HEARTBEAT_SIZE_MAX: usize = 64 << 10;
 /// Bytes after which a page of a list ends early, so that a client with gRPC's default limit can read it.
-pub const LIST_PAGE_SIZE_MAX: usize = 3 << 20;
+pub const LIST_PAGE_SIZE_MAX: Knob<usize> = Knob::new("lists: bytes of a page", 3 << 20, &[2_048]);
 /// Largest row, in bytes. Splits, snapshots and backups must be able to carry each row in one piece.
 pub const ROW_SIZE_MAX: usize = 58 << 20;
 /// Largest payload, failure or other blob, in bytes.
@@ -316,7 +316,7 @@ const _: () = assert!(UPDATES_SUGGEST < UPDATES_MAX);
 const _: () = assert!(BLOB_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
 const _: () = assert!(HISTORY_COUNT_SUGGEST < HISTORY_COUNT_MAX);
 const _: () = assert!(HISTORY_SIZE_SUGGEST < HISTORY_SIZE_MAX);
-const _: () = assert!(LIST_PAGE_SIZE_MAX < GRPC_MESSAGE_SIZE_MAX);
+const _: () = assert!(LIST_PAGE_SIZE_MAX.production() < GRPC_MESSAGE_SIZE_MAX);
 // The first event of a run has what started it, and the last result and failure of the runs before it.
 const _: () = assert!(
     IMPORT_SIZE_MAX + 2 * BLOB_SIZE_CEILING < ROW_SIZE_MAX && COMMAND_SIZE_MAX < IMPORT_SIZE_MAX

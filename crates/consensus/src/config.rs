@@ -10,6 +10,12 @@ use openraft::SnapshotPolicy;
 use crate::Error;
 use crate::wire::vote_limit::{HEARTBEAT_MARKER, VOTE_MARKER};
 
+/// The alternative is twice that of the node's admission, as in production, so that responses of workers have room.
+const PENDING_BYTES_MAX: Knob<usize> =
+    Knob::new("proposals: bytes under way", 64 << 20, &[128 << 10]);
+const SNAPSHOT_BYTES_PER_SECOND: Knob<u64> =
+    Knob::new("snapshot: bytes per second", 64 << 20, &[512 << 10]);
+
 /// Settings of a group.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -60,11 +66,11 @@ impl Default for Config {
             founders: BTreeMap::new(),
             keep_entries: 1000,
             max_pending: 4096,
-            max_pending_bytes: 64 << 20,
+            max_pending_bytes: PENDING_BYTES_MAX.get(),
             heartbeat: Knob::near("consensus config: heartbeat", Duration::from_millis(200)).get(),
             election: (Duration::from_millis(400), Duration::from_millis(700)),
             quiesce_after: Some(Duration::from_secs(2)),
-            snapshot_bytes_per_second: 64 << 20,
+            snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND.get(),
             hold_entries: 500_000,
             ignores_disk_reserve: false,
             tell_commits_within: Knob::near(

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_storage::{LogStore, StateBatch, StateStore, StateView, StorageError};
 
 use crate::offline;
@@ -15,7 +15,7 @@ use crate::state::install;
 use crate::state::machine::StateRange;
 use crate::wire::codec;
 
-const BATCH_BYTES: usize = 4 << 20;
+const BATCH_BYTES: Knob<usize> = Knob::new("salvage: bytes of a batch", 4 << 20, &[1, 4_096]);
 
 /// What a node with a damaged state has left.
 pub struct Salvage<'a> {
@@ -142,7 +142,7 @@ fn copy(
     old.scan(&keys.start, &keys.end, &mut |key, value| {
         batch.put(key, Bytes::copy_from_slice(value));
         bytes += key.len() + value.len();
-        if bytes >= BATCH_BYTES {
+        if bytes >= BATCH_BYTES.get() {
             bytes = 0;
             written = new.write(std::mem::replace(&mut batch, StateBatch::new()));
         }

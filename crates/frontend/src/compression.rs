@@ -5,14 +5,19 @@
 //! bytes cost: it is made anew for each message, with hundreds of kilobytes of memory.
 
 use mainstay_api::grpc::Frame;
+use mainstay_base::Knob;
 use tonic::Response;
 
 /// Answers from this size on are compressed for clients that compress their requests.
-const WORTH_IT: usize = 16 << 10;
+const WORTH_IT: Knob<usize> = Knob::new(
+    "frontend: bytes of an answer that is compressed",
+    16 << 10,
+    &[256],
+);
 
 /// An answer that is sent as it is when it is small.
 pub(crate) fn answer(frame: Frame) -> Response<Frame> {
-    let is_small = frame.message().len() < WORTH_IT;
+    let is_small = frame.message().len() < WORTH_IT.get();
     let mut answer = Response::new(frame);
     if is_small {
         answer.disable_compression();
@@ -36,6 +41,6 @@ mod tests {
             }))
         };
         assert_eq!(answer(100).extensions().get(), Some(&Override::Disable));
-        assert_eq!(answer(WORTH_IT).extensions().get::<Override>(), None);
+        assert_eq!(answer(WORTH_IT.get()).extensions().get::<Override>(), None);
     }
 }

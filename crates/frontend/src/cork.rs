@@ -18,7 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const BUFFER_BYTES: Knob<usize> =
     Knob::new("frontend: bytes of a socket write", 64 << 10, &[1, 700]);
 /// An empty buffer keeps this much memory at most.
-const KEPT_BYTES: usize = 16 << 10;
+const KEPT_BYTES: Knob<usize> = Knob::new(
+    "frontend: bytes that an empty write buffer keeps",
+    16 << 10,
+    &[64],
+);
 
 /// A stream that is flushed only by [`CorkedStream::drive`] and at its shutdown. Clones are handles of the same one.
 pub(crate) struct CorkedStream<S>(Arc<Mutex<WriteBuffer<S>>>);
@@ -90,7 +94,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.written = 0;
         self.buffer.clear();
-        if self.buffer.capacity() > KEPT_BYTES {
+        if self.buffer.capacity() > KEPT_BYTES.get() {
             self.buffer = Vec::new();
         }
         Poll::Ready(Ok(()))

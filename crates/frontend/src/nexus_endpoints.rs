@@ -133,7 +133,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .filter(|id| id.is_empty() || endpoint::id(id).is_ok());
         let mut bytes = 0;
         for record in all.from(first.ok_or_else(|| invalid("Invalid NextPageToken."))?) {
-            if page.endpoints.len() == size || bytes > LIST_PAGE_SIZE_MAX {
+            if page.endpoints.len() == size || bytes > LIST_PAGE_SIZE_MAX.get() {
                 page.next_page_token = record.id.clone().into();
                 break;
             }

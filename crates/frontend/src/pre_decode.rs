@@ -25,7 +25,11 @@ const METHODS: [&str; 3] = [
     "SignalWorkflowExecution",
 ];
 /// Larger messages queue at the limiter, which accounts for their bytes.
-const MESSAGE_MAX: usize = 4 << 10;
+const MESSAGE_MAX: Knob<usize> = Knob::new(
+    "admission: bytes of a call that waits undecoded",
+    4 << 10,
+    &[256],
+);
 /// The SDKs' deadline for a call including its retries. A call with a longer one is rejected after this time, and
 /// retried.
 const TIMEOUT_MAX: Knob<Duration> =
@@ -70,7 +74,8 @@ pub(crate) async fn wait(
 ) -> CallResult<Request<Body>> {
     let mut may_wait = false;
     let keep = |piece: Bytes| {
-        may_wait = one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX);
+        may_wait =
+            one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX.get());
         // The piece is part of the connection's buffer, all of which it would keep.
         if may_wait {
             Bytes::copy_from_slice(&piece)

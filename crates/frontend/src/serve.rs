@@ -50,8 +50,16 @@ const KEEP_ALIVE_TIMEOUT: Knob<Duration> = Knob::near(
     Duration::from_secs(20),
 );
 const HEADER_LIST_SIZE_MAX: u32 = 64 << 10;
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 4 << 20;
+const STREAM_WINDOW: Knob<u32> = Knob::new(
+    "frontend: bytes of the window of a stream",
+    1 << 20,
+    &[4 << 10, 16 << 10],
+);
+const CONNECTION_WINDOW: Knob<u32> = Knob::new(
+    "frontend: bytes of the window of a connection",
+    4 << 20,
+    &[64 << 10],
+);
 
 /// Serves until `stop` is ready; then long polls answer empty, clients are told to go, and what is left is dropped after
 /// `Config::shutdown_timeout`.
@@ -160,8 +168,8 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .max_header_list_size(HEADER_LIST_SIZE_MAX)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(STREAM_WINDOW.get())
+        .initial_connection_window_size(CONNECTION_WINDOW.get())
         .serve_connection(
             TokioIo::new(stream.clone()),
             ConnectionService {

@@ -11,7 +11,7 @@ use mainstay_api::record::MigrationRecord;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
 use mainstay_base::time::NANOS_PER_SECOND;
-use mainstay_base::{RunId, Timestamp};
+use mainstay_base::{Knob, RunId, Timestamp};
 use mainstay_runtime::Quota;
 use tonic::Code;
 
@@ -19,7 +19,11 @@ use crate::server::{Server, call, unless};
 use crate::{Error, Finding, Host, Phase, Report, Result, Side};
 
 /// Half of it is for the encoded histories that are copied at a time.
-const HISTORY_QUOTA_BYTES: usize = 32 << 20;
+const HISTORY_QUOTA_BYTES: Knob<usize> = Knob::new(
+    "migration: bytes of histories under way",
+    32 << 20,
+    &[8 << 10],
+);
 
 /// What the user has asked for.
 #[derive(Clone, Debug)]
@@ -116,7 +120,7 @@ impl Migration {
             is_target_occupied: stored.is_occupied,
             newly_skipped: Vec::new(),
             record: Mutex::new(record),
-            histories: Quota::new(HISTORY_QUOTA_BYTES, 1),
+            histories: Quota::new(HISTORY_QUOTA_BYTES.get(), 1),
             short_timeouts: Mutex::default(),
             writing: tokio::sync::Mutex::default(),
         })

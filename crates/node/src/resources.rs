@@ -20,6 +20,12 @@ const CALL_BYTES_MAX: Knob<usize> =
     Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
 const UPDATE_BYTES_MAX: Knob<usize> =
     Knob::new("memory: bytes of waiting updates", usize::MAX, &[16 << 10]);
+/// The shares of archival and of snapshots are at least so large, however small the budget is.
+const TRANSFER_SHARE_MIN: Knob<usize> = Knob::new(
+    "memory: least bytes for archival and for snapshots",
+    64 << 20,
+    &[64 << 10],
+);
 const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", usize::MAX, &[16]);
 
 /// The shares of a node. Clones count together.
@@ -92,10 +98,10 @@ impl Resources {
             results: Quota::new(part(8), 1),
             shed_results: ShedResults::default(),
             responses: Quota::new(part(8), 1),
-            archival: Quota::new(part(16).max(64 << 20), 1),
+            archival: Quota::new(part(16).max(TRANSFER_SHARE_MIN.get()), 1),
             proposals: Quota::new(part(32), 1),
             replication: Quota::new(part(16), 2),
-            snapshots: Quota::new(part(16).max(64 << 20), 1),
+            snapshots: Quota::new(part(16).max(TRANSFER_SHARE_MIN.get()), 1),
             scans: Quota::new(part(16).max(4 * SCAN_BYTES), 1),
             outbound_calls: Quota::new(part(16).min(CALL_BYTES_MAX.get()), 3),
             nexus_requests: Quota::new(part(16), 3),

@@ -21,7 +21,8 @@ use crate::{Shard, corrupt, listed};
 const READ_FIRST: Knob<usize> = Knob::new("lists: entries of a cursor's first read", 32, &[1, 2]);
 const READ_MAX: Knob<usize> = Knob::new("lists: entries of a cursor's later reads", 1_024, &[1, 4]);
 /// A row holds its memo, which may have megabytes.
-const READ_BYTES_MAX: usize = 1 << 20;
+const READ_BYTES_MAX: Knob<usize> =
+    Knob::new("lists: bytes of a cursor's read", 1 << 20, &[1, 1_024]);
 
 /// Where a row is in its list.
 pub type ListPlace = (Reverse<i64>, String);
@@ -369,14 +370,14 @@ impl Stream {
             }
             last = Some(key.to_vec());
             bytes += value.len();
-            failed.is_none() && buffer.len() < *count && bytes < READ_BYTES_MAX
+            failed.is_none() && buffer.len() < *count && bytes < READ_BYTES_MAX.get()
         })?;
         if let Some(error) = failed {
             return Err(error);
         }
         sometimes!(buffer.len() >= *count, "lists: cursor reads another batch");
         *from = match last {
-            Some(last) if buffer.len() >= *count || bytes >= READ_BYTES_MAX => after(&last),
+            Some(last) if buffer.len() >= *count || bytes >= READ_BYTES_MAX.get() => after(&last),
             _ => to.clone(),
         };
         *count = (*count * 2).min(READ_MAX.get());

@@ -198,7 +198,7 @@ impl<'a> Best<'a> {
             .map_or(0, |replaced| replaced.encoded_len());
         // A page that has dropped a row stays full, so it takes none from behind that row.
         while let Some(last) = self.rows.last_key_value().map(|(_, row)| row.encoded_len())
-            && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX)
+            && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX.get())
         {
             self.rows.pop_last();
             self.bytes -= last;
@@ -208,7 +208,7 @@ impl<'a> Best<'a> {
     /// Whether it has as many rows or bytes as a page.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.rows.len() >= self.size || self.bytes > LIST_PAGE_SIZE_MAX
+        self.rows.len() >= self.size || self.bytes > LIST_PAGE_SIZE_MAX.get()
     }
 
     /// The rows in order.

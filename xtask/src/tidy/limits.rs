@@ -67,7 +67,7 @@ fn quoted(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
-/// The value of a constant that is a number, a shifted one, or another constant.
+/// The value of a constant that is a number, a shifted one, or another constant. Of a knob, production's value.
 fn constant(source: &str, name: &str) -> Option<u64> {
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
     let expression = rest
@@ -77,6 +77,11 @@ fn constant(source: &str, name: &str) -> Option<u64> {
         .next()?
         .split(" as ")
         .next()?;
+    let expression = match expression.strip_prefix("Knob::new(") {
+        Some(arguments) => arguments.split(',').nth(1)?.trim(),
+        None => expression,
+    };
+
     let number = |text: &str| text.replace('_', "").parse::<u64>().ok();
     match expression.split_once(" << ") {
         Some((value, shift)) => Some(number(value)? << number(shift)?),
@@ -97,6 +102,12 @@ fn amount(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_knob_has_its_production_value() {
+        let source = "const A_MAX: Knob<usize> = Knob::new(\"a: bytes\", 3 << 20, &[2_048]);";
+        assert_eq!(constant(source, "A_MAX"), Some(3 << 20));
+    }
 
     #[test]
     fn a_wrong_value_setting_or_message_and_a_missing_row_are_found() {

@@ -1,6 +1,7 @@
 //! The structure that ARCHITECTURE.md describes, checked on the sources as text: which crate and which module may use which, what
 //! documents name, whether the mutants still fit the code.
 
+mod byte_limits;
 mod documents;
 mod durations;
 mod imports;
@@ -27,6 +28,7 @@ pub fn check() -> Result<(), Failure> {
     spawns::check(&tree, &mut offences);
     platform::check(&tree, &mut offences);
     durations::check(&tree, &mut offences);
+    byte_limits::check(&tree, &mut offences);
     layers::check(&tree, &mut offences);
     modules::CRATES
         .iter()

@@ -59,7 +59,9 @@ impl Page {
             "archival: duplicate run dropped from a list"
         );
         self.bytes -= duplicate.map_or(0, |row| row.encoded_len());
-        while self.rows.len() > 1 && (self.rows.len() > size || self.bytes > LIST_PAGE_SIZE_MAX) {
+        while self.rows.len() > 1
+            && (self.rows.len() > size || self.bytes > LIST_PAGE_SIZE_MAX.get())
+        {
             self.bytes -= self.rows.pop_last().map_or(0, |(_, row)| row.encoded_len());
             self.end = self.rows.keys().next_back().cloned();
         }

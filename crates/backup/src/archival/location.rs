@@ -22,7 +22,7 @@ const MARK: &str = "mainstay-archival";
 /// A reader downloads a whole batch for one history.
 pub(super) const BATCH_BYTES: Knob<usize> =
     Knob::new("archival: bytes of a batch", 4 << 20, &[1, 4 << 10]);
-const BLOCK_BYTES: usize = 1 << 20;
+const BLOCK_BYTES: Knob<usize> = Knob::new("archival: bytes of a block", 1 << 20, &[1, 1_024]);
 /// Characters of a namespace's name that its folder shows.
 const SHOWN_MAX: usize = 64;
 
@@ -261,7 +261,7 @@ impl Location {
         let (mut blocks, mut rows, count) = (Vec::new(), BytesMut::new(), pairs.len());
         for (number, (key, value)) in (1..).zip(pairs) {
             put_row(&mut rows, &key, &value);
-            if rows.len() >= BLOCK_BYTES || number == count {
+            if rows.len() >= BLOCK_BYTES.get() || number == count {
                 blocks.push(Block {
                     group: 0,
                     rows: rows.split().freeze(),

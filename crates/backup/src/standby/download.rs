@@ -16,7 +16,8 @@ use crate::archive::{Copy, End};
 /// Downloaded before it is applied.
 const STEP_BYTES: Knob<u64> = Knob::new("standby: bytes of a download", 16 << 20, &[1, 16 << 10]);
 /// A standby that cannot apply stops downloading here. Only a single restore point may be larger.
-const BACKLOG_BYTES_MAX: u64 = 4 << 30;
+const BACKLOG_BYTES_MAX: Knob<u64> =
+    Knob::new("standby: bytes of the backlog", 4 << 30, &[32 << 10]);
 /// A file takes at least so much.
 const BLOCK_BYTES: u64 = 4 << 10;
 
@@ -133,7 +134,9 @@ impl Standby {
     /// Downloads the next parts. Returns whether the archive has no more. `lists`: makes sure of that.
     pub(super) async fn download(&mut self, lists: bool) -> Result<bool, StandbyError> {
         let mut listed = None;
-        let limit = BACKLOG_BYTES_MAX.min(self.backlog.bytes + STEP_BYTES.get());
+        let limit = BACKLOG_BYTES_MAX
+            .get()
+            .min(self.backlog.bytes + STEP_BYTES.get());
         while self.backlog.bytes < limit
             || !(self.backlog.has_restore_point() || self.backlog.later_release.is_some())
         {

@@ -20,7 +20,11 @@ const TRANSFER_LAG_MAX: Knob<u64> = Knob::new(
     &[8],
 );
 /// The group takes no proposals while these are sent.
-const TRANSFER_LAG_BYTES_MAX: u64 = 2 << 20;
+const TRANSFER_LAG_BYTES_MAX: Knob<u64> = Knob::new(
+    "leader transfer: bytes that the target may lack",
+    2 << 20,
+    &[8 << 10],
+);
 /// After this the transfer is tried all the same.
 const ASK_WITHIN: Knob<Duration> =
     Knob::near("leader transfer: ask within", Duration::from_millis(500));
@@ -126,7 +130,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             let least = {
                 let tail = self.0.log.tail();
                 tail.sizes()
-                    .cut_to(last, TRANSFER_LAG_BYTES_MAX)
+                    .cut_to(last, TRANSFER_LAG_BYTES_MAX.get())
                     .max(tail.purged().map_or(0, |purged| purged.index))
             };
             if matched >= Some(least.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {

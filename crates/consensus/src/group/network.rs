@@ -59,7 +59,7 @@ const _: () = assert!(
 /// A large append gets a second more for each MiB. Otherwise a slow link would be sent it again and again.
 fn append_within(bytes: usize) -> Duration {
     APPEND_WITHIN.get()
-        + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES) >> 20) as u64)
+        + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES.get()) >> 20) as u64)
 }
 
 /// Makes openraft's clients for the other members.

@@ -40,7 +40,7 @@ use queue::{Item, Queue, QueuedItem};
 
 /// Operations, and bytes of them, in one batch.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
-const BATCH_BYTES: u64 = 16 << 20;
+const BATCH_BYTES: Knob<u64> = Knob::new("log: bytes of a batch", 16 << 20, &[8 << 10]);
 /// Concurrent reads of entries that an earlier process has left. Their sizes are not known before.
 const OLD_READS_MAX: usize = 4;
 /// The least time from one sync to the next while the CPUs are contended, and otherwise.
@@ -52,7 +52,7 @@ const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new(
     &[COMMIT_DELAY.production()],
 );
 /// A lone client's write is brief if it is so small, and the last syncs took no longer.
-const BRIEF_BYTES: u64 = 64 << 10;
+const BRIEF_BYTES: Knob<u64> = Knob::new("log: bytes of a brief write", 64 << 10, &[256]);
 const BRIEF_SYNC: Knob<Duration> =
     Knob::near("consensus log: brief sync", Duration::from_millis(1));
 /// A disk that needs longer than this counts as stopped, not as slow: elections do not wait longer for it.
@@ -334,7 +334,7 @@ impl<R: Runtime> Writer<R> {
     fn gather(&mut self, batch: &mut Vec<QueuedItem>) {
         let bytes = |queued: &QueuedItem| queued.item.op.as_ref().map_or(0, LogOp::size);
         let mut size: u64 = batch.iter().map(bytes).sum();
-        while batch.len() < BATCH_OPERATIONS.get() && size < BATCH_BYTES {
+        while batch.len() < BATCH_OPERATIONS.get() && size < BATCH_BYTES.get() {
             let Ok(queued) = self.receiver.try_recv() else {
                 return;
             };
@@ -367,7 +367,8 @@ impl<R: Runtime> Writer<R> {
             sometimes!("log: about to sync");
             store.sync()
         };
-        let is_brief = is_alone && bytes <= BRIEF_BYTES && self.syncs.take() <= BRIEF_SYNC.get();
+        let is_brief =
+            is_alone && bytes <= BRIEF_BYTES.get() && self.syncs.take() <= BRIEF_SYNC.get();
         let written = if is_brief {
             R::brief_disk(write).await
         } else {

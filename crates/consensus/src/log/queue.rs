@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use mainstay_base::Knob;
 use mainstay_storage::{LogOp, StorageError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -11,7 +12,7 @@ use crate::log::group_log::GroupLog;
 /// Operations that may wait.
 const OPERATIONS: usize = 1024;
 /// Bytes of entries that may wait, in units of [`UNIT`].
-const UNITS: u32 = 64 << 10;
+const UNITS: Knob<u32> = Knob::new("log: KiB in the queue of the writer", 64 << 10, &[4, 64]);
 const UNIT: usize = 1 << 10;
 
 /// Who waits for an operation to be durable.
@@ -85,7 +86,7 @@ impl Queue {
         (
             Self {
                 sender,
-                room: Arc::new(Semaphore::new(UNITS as usize)),
+                room: Arc::new(Semaphore::new(UNITS.get() as usize)),
             },
             receiver,
         )
@@ -94,7 +95,9 @@ impl Queue {
     /// Waits for room.
     pub async fn slot(&self, bytes: usize) -> Result<Slot<'_>, StorageError> {
         // What is larger than the whole queue takes all of it.
-        let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).min(UNITS);
+        let units = u32::try_from(bytes / UNIT)
+            .unwrap_or(u32::MAX)
+            .min(UNITS.get());
         let room = self
             .room
             .clone()

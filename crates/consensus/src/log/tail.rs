@@ -17,7 +17,7 @@ use crate::wire::types::{LogEntry, LogId, Vote, size};
 /// Entries kept though they are durable, and bytes of them. They serve apply and followers that are a moment behind; whoever is
 /// further behind reads the store. A node pays for them with memory once for each of its groups.
 const KEEP_ENTRIES: Knob<usize> = Knob::new("log: entries in the tail cache", 512, &[1, 16]);
-const KEEP_BYTES: usize = 4 << 20;
+const KEEP_BYTES: Knob<usize> = Knob::new("log: bytes in the tail cache", 4 << 20, &[1, 4_096]);
 
 struct CachedEntry {
     /// The number of the operation that added the entry.
@@ -78,12 +78,12 @@ impl Tail {
             done: 0,
             removals: 0,
             keep_entries: KEEP_ENTRIES.get(),
-            keep_bytes: KEEP_BYTES,
+            keep_bytes: KEEP_BYTES.get(),
         }
     }
 
     pub fn limit_bytes(&mut self, bytes: usize) {
-        self.keep_bytes = bytes.min(KEEP_BYTES);
+        self.keep_bytes = bytes.min(KEEP_BYTES.get());
     }
 
     /// Keeps so many times the usual number of entries.

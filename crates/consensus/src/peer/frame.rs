@@ -29,9 +29,11 @@ const _: () = assert!(
 );
 
 /// A frame of more bytes may take so long that those behind it are missed.
-pub(crate) const LARGE_FRAME_BYTES: usize = 4 << 20;
+pub(crate) const LARGE_FRAME_BYTES: Knob<usize> =
+    Knob::new("peer: bytes of a large frame", 4 << 20, &[2_048]);
 /// Bytes of a frame from someone who was not let in yet.
-pub(crate) const GREETING_BYTES_MAX: usize = 64 << 10;
+pub(crate) const GREETING_BYTES_MAX: Knob<usize> =
+    Knob::new("peer: bytes of an untrusted frame", 64 << 10, &[1_024]);
 /// Bytes before the part that the length counts.
 const PREFIX: usize = 8;
 /// Bytes read at once.
@@ -237,7 +239,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
-            limit: GREETING_BYTES_MAX,
+            limit: GREETING_BYTES_MAX.get(),
             read: BytesMut::new(),
         }
     }
@@ -258,11 +260,9 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             if let Some(frame) = take(&mut self.read, self.limit)? {
                 return Ok(frame);
             }
-            if self
-                .read
-                .first_chunk()
-                .is_some_and(|length| u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES)
-            {
+            if self.read.first_chunk().is_some_and(|length| {
+                u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES.get()
+            }) {
                 progress();
             }
             // A frame whose length is known has its room. More would double its buffer.

@@ -45,7 +45,7 @@ impl Outbox {
         (
             Self {
                 sender,
-                room: Arc::new(Semaphore::new(QUEUE_UNITS as usize)),
+                room: Arc::new(Semaphore::new(QUEUE_UNITS.get() as usize)),
             },
             receiver,
         )
@@ -54,8 +54,8 @@ impl Outbox {
     /// Queues a frame: at the first poll if there is room, else when there is. False if nobody writes any more.
     pub async fn send(&self, frame: Frame, bytes: usize) -> bool {
         let units = u32::try_from(bytes / QUEUE_UNIT)
-            .unwrap_or(QUEUE_UNITS)
-            .min(QUEUE_UNITS);
+            .unwrap_or(QUEUE_UNITS.get())
+            .min(QUEUE_UNITS.get());
         let room = match self.room.clone().try_acquire_many_owned(units) {
             Ok(room) => Some(room),
             Err(_) => self.room.clone().acquire_many_owned(units).await.ok(),

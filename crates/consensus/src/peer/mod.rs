@@ -58,7 +58,8 @@ const QUEUE_FRAMES: Knob<usize> = Knob::new(
     &[16, 128],
 );
 /// Bytes of them, in units of [`QUEUE_UNIT`].
-const QUEUE_UNITS: u32 = 64 << 10;
+const QUEUE_UNITS: Knob<u32> =
+    Knob::new("peer: KiB in the queue of a connection", 64 << 10, &[4, 64]);
 const QUEUE_UNIT: usize = 1 << 10;
 /// Bytes of small frames that are written together.
 const WRITE_BYTES: Knob<usize> = Knob::new("peer: bytes written together", 256 << 10, &[1, 512]);

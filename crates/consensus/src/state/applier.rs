@@ -36,7 +36,8 @@ use crate::{Entry, Machine};
 
 /// Entries, and bytes of them, applied as one batch.
 const BATCH_ENTRIES: Knob<usize> = Knob::new("apply: entries of a batch", 256, &[1, 3]);
-pub(crate) const BATCH_BYTES: usize = 4 << 20;
+pub(crate) const BATCH_BYTES: Knob<usize> =
+    Knob::new("apply: bytes of entries of a batch", 4 << 20, &[1, 2_048]);
 
 type Responder<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
 
@@ -383,7 +384,7 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
             batch.push(entry);
             waiting.push(responder);
             sometimes!(batch.len() == BATCH_ENTRIES.get(), "apply: batch is full");
-            if checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES {
+            if checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES.get() {
                 self.take(std::mem::take(&mut batch), std::mem::take(&mut waiting))
                     .await?;
                 bytes = 0;

@@ -19,7 +19,8 @@ use super::rate_limiter::RateLimiter;
 const ACCEPTED_MAX: usize = 10_000;
 const REJECTED_MAX: usize = 1_000;
 /// Longer credentials are not shared; other connections verify them again.
-const VALUE_BYTES_MAX: usize = 8 << 10;
+const VALUE_BYTES_MAX: Knob<usize> =
+    Knob::new("frontend auth cache: bytes of a credential", 8 << 10, &[16]);
 /// Lock stripes of each cache.
 const STRIPES: usize = 16;
 /// TTL of a successful authentication.
@@ -211,7 +212,7 @@ impl SharedCache {
     }
 
     pub(super) fn put(&self, entry: &Arc<CacheEntry>, now: Timestamp) {
-        if entry.value.len() > VALUE_BYTES_MAX {
+        if entry.value.len() > VALUE_BYTES_MAX.get() {
             return;
         }
         let (stripes, most) = if entry.identity.is_ok() {

@@ -165,7 +165,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut bytes = 0;
         let fits = |namespace: &&Namespace| {
             bytes += user_data_size(namespace) + DESCRIPTION_OVERHEAD;
-            bytes <= LIST_PAGE_SIZE_MAX
+            bytes <= LIST_PAGE_SIZE_MAX.get()
         };
         let size = listed.iter().take(size).take_while(fits).count().max(1);
         let more = listed.len() > size;

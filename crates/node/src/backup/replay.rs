@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_base::{Failpoint, sometimes};
+use mainstay_base::{Failpoint, Knob, sometimes};
 use mainstay_shard::{Shard, confirmed_by};
 use mainstay_storage::{RowCache, StateBatch, StateStore, StorageError, WriteBackCache};
 
@@ -15,8 +15,12 @@ use crate::resources::APPLY_BATCH_BYTES;
 
 /// How the position of a replay begins. That of a full copy's rows is Raft's.
 const POSITION: &[u8] = b"replayed:";
-const RECENT_BYTES: usize = 2 << 20;
-const DIRTY_BYTES: usize = 32 << 20;
+const RECENT_BYTES: Knob<usize> = Knob::new(
+    "replay: bytes of a generation of the row cache",
+    2 << 20,
+    &[512, 16_384],
+);
+const DIRTY_BYTES: Knob<usize> = Knob::new("replay: dirty bytes", 32 << 20, &[1_024, 32 << 10]);
 
 /// The rows of another cluster, while its log is applied to them.
 #[derive(Clone)]
@@ -43,9 +47,9 @@ impl Replay {
         let rows = Arc::new(RowCache::new(
             state,
             mainstay_shard::is_looked_up,
-            RECENT_BYTES,
+            RECENT_BYTES.get(),
         ));
-        Arc::new(WriteBackCache::new(rows, DIRTY_BYTES, Box::new(drop)))
+        Arc::new(WriteBackCache::new(rows, DIRTY_BYTES.get(), Box::new(drop)))
     }
 
     /// The state machine of a group.

@@ -32,7 +32,11 @@ use crate::unreadable;
 const PAGE_BYTES: Knob<usize> = Knob::new("history: bytes of a page", 2 << 20, &[512, 4_096]);
 
 /// How many bytes of events an answer may hold. The rest is for tokens, names and times.
-const ANSWER_BYTES: usize = GRPC_MESSAGE_SIZE_MAX - (64 << 10);
+const ANSWER_BYTES: Knob<usize> = Knob::new(
+    "history: bytes of an answer",
+    GRPC_MESSAGE_SIZE_MAX - (64 << 10),
+    &[1_024, 8_192],
+);
 
 /// What a message adds to each event: a tag and a length.
 const FRAME_BYTES: usize = 6;
@@ -68,7 +72,7 @@ impl Range {
 
     /// How many bytes of events still fit into the answer.
     fn room(&self) -> usize {
-        ANSWER_BYTES.saturating_sub(self.beside)
+        ANSWER_BYTES.get().saturating_sub(self.beside)
     }
 }
 

@@ -125,7 +125,7 @@ fn cut_to_size(
     let mut bytes = 0;
     let fits = |read: &&RowRead| {
         bytes += read.encoded_len();
-        bytes <= LIST_PAGE_SIZE_MAX
+        bytes <= LIST_PAGE_SIZE_MAX.get()
     };
     let count = page.rows.iter().take_while(fits).count().max(1);
     if count >= page.rows.len() {

@@ -40,7 +40,7 @@ pub(crate) fn row_page<R: Runtime>(
         looked_at += 1;
         let matches = page.query.matches(&row);
         bytes += if matches { row.encoded_len() } else { 0 };
-        let is_last = looked_at >= LOOKED_AT_MAX.get() || bytes > LIST_PAGE_SIZE_MAX;
+        let is_last = looked_at >= LOOKED_AT_MAX.get() || bytes > LIST_PAGE_SIZE_MAX.get();
         if is_last {
             sometimes!("lists: page ended at the scan limit");
             end = write_token(&row);

@@ -13,7 +13,7 @@ use mainstay_api::log::Command;
 use mainstay_api::operations::OpSpec;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
-use mainstay_base::sometimes;
+use mainstay_base::{Knob, sometimes};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::{Reservation, Runtime};
 use prost::Message;
@@ -23,7 +23,8 @@ use crate::routing::{admission, full_disks};
 use crate::state::admission::Permit;
 
 /// Thousands of such commands fit into the disk's reserve.
-const SMALL_COMMAND_BYTES: usize = 4 << 10;
+const SMALL_COMMAND_BYTES: Knob<usize> =
+    Knob::new("full disk: bytes of a small command", 4 << 10, &[1_024]);
 
 /// What callers and operators are told while the lease is expired.
 pub(crate) const LEASE_EXPIRED: &str = "this cluster is read-only: it cannot read its archive, so its lease has expired and a standby \
@@ -144,7 +145,7 @@ pub(super) async fn await_turn<R: Runtime>(
 
     // The waits may have taken seconds, in which a lease can expire, and commands that entered together can fill the disk.
     admit_at_leader(node, kind)?;
-    if bytes > SMALL_COMMAND_BYTES && full_disks::is_full(node) {
+    if bytes > SMALL_COMMAND_BYTES.get() && full_disks::is_full(node) {
         admit_large_on_full_disk(node, kind, is_new_work)?;
     }
     Ok(Turn {

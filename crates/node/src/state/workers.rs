@@ -194,7 +194,7 @@ impl Workers {
             |heartbeat| {
                 // The response has each worker in two forms.
                 bytes += 2 * heartbeat.encoded_len();
-                more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX && !page.is_empty());
+                more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX.get() && !page.is_empty());
                 page.extend((!more).then(|| heartbeat.clone()));
                 !more
             },

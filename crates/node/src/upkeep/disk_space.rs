@@ -16,7 +16,11 @@ use crate::state::disk_space::StoreUsage;
 const SAMPLE_EVERY: Knob<Duration> =
     Knob::near("upkeep disk space: sample every", Duration::from_secs(1));
 /// An idle node does not compact a store for less.
-const GARBAGE_BYTES_MIN: u64 = 8 << 20;
+const GARBAGE_BYTES_MIN: Knob<u64> = Knob::new(
+    "compaction: bytes of garbage that cause one",
+    8 << 20,
+    &[16 << 10],
+);
 /// After a compaction, a node with room pauses so many times as long as it took.
 const PAUSE_FACTOR: u32 = 20;
 
@@ -119,7 +123,7 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
 /// Leaves out a store whose compaction may not fit, since another program has taken the space that was kept for it.
 fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), StorageError> {
     if let Ok(log) = stores.log.usage()
-        && (is_full || log.used > 2 * live_log_bytes + GARBAGE_BYTES_MIN)
+        && (is_full || log.used > 2 * live_log_bytes + GARBAGE_BYTES_MIN.get())
         && log.for_compaction.min(live_log_bytes) < log.available
     {
         stores.log.reclaim()?;
@@ -136,6 +140,6 @@ fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), St
 /// Whether what may be freed is large against the tables that are written again.
 fn is_worth_compacting(state: &StoreFigures) -> bool {
     let frees_blobs =
-        state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN);
-    frees_blobs || state.table_bytes > GARBAGE_BYTES_MIN && 2 * state.tombstones > state.keys
+        state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN.get());
+    frees_blobs || state.table_bytes > GARBAGE_BYTES_MIN.get() && 2 * state.tombstones > state.keys
 }

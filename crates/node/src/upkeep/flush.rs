@@ -25,7 +25,8 @@ const FLUSH_EVERY_WHILE_FULL: Knob<Duration> = Knob::near(
     Duration::from_secs(3),
 );
 /// A node that has applied less since its last flush is idle, and gives space back.
-const IDLE_BYTES: u64 = 1 << 20;
+const IDLE_BYTES: Knob<u64> =
+    Knob::new("flush: applied bytes of an idle node", 1 << 20, &[4 << 10]);
 /// What each log keeps in any case, and on a node that is idle or full.
 const KEPT_BYTES: Knob<[u64; 2]> = Knob::new(
     "log: bytes that are always kept",
@@ -76,7 +77,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             applied_bytes > 0,
             "flush: state flushed but log not yet purged"
         );
-        let gives_back = is_full || !is_wanted && applied_bytes < IDLE_BYTES;
+        let gives_back = is_full || !is_wanted && applied_bytes < IDLE_BYTES.get();
         purge(&node, gives_back).await;
         let before = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
         may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage()

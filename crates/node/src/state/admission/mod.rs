@@ -24,7 +24,11 @@ pub(crate) use window::{Completion, Workers};
 
 /// Bytes of new commands that may be in flight. A group accepts twice as many, so there is always room for the
 /// responses of workers.
-const BYTES_MAX: usize = 32 << 20;
+const BYTES_MAX: Knob<usize> = Knob::new(
+    "admission: bytes of commands in flight",
+    32 << 20,
+    &[4 << 10, 64 << 10],
+);
 /// With this much memory, the queue has its full size.
 const FULL_MEMORY: u64 = 1 << 30;
 /// Lists that may be read concurrently. They are CPU-bound, and no machine has many cores.
@@ -210,7 +214,7 @@ impl Inner {
 
     /// A call that is larger than the byte limit may go alone.
     fn has_room(&self, bytes: usize) -> bool {
-        self.in_flight < self.limit && (self.bytes == 0 || self.bytes + bytes <= BYTES_MAX)
+        self.in_flight < self.limit && (self.bytes == 0 || self.bytes + bytes <= BYTES_MAX.get())
     }
 
     fn grant(&mut self, limiter: &Arc<Limiter>, bytes: usize) -> Permit {
@@ -320,11 +324,11 @@ mod tests {
     #[test]
     fn large_calls_wait_for_each_other_and_too_many_are_shed() {
         let limiter = Limiter::new(1_000);
-        let Acquisition::Granted(large) = limiter.acquire("a", 2 * BYTES_MAX) else {
+        let Acquisition::Granted(large) = limiter.acquire("a", 2 * BYTES_MAX.get()) else {
             panic!("it is alone")
         };
-        let mut waiting = queued(&limiter, "a", BYTES_MAX);
-        let mut refused = queued(&limiter, "a", 2 * BYTES_MAX);
+        let mut waiting = queued(&limiter, "a", BYTES_MAX.get());
+        let mut refused = queued(&limiter, "a", 2 * BYTES_MAX.get());
         assert!(
             matches!((&mut refused).now_or_never(), Some(None)),
             "more than can be kept"
@@ -384,7 +388,10 @@ mod tests {
             limiter.limit_memory(memory);
             let _permit = granted(&limiter, "a");
             assert_eq!(
-                matches!(queued(&limiter, "a", BYTES_MAX).now_or_never(), Some(None)),
+                matches!(
+                    queued(&limiter, "a", BYTES_MAX.get()).now_or_never(),
+                    Some(None)
+                ),
                 is_shed
             );
         }
