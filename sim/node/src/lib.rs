@@ -5,6 +5,7 @@
 //! change of a scenario or an oracle.
 
 mod archiver;
+pub mod bare_replica;
 mod cluster;
 mod directory;
 mod evidence;
