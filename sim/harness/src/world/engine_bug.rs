@@ -43,7 +43,7 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
     let mut down = BTreeMap::new();
     engine_panic::record(workflow);
     world.nodes.iter().for_each(SimNode::change_engine);
-    world.config.failpoint.set(Some(workflow_id(workflow)));
+    set_everywhere(world, Some(&workflow_id(workflow)));
     while trace::now() < over {
         SimRuntime::sleep(LOOK_EVERY.min(over - trace::now())).await;
         for fatal in fatals()
@@ -61,7 +61,7 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
             }
         }
     }
-    world.config.failpoint.set(None);
+    set_everywhere(world, None);
     resume_in(world);
     let restarts = async move {
         if !down.is_empty() {
@@ -70,6 +70,13 @@ pub(crate) async fn inject(world: &World, workflow: u64, lasts: Duration) {
         drop(down);
     };
     join(restarts, blame_diverged(world)).await;
+}
+
+/// Makes all engines panic for a workflow id, or for none.
+pub(crate) fn set_everywhere(world: &World, workflow_id: Option<&str>) {
+    for failpoint in world.failpoints.iter().chain([&world.config.failpoint]) {
+        failpoint.set(workflow_id.map(str::to_owned));
+    }
 }
 
 /// Waits until the loss of one disk cannot take the only replica that has applied an entry, which no cluster survives.

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_backup::archive::Store;
+use mainstay_base::Failpoint;
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Placement;
@@ -62,8 +63,10 @@ pub struct World {
     pub bucket: Option<Arc<Bucket>>,
     /// The archivers of its nodes.
     pub archivers: Arc<Archivers>,
-    /// The settings of all nodes, with the failpoint and the log of discards that they share.
+    /// The settings of all nodes, with the log of discards that they share. Its failpoint is that of a standby or a restored cluster.
     pub config: Config,
+    /// The failpoint of each node's engine. Nodes run different binaries during an upgrade.
+    pub failpoints: Vec<Failpoint>,
     /// Which faults were active when.
     pub timeline: Timeline,
     /// Held while a member is replaced or removed.
@@ -171,13 +174,16 @@ impl World {
                 .filter_map(|tenant| tenant.own_limits())
                 .collect(),
         );
+        let failpoints = Vec::from_iter(shape.clocks.iter().map(|_| Failpoint::default()));
         let boot = |(number, clock): (u8, &(i64, i64))| {
             let clock = if shape.mutant == Some(Mutant::FastClock) {
                 (clock.0, 250_000)
             } else {
                 *clock
             };
-            let node = SimNode::boot(number, &cluster, clock);
+            let mut own_cluster = cluster.clone();
+            own_cluster.config.failpoint = failpoints[usize::from(number) - 1].clone();
+            let node = SimNode::boot(number, &own_cluster, clock);
             if let Some(delay) = &shape.disks {
                 node.slow(delay.clone());
             } else if shape
@@ -213,6 +219,7 @@ impl World {
             tolerates_two: shape.tolerates_two(),
             bucket,
             archivers,
+            failpoints,
             founders,
             unborn,
             ..Self::of(nodes, [workers, clients], cluster.config)
@@ -224,6 +231,7 @@ impl World {
     pub fn of(nodes: Vec<SimNode>, [workers, clients]: [NodeHandle; 2], config: Config) -> Self {
         Self {
             founders: nodes.len(),
+            failpoints: vec![config.failpoint.clone(); nodes.len()],
             nodes,
             workers,
             clients,
