@@ -41,6 +41,8 @@ pub enum Condition {
     Superseded,
     /// The node has not found the archive open for as long as its lease lasts, so a standby may have been promoted.
     LeaseExpired,
+    /// A shard on the node has a later epoch of the fence than the node's metadata, so the node may have missed a fence or a lease.
+    MetadataBehind,
     /// A starting node has not ruled out yet that a standby was promoted.
     PromotionUnchecked,
     /// The cluster was restored and not released, or the node does not know yet that it was not.
@@ -89,6 +91,7 @@ impl Condition {
             Self::Superseded =>           [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Run,    Run],
             // Stopping the backup is the way out if the bucket stays away.
             Self::LeaseExpired =>         [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
+            Self::MetadataBehind =>       [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],
             // Operators can already say what must not resume.
             Self::Restored =>             [Entry,  Entry,  Entry,   Run,    Run,    Entry,  Entry,  Run,    Run,    Run],

@@ -188,6 +188,9 @@ fn refusal<R: Runtime>(node: &Node<R>, condition: Condition) -> Error {
             sometimes!("lease: command refused after its expiry");
             unavailable(LEASE_EXPIRED)
         }
+        Condition::MetadataBehind => unavailable(
+            "this node has yet to learn of a change of the cluster's fence or lease; try again",
+        ),
         Condition::PromotionUnchecked => {
             unavailable("this node has found that a standby may have been promoted; try again")
         }

@@ -128,6 +128,13 @@ async fn bring_about(node: &Node<Rt>, condition: Condition) -> Vec<mainstay_runt
         C::Fenced => fence(fence_record::Phase::Fenced).await,
         C::Superseded => fence(fence_record::Phase::Superseded).await,
         C::LeaseExpired => node.extend_archive_lease(ArchiveLease::default()),
+        C::MetadataBehind => {
+            let copy = FenceRecord {
+                epoch: 1,
+                ..FenceRecord::default()
+            };
+            execute(node, "", Op::PutFence(copy)).await;
+        }
         C::NamespaceHeld => {
             let migration = MigrationRecord {
                 version: 1,
