@@ -403,13 +403,19 @@ impl Shape {
             seed: self.knobs.0,
             percent: self.knobs.1,
         };
-        Settings {
+        let mut settings = Settings {
             print,
             network,
             knobs,
             patience: PATIENCE,
             ..Settings::new(self.seed)
+        };
+
+        // Days pass there while the nodes are off or frozen, which costs nothing.
+        if self.sole_focus == Some(Focus::ClockCheck) {
+            settings.limit = Duration::from_hours(30 * 24);
         }
+        settings
     }
 
     /// How long what was dated by a clock that was ahead may wait for its time.
