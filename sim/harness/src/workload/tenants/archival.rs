@@ -118,10 +118,10 @@ async fn expire(namespace: &Namespace, number: u64) -> WorkflowExecution {
     let open = namespace.history(&run).await;
     namespace.terminate(&run).await;
     loop {
-        let (is_kept, events) = (
-            is_kept(namespace, &run).await,
-            namespace.history(&run).await,
-        );
+        let is_kept = is_kept(namespace, &run).await;
+        check_is_found(namespace, &run).await;
+
+        let events = namespace.history(&run).await;
         let is_whole = events.split_last().is_some_and(|(last, rest)| {
             rest == open && last.event_type() == EventType::WorkflowExecutionTerminated
         });
@@ -132,6 +132,20 @@ async fn expire(namespace: &Namespace, number: u64) -> WorkflowExecution {
             return run;
         }
     }
+}
+
+/// The history of a closed run is in the cluster or in the object store.
+async fn check_is_found(namespace: &Namespace, run: &WorkflowExecution) {
+    let request = api::GetWorkflowExecutionHistoryRequest {
+        namespace: namespace.name.into(),
+        execution: Some(run.clone()),
+        ..Default::default()
+    };
+    let refusal = retry!(namespace, stub.get_workflow_execution_history, request).err();
+
+    ensure(refusal.is_none(), Invariant::HistoriesAreArchived, || {
+        format!("the history of {run:?} is lost: {refusal:?}")
+    });
 }
 
 async fn list(namespace: &Namespace, query: String) -> Vec<WorkflowExecution> {
