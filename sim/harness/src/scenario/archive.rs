@@ -264,7 +264,7 @@ fn right<T>(found: Result<T, Problem>) -> T {
 }
 
 /// Waits until the archive has a full copy, and so a restore point.
-async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
+pub async fn await_copy(bucket: &Arc<Bucket>) -> Archive {
     let until = trace::now() + COPY_WITHIN;
     loop {
         if let Ok(archive) = Archive::find(Arc::<Bucket>::clone(bucket), None, key()).await
