@@ -63,9 +63,8 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   platforms  cross-build the server for ARM Linux and test it in an emulator, and type-check it for macOS; or name `arm` or `macos`
   released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
-         production-mutants [NAME…] [--cpu-seconds 120] [--jobs N] [--first-seed N] plays seeds until each
-         mutant of sim/mutants is found, and fails below 90 %; with --check it only sees that they compile;
-         with --sample FILE --draw TEXT it draws 100 machine-made mutants instead, and scores them
+         production-mutants plays one-line mistakes in production code until each is found: the regression list,
+         --aimed, --mechanism NAME or --sample FILE; --help explains them
          regions run … reports the region coverage of a series; old-releases applies its logs in the latest release
   fuzz   fuzz every parser of bytes from outside: cargo xtask fuzz [TARGET…] [--seconds N]; --libfuzzer [SECONDS] is coverage-guided
   cargo  any command of cargo's with this project's build cache: cargo xtask cargo test --workspace --test all golden";

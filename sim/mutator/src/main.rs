@@ -1,8 +1,9 @@
-//! Lists all mutants of some crates, and prints a random sample in the format of `sim/mutants`.
-//! `cargo xtask sim production-mutants --sample` runs it. It is no part of `xtask`, which has no dependencies.
+//! Prints machine-made mutants in the format of `sim/mutants`: all of some files, or a random sample of some crates.
+//! `cargo xtask sim production-mutants` runs it. It is no part of `xtask`, which has no dependencies.
 
 mod operators;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::io::{self, Write};
@@ -12,118 +13,163 @@ use std::rc::Rc;
 use operators::Mutation;
 use xxhash_rust::xxh3::xxh3_64;
 
-const USAGE: &str = "usage: mainstay-mutator COUNT SEED crates/NAME/src/lib.rs…";
+const USAGE: &str = "usage: mainstay-mutator list FILE…
+       mainstay-mutator sample COUNT SEED crates/NAME/src/lib.rs…";
 
 struct Source {
     path: PathBuf,
     text: String,
 }
 
-type Mutant = (Rc<Source>, Mutation);
+struct Mutant {
+    /// It stays the same when other code of the file changes.
+    name: String,
+    source: Rc<Source>,
+    mutation: Mutation,
+}
+
+impl Mutant {
+    fn print(&self, out: &mut impl Write) -> io::Result<()> {
+        let Self {
+            name,
+            source,
+            mutation,
+        } = self;
+        let file = source.path.display();
+        let original = &source.text[mutation.range.clone()];
+
+        let before = 0..mutation.range.start;
+        let line = 1 + source.text[before.clone()].matches('\n').count();
+        let begins_original =
+            |at: &usize| source.text.as_bytes()[*at..].starts_with(original.as_bytes());
+        let occurrence = 1 + before.filter(begins_original).count();
+
+        writeln!(out, "[{name}]")?;
+        writeln!(out, "description = '{file}:{line} {}'", mutation.function)?;
+        writeln!(out, "file = '{file}'")?;
+        writeln!(out, "original = {original:?}")?;
+        writeln!(out, "replacement = {:?}", mutation.replacement)?;
+        writeln!(out, "occurrence = '{occurrence}'\n")
+    }
+}
 
 fn main() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let [count, seed, roots @ ..] = &words[..] else {
-        return Err(USAGE.into());
-    };
-    let mut all = Vec::new();
-    roots
-        .iter()
-        .try_for_each(|root| collect(Path::new(root), &mut all))?;
-    eprintln!("{} crates have {} mutants", roots.len(), all.len());
-    for (
-        source,
-        Mutation {
-            range,
-            replacement,
-            operator,
-        },
-    ) in sample(all, count.parse()?, seed)
-    {
-        let (file, original) = (source.path.display(), &source.text[range.clone()]);
-        let line = 1 + source.text[..range.start].matches('\n').count();
-        let occurrence = 1
-            + (0..range.start)
-                .filter(|at| source.text.as_bytes()[*at..].starts_with(original.as_bytes()))
-                .count();
-        let name =
-            xxh3_64(format!("{file} {original} {occurrence} {replacement}").as_bytes()) >> 24;
-        writeln!(
-            io::stdout(),
-            "[{operator}-{name:010x}]\ndescription = '{file}:{line}'\nfile = '{file}'\noriginal = {original:?}\n\
-             replacement = {replacement:?}\noccurrence = '{occurrence}'\n"
-        )?;
+    let mut mutants = Vec::new();
+
+    match &words[..] {
+        [command, files @ ..] if command == "list" => {
+            for file in files {
+                collect_file(Path::new(file), &mut mutants)?;
+            }
+        }
+        [command, count, seed, roots @ ..] if command == "sample" => {
+            for root in roots {
+                collect_modules(Path::new(root), &mut mutants)?;
+            }
+            eprintln!("{} crates have {} mutants", roots.len(), mutants.len());
+            mutants = sample(mutants, count.parse()?, seed);
+        }
+        _ => return Err(USAGE.into()),
     }
-    Ok(())
+
+    let mut out = io::BufWriter::new(io::stdout());
+    for mutant in mutants {
+        mutant.print(&mut out)?;
+    }
+    Ok(out.flush()?)
+}
+
+/// Adds the mutants of one file. Returns the modules that it declares in other files.
+fn collect_file(path: &Path, all: &mut Vec<Mutant>) -> Result<Vec<String>, String> {
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let found = operators::find(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+    let source = Rc::new(Source {
+        path: path.into(),
+        text,
+    });
+
+    // A function may have the same mutant several times.
+    let mut repetitions: BTreeMap<String, u32> = BTreeMap::new();
+    for mutation in found.mutations {
+        let original = &source.text[mutation.range.clone()];
+        let identity = format!(
+            "{} {} {original} → {}",
+            path.display(),
+            mutation.function,
+            mutation.replacement
+        );
+        let identity: String = identity.split_whitespace().collect();
+        let repetition = repetitions.entry(identity.clone()).or_default();
+        *repetition += 1;
+
+        let hash = xxh3_64(format!("{identity} {repetition}").as_bytes()) >> 24;
+        all.push(Mutant {
+            name: format!("{}-{hash:010x}", mutation.operator),
+            source: Rc::clone(&source),
+            mutation,
+        });
+    }
+
+    Ok(found.modules)
 }
 
 /// Follows `mod` declarations, so that files of tests are left out.
-fn collect(path: &Path, all: &mut Vec<Mutant>) -> Result<(), String> {
-    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let found = operators::find(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+fn collect_modules(path: &Path, all: &mut Vec<Mutant>) -> Result<(), String> {
     let is_root = path.ends_with("lib.rs") || path.ends_with("mod.rs");
     let folder = if is_root {
         path.with_file_name("")
     } else {
         path.with_extension("")
     };
-    let source = Rc::new(Source {
-        path: path.into(),
-        text,
-    });
-    all.extend(
-        found
-            .mutations
-            .into_iter()
-            .map(|mutation| (Rc::clone(&source), mutation)),
-    );
-    found.modules.iter().try_for_each(|module| {
-        let file = folder.join(format!("{module}.rs"));
-        collect(
-            &if file.exists() {
-                file
-            } else {
-                folder.join(module).join("mod.rs")
-            },
-            all,
-        )
-    })
+
+    for module in collect_file(path, all)? {
+        let mut file = folder.join(format!("{module}.rs"));
+        if !file.exists() {
+            file = folder.join(module).join("mod.rs");
+        }
+        collect_modules(&file, all)?;
+    }
+    Ok(())
 }
 
-/// No two of them overlap. A smaller sample of the same seed is a prefix.
+/// A smaller sample of the same seed is a prefix.
 fn sample(mut all: Vec<Mutant>, count: usize, seed: &str) -> Vec<Mutant> {
-    all.sort_by_cached_key(|(source, mutation)| {
-        xxh3_64(format!("{seed} {:?} {mutation:?}", source.path).as_bytes())
-    });
-    let mut drawn: Vec<Mutant> = Vec::new();
-    for (source, next) in all {
-        let overlaps = |(of, other): &Mutant| {
-            of.path == source.path
-                && other.range.start < next.range.end
-                && next.range.start < other.range.end
-        };
-        if drawn.len() < count && !drawn.iter().any(overlaps) {
-            drawn.push((source, next));
-        }
-    }
-    drawn
+    all.sort_by_cached_key(|mutant| xxh3_64(format!("{seed} {}", mutant.name).as_bytes()));
+    all.truncate(count);
+    all
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    fn mutants_of_a_crate() -> Vec<Mutant> {
+        let mut all = Vec::new();
+        collect_modules(Path::new("../../crates/matching/src/lib.rs"), &mut all)
+            .expect("it parses");
+        all
+    }
 
     #[test]
     fn sample_follows_from_its_seed() {
         let draw = |count, seed| {
-            let mut all = Vec::new();
-            collect(Path::new("../../crates/matching/src/lib.rs"), &mut all).expect("it parses");
-            sample(all, count, seed)
+            sample(mutants_of_a_crate(), count, seed)
                 .into_iter()
-                .map(|(_, mutation)| mutation.range)
+                .map(|mutant| mutant.name)
                 .collect::<Vec<_>>()
         };
         assert_eq!(draw(20, "a")[..10], draw(10, "a"));
         assert_ne!(draw(10, "b"), draw(10, "a"));
+    }
+
+    #[test]
+    fn no_two_mutants_share_a_name() {
+        let all = mutants_of_a_crate();
+        let names: BTreeSet<&str> = all.iter().map(|mutant| mutant.name.as_str()).collect();
+
+        assert_eq!(names.len(), all.len());
     }
 }

@@ -44,6 +44,8 @@ pub struct Mutation {
     /// On one line.
     pub replacement: String,
     pub operator: &'static str,
+    /// The name of the innermost function around it.
+    pub function: String,
 }
 
 #[derive(Default)]
@@ -56,6 +58,7 @@ pub struct Findings {
 pub fn find(source: &str) -> syn::Result<Findings> {
     let mut finder = Finder {
         source,
+        function: String::new(),
         found: Findings::default(),
     };
     finder.visit_file(&syn::parse_file(source)?);
@@ -64,6 +67,7 @@ pub fn find(source: &str) -> syn::Result<Findings> {
 
 struct Finder<'a> {
     source: &'a str,
+    function: String,
     found: Findings,
 }
 
@@ -82,7 +86,14 @@ impl<'a> Finder<'a> {
             range: node.span().byte_range(),
             replacement: lines.join(" "),
             operator,
+            function: self.function.clone(),
         });
+    }
+
+    fn visit_function(&mut self, signature: &Signature, body: &syn::Block) {
+        let outer = std::mem::replace(&mut self.function, signature.ident.to_string());
+        self.visit_block(body);
+        self.function = outer;
     }
 
     fn swap(&mut self, whole: &Expr, token: &dyn Spanned) {
@@ -139,7 +150,9 @@ impl<'ast> Visit<'ast> for Finder<'_> {
             syn::Item::Mod(it) if it.content.is_none() => {
                 self.found.modules.push(it.ident.to_string())
             }
-            syn::Item::Fn(it) if is_mutated(&it.attrs, &it.sig) => self.visit_block(&it.block),
+            syn::Item::Fn(it) if is_mutated(&it.attrs, &it.sig) => {
+                self.visit_function(&it.sig, &it.block)
+            }
             syn::Item::Impl(it) if !is_conditional(&it.attrs) => self.visit_item_impl(it),
             syn::Item::Mod(_) | syn::Item::Trait(_) => visit::visit_item(self, item),
             _ => {}
@@ -150,7 +163,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         if let syn::ImplItem::Fn(it) = item
             && is_mutated(&it.attrs, &it.sig)
         {
-            self.visit_block(&it.block);
+            self.visit_function(&it.sig, &it.block);
         }
     }
 

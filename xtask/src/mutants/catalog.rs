@@ -8,15 +8,17 @@
 //! original = 'attempt >= maximum'
 //! replacement = 'attempt > maximum'
 //! ```
+//!
+//! Those in `sim/mutants/aimed` also have the keys of an [`Aim`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::Failure;
 
-const FOLDER: &str = "sim/mutants";
+const FOLDERS: [&str; 2] = ["sim/mutants", "sim/mutants/aimed"];
 const KEYS: [&str; 4] = ["description", "file", "original", "replacement"];
 
 /// A deliberate mistake in production code.
@@ -34,6 +36,19 @@ pub struct Mutant {
     pub occurrence: Option<usize>,
     /// In a sample that was played: its class, perhaps with a colon and a reason.
     pub result: String,
+    pub aim: Option<Aim>,
+}
+
+/// The invariant that must find a mutant, and the runs in which it does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Aim {
+    pub invariant: String,
+    /// The simulator's arguments, in which `{seed}` stands for each seed in turn.
+    pub play: String,
+    /// The first seed.
+    pub seed: u64,
+    /// The distance between two seeds.
+    pub step: u64,
 }
 
 impl fmt::Display for Mutant {
@@ -54,35 +69,44 @@ impl fmt::Display for Mutant {
     }
 }
 
-/// All mutants of a checkout, in the order of their files' names.
+/// All hand-made mutants of a checkout, in the order of their files' names.
 pub fn read(top: &Path) -> Result<Vec<Mutant>, Failure> {
-    let failed = |error| format!("{FOLDER}: {error}");
-    let entries = fs::read_dir(top.join(FOLDER)).map_err(failed)?;
-    let paths = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<Result<BTreeSet<_>, _>>();
     let mut mutants = Vec::new();
-    for path in paths
-        .map_err(failed)?
-        .iter()
-        .filter(|path| path.extension().is_some_and(|it| it == "toml"))
-    {
-        let text = fs::read_to_string(path).map_err(failed)?;
-        mutants.extend(parse(&text).map_err(|problem| format!("{}: {problem}", path.display()))?);
+    for folder in FOLDERS {
+        for path in files_in(&top.join(folder), "toml")? {
+            mutants.extend(read_file(&path)?);
+        }
     }
+
     let mut names = BTreeSet::new();
-    match mutants
-        .iter()
-        .find(|mutant| !names.insert(mutant.name.clone()))
-    {
-        Some(twice) => Err(format!("{FOLDER}: two mutants are named {}", twice.name)),
+    match mutants.iter().find(|mutant| !names.insert(&mutant.name)) {
+        Some(twice) => Err(format!("two mutants are named {}", twice.name)),
         None => Ok(mutants),
     }
 }
 
-/// Of `key = 'literal'` or `key = "escaped"`.
-fn value(line: &str, key: &str) -> Option<String> {
-    let quoted = line.strip_prefix(key)?.strip_prefix(" = ")?;
+pub fn read_file(path: &Path) -> Result<Vec<Mutant>, Failure> {
+    let text = fs::read_to_string(path).map_err(|error| error.to_string());
+    text.and_then(|text| parse(&text))
+        .map_err(|problem| format!("{}: {problem}", path.display()))
+}
+
+/// The files of a folder that have this extension, by name.
+pub fn files_in(folder: &Path, extension: &str) -> Result<BTreeSet<PathBuf>, Failure> {
+    let failed = |error| format!("{}: {error}", folder.display());
+
+    let mut files = BTreeSet::new();
+    for entry in fs::read_dir(folder).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        if path.extension().is_some_and(|own| own == extension) {
+            files.insert(path);
+        }
+    }
+    Ok(files)
+}
+
+/// Of `'literal'` or `"escaped"`.
+fn unquote(quoted: &str) -> Option<String> {
     let inside = |quote| quoted.strip_prefix(quote)?.strip_suffix(quote);
     let unescape = |text: &str| {
         let parts = text
@@ -109,32 +133,64 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, Failure> {
         let name = name
             .filter(|name| !name.is_empty())
             .ok_or_else(|| format!("expected [NAME], found {line}"))?;
-        let [description, file, original, replacement] = KEYS.map(|key| {
-            lines
-                .next()
-                .and_then(|line| value(line, key))
-                .ok_or_else(|| format!("{name}: expected {key} = '…', alone on its line"))
-        });
-        let [occurrence, result] = ["occurrence", "result"].map(|key| {
-            lines
-                .next_if(|line| value(line, key).is_some())
-                .and_then(|line| value(line, key))
-        });
-        let occurrence = occurrence.map(|text| {
-            text.parse()
-                .map_err(|_| format!("{name}: occurrence must be a number"))
-        });
-        mutants.push(Mutant {
-            name: name.to_owned(),
-            description: description?,
-            file: file?,
-            original: original?,
-            replacement: replacement?,
-            occurrence: occurrence.transpose()?,
-            result: result.unwrap_or_default(),
-        });
+
+        let mut table = Table::default();
+        while let Some(line) = lines.next_if(|line| !line.starts_with('[')) {
+            let entry = line
+                .split_once(" = ")
+                .and_then(|(key, quoted)| Some((key, unquote(quoted)?)));
+            let (key, value) =
+                entry.ok_or_else(|| format!("{name}: expected KEY = '…', found {line}"))?;
+            table.0.insert(key, value);
+        }
+
+        let mutant = table.into_mutant(name);
+        mutants.push(mutant.map_err(|problem| format!("{name}: {problem}"))?);
     }
     Ok(mutants)
+}
+
+/// The keys of one mutant that have not been read yet.
+#[derive(Default)]
+struct Table<'a>(BTreeMap<&'a str, String>);
+
+impl Table<'_> {
+    fn into_mutant(mut self, name: &str) -> Result<Mutant, Failure> {
+        let aim = match self.0.remove("invariant") {
+            Some(invariant) => Some(Aim {
+                invariant,
+                play: self.required("play")?,
+                seed: self.number("seed")?.unwrap_or(1),
+                step: self.number("step")?.unwrap_or(1),
+            }),
+            None => None,
+        };
+        let mutant = Mutant {
+            name: name.to_owned(),
+            description: self.required("description")?,
+            file: self.required("file")?,
+            original: self.required("original")?,
+            replacement: self.required("replacement")?,
+            occurrence: self.number("occurrence")?,
+            result: self.0.remove("result").unwrap_or_default(),
+            aim,
+        };
+
+        match self.0.keys().next() {
+            Some(key) => Err(format!("unknown key {key}")),
+            None => Ok(mutant),
+        }
+    }
+
+    fn required(&mut self, key: &str) -> Result<String, Failure> {
+        let value = self.0.remove(key);
+        value.ok_or_else(|| format!("expected {key} = '…'"))
+    }
+
+    fn number<T: std::str::FromStr>(&mut self, key: &str) -> Result<Option<T>, Failure> {
+        let parsed = self.0.remove(key).map(|text| text.parse()).transpose();
+        parsed.map_err(|_| format!("{key} must be a number"))
+    }
 }
 
 #[cfg(test)]
@@ -173,7 +229,21 @@ mod tests {
     }
 
     #[test]
+    fn an_aim_begins_with_the_first_seed_unless_it_names_one() {
+        let aimed = format!("{TABLE}invariant = 'never-early'\nplay = 'replay {{seed}}'\n");
+        let aim = |text: &str| parse(text).expect("parsed").remove(0).aim.expect("aimed");
+
+        assert_eq!(aim(&aimed).invariant, "never-early");
+        assert_eq!(aim(&aimed).seed, 1);
+        assert_eq!(aim(&format!("{aimed}seed = '7'")).seed, 7);
+    }
+
+    #[test]
     fn a_missing_name_or_key_is_refused() {
+        assert_eq!(
+            parse(&format!("{TABLE}sead = '7'")),
+            Err("a: unknown key sead".into())
+        );
         assert!(
             parse(&TABLE.replace("[a]\n", ""))
                 .is_err_and(|problem| problem.contains("expected [NAME]"))

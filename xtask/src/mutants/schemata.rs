@@ -1,143 +1,317 @@
 //! Mutant schemata: every mutant is compiled in beside its original, and an environment variable switches one on.
+//!
+//! Mutants may lie inside each other. The inner ones are written into the original of the outer one, which runs while that is off.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 
 use super::catalog::Mutant;
 use crate::Failure;
 
-/// Names the mutant that is on.
-pub const VARIABLE: &str = "MAINSTAY_MUTANT";
-/// Begins the line that a process prints when it reaches a mutant, whether that is on or not: the first time, the fourth, the 16th and so on.
-pub const REACHED: &str = "reached mutant ";
+const SWITCH_SOURCE: &str = include_str!("switch.rs");
+const SWITCH_MODULE: &str = "mutant_switch";
 
-/// Follows the name in more such lines, for the times when a condition differs from the constant or the comparison that would replace it.
-pub const DIFFERS: &str = " differs";
+/// Comparisons, each with the one that differs from it only for equal operands.
+const BOUNDARIES: [(&str, &str); 4] = [
+    (" < ", " <= "),
+    (" <= ", " < "),
+    (" > ", " >= "),
+    (" >= ", " > "),
+];
 
-/// The text of each file that has mutants, with all of them in it. The failure lists those that no longer fit the code.
-pub fn rewrite_all(top: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, Failure> {
+/// The sources with mutants in them.
+#[derive(Debug, Default)]
+pub struct Schemata {
+    /// By path, for the files that differ from those of the checkout.
+    pub files: BTreeMap<String, MutatedFile>,
+    /// Why mutants are left out, by name.
+    pub misfits: BTreeMap<String, Failure>,
+}
+
+#[derive(Debug, Default)]
+pub struct MutatedFile {
+    /// It has the lines of the original, so that a panic names the line that it has in the checkout.
+    pub text: String,
+    pub placements: Vec<Placement>,
+}
+
+/// Where a mutant is in the text of a [`MutatedFile`], in bytes.
+#[derive(Debug)]
+pub struct Placement {
+    pub name: String,
+    pub is_statement: bool,
+    pub replacement: Range<usize>,
+    /// The whole choice between the replacement and the original.
+    pub switch: Range<usize>,
+}
+
+/// A mutant with the range of its original in the source.
+struct Site<'a> {
+    range: Range<usize>,
+    mutant: &'a Mutant,
+}
+
+/// Writes mutants into the texts of their files. Of two that overlap in part, the later one is left out.
+pub fn write_all(top: &Path, mutants: &[Mutant]) -> Result<Schemata, Failure> {
     let mut by_file: BTreeMap<&str, Vec<&Mutant>> = BTreeMap::new();
-    mutants
-        .iter()
-        .for_each(|mutant| by_file.entry(&mutant.file).or_default().push(mutant));
-    let (mut texts, mut problems) = (BTreeMap::new(), Vec::new());
-    for (file, mutants) in by_file {
-        let source = fs::read_to_string(top.join(file)).map_err(|error| error.to_string());
-        match source.and_then(|source| rewrite(&source, &mutants)) {
-            Ok(text) => drop(texts.insert(file.to_owned(), text)),
-            Err(problem) => problems.push(format!(
-                "{file}: {problem}; adapt the mutant in sim/mutants"
-            )),
+    for mutant in mutants {
+        by_file.entry(&mutant.file).or_default().push(mutant);
+    }
+
+    let mut schemata = Schemata::default();
+    for (file, mutants) in &by_file {
+        // In a file that is gone, each mutant is a misfit.
+        let source = fs::read_to_string(top.join(file)).unwrap_or_default();
+        let mutated = write(&source, mutants, &mut schemata.misfits);
+        if !mutated.placements.is_empty() {
+            schemata.files.insert((*file).to_owned(), mutated);
         }
     }
-    if problems.is_empty() {
-        Ok(texts)
-    } else {
-        Err(problems.join("\n  "))
+
+    let mut roots: Vec<String> = schemata.files.keys().map(|file| crate_root(file)).collect();
+    roots.dedup();
+    for root in roots {
+        let source =
+            fs::read_to_string(top.join(&root)).map_err(|error| format!("{root}: {error}"))?;
+        let unmutated = MutatedFile {
+            text: source,
+            placements: Vec::new(),
+        };
+        schemata.files.entry(root).or_insert(unmutated).text += &switch_module();
     }
+
+    Ok(schemata)
 }
 
-fn rewrite(source: &str, mutants: &[&Mutant]) -> Result<String, Failure> {
-    let mut sites = mutants
-        .iter()
-        .map(|mutant| Ok((site(source, mutant)?, *mutant)))
-        .collect::<Result<Vec<_>, Failure>>()?;
-    sites.sort_by_key(|(at, _)| *at);
-    let (mut text, mut done) = (String::new(), 0);
-    for (at, mutant) in sites {
-        text += source
-            .get(done..at)
-            .ok_or_else(|| format!("the mutant {} overlaps another", mutant.name))?;
-        text += &switch(mutant);
-        done = at + mutant.original.len();
-    }
-    Ok(text + &source[done..])
+fn crate_root(file: &str) -> String {
+    let folder = file.split_once("/src/").map_or(file, |(folder, _)| folder);
+    format!("{folder}/src/lib.rs")
 }
 
-/// The offset of a mutant's original.
-pub fn site(
+fn switch_module() -> String {
+    format!("#[allow(dead_code, unreachable_pub)]\nmod {SWITCH_MODULE} {{\n{SWITCH_SOURCE}}}\n")
+}
+
+fn write(
     source: &str,
-    Mutant {
+    mutants: &[&Mutant],
+    misfits: &mut BTreeMap<String, Failure>,
+) -> MutatedFile {
+    let mut sites: Vec<Site> = Vec::new();
+    for mutant in mutants {
+        match locate_among(source, mutant, &sites) {
+            Ok(range) => sites.push(Site { range, mutant }),
+            Err(problem) => {
+                misfits.insert(mutant.name.clone(), format!("{}: {problem}", mutant.file));
+            }
+        }
+    }
+
+    // An outer site comes before those inside it.
+    sites.sort_by_key(|site| (site.range.start, Reverse(site.range.end)));
+
+    let mut writer = Writer {
+        source,
+        out: MutatedFile::default(),
+    };
+    writer.write_range(0..source.len(), &sites);
+    writer.out
+}
+
+fn locate_among(source: &str, mutant: &Mutant, others: &[Site]) -> Result<Range<usize>, Failure> {
+    let range = locate(source, mutant)?;
+
+    let overlaps_in_part = |other: &&Site| {
+        let is_apart = other.range.end <= range.start || range.end <= other.range.start;
+        !is_apart && !contains(&range, &other.range) && !contains(&other.range, &range)
+    };
+    match others.iter().find(overlaps_in_part) {
+        Some(other) => Err(format!(
+            "the mutant {} overlaps a part of `{}`",
+            mutant.name, other.mutant.original
+        )),
+        None => Ok(range),
+    }
+}
+
+fn contains(outer: &Range<usize>, inner: &Range<usize>) -> bool {
+    outer.start <= inner.start && inner.end <= outer.end
+}
+
+/// The range of a mutant's original.
+pub fn locate(source: &str, mutant: &Mutant) -> Result<Range<usize>, Failure> {
+    let Mutant {
         name,
         original,
         occurrence,
         ..
-    }: &Mutant,
-) -> Result<usize, Failure> {
-    let after = |at: &usize| Some(at + 1 + source.get(at + 1..)?.find(original)?);
-    let found: Vec<usize> = std::iter::successors(source.find(original), after).collect();
-    let site = occurrence
-        .or((found.len() == 1).then_some(1))
-        .and_then(|nth| found.get(nth.checked_sub(1)?));
-    site.copied().ok_or_else(|| {
-        format!(
+    } = mutant;
+
+    // Occurrences may overlap each other.
+    let next = |at: &usize| Some(at + 1 + source.get(at + 1..)?.find(original)?);
+    let starts: Vec<usize> = std::iter::successors(source.find(original), next).collect();
+
+    let nth = occurrence.or((starts.len() == 1).then_some(1));
+    match nth.and_then(|nth| starts.get(nth.checked_sub(1)?)) {
+        Some(start) => Ok(*start..start + original.len()),
+        None => Err(format!(
             "`{original}` of the mutant {name} occurs {} times, not {}",
-            found.len(),
+            starts.len(),
             occurrence.unwrap_or(1)
-        )
-    })
+        )),
+    }
 }
 
-/// It adds no line, so that a panic names the line that it has in the checkout.
-fn switch(
-    Mutant {
+struct Writer<'a> {
+    source: &'a str,
+    out: MutatedFile,
+}
+
+impl Writer<'_> {
+    fn push(&mut self, text: &str) {
+        self.out.text += text;
+    }
+
+    /// Copies a range of the source, with the switches of those sites that are inside it.
+    fn write_range(&mut self, range: Range<usize>, sites: &[Site]) {
+        let mut copied_until = range.start;
+
+        let mut rest = sites;
+        while let Some(first) = rest.first() {
+            let at_same_range = rest.iter().take_while(|site| site.range == first.range);
+            let (alternatives, later) = rest.split_at(at_same_range.count());
+            rest = later;
+
+            let is_written = first.range.start < copied_until;
+            if is_written || !contains(&range, &first.range) {
+                continue;
+            }
+
+            self.push(&self.source[copied_until..first.range.start]);
+            self.write_switch(alternatives, later);
+            copied_until = first.range.end;
+        }
+
+        self.push(&self.source[copied_until..range.end]);
+    }
+
+    /// Writes the choice between an original and the mutants that replace all of it.
+    fn write_switch(&mut self, alternatives: &[Site], later: &[Site]) {
+        let is_statement = alternatives[0].mutant.original.ends_with(';');
+        let begins = self.out.text.len();
+
+        // A call binds as tightly as parentheses, and is not warned of where they would be needless.
+        self.push(if is_statement {
+            "{ "
+        } else {
+            "::std::convert::identity({ "
+        });
+        for (number, site) in alternatives.iter().enumerate() {
+            let (switch, name) = (format!("crate::{SWITCH_MODULE}::Switch"), &site.mutant.name);
+            self.push(&format!(
+                "static MUTANT_{number}: {switch} = {switch}::new({name:?}); "
+            ));
+        }
+
+        let mut replacements = Vec::new();
+        for (number, site) in alternatives.iter().enumerate() {
+            self.push(&format!("if MUTANT_{number}.is_on() "));
+            let start = self.out.text.len();
+            self.push(&format!(
+                "{{ {} }}",
+                site.mutant.replacement.replace('\n', " ")
+            ));
+            replacements.push(start..self.out.text.len());
+            self.push(" else ");
+        }
+
+        self.push("{ ");
+        self.write_original(alternatives, later);
+        self.push(if is_statement { " } }" } else { " } })" });
+
+        for (site, replacement) in alternatives.iter().zip(replacements) {
+            self.out.placements.push(Placement {
+                name: site.mutant.name.clone(),
+                is_statement,
+                replacement,
+                switch: begins..self.out.text.len(),
+            });
+        }
+    }
+
+    /// Writes an original so that it tells each of its mutants whether that would have had another value. That is known
+    /// for constant conditions and for comparisons at a boundary. Any other mutant is taken to differ.
+    fn write_original(&mut self, alternatives: &[Site], later: &[Site]) {
+        let range = alternatives[0].range.clone();
+
+        let mut constants = Vec::new();
+        let mut boundary = None;
+        for (number, site) in alternatives.iter().enumerate() {
+            let replacement = site.mutant.replacement.as_str();
+            if ["true", "false"].contains(&replacement) {
+                constants.push((number, replacement));
+            } else if let Some(operator) = boundary_operator(site) {
+                boundary = Some((number, operator));
+            } else {
+                self.push(&format!("MUTANT_{number}.differs_if(true); "));
+            }
+        }
+
+        if !constants.is_empty() {
+            self.push("let mutated_value: bool = { ");
+        }
+
+        if let Some((number, operator)) = boundary {
+            self.push("let (mutated_left, mutated_right) = (&(");
+            self.write_range(range.start..operator.start, later);
+            self.push("), &(");
+            self.write_range(operator.end..range.end, later);
+            self.push(&format!(
+                ")); MUTANT_{number}.differs_if(mutated_left == mutated_right); mutated_left{}mutated_right",
+                &self.source[operator]
+            ));
+        } else {
+            self.write_range(range, later);
+        }
+
+        if !constants.is_empty() {
+            self.push(" }; ");
+            for (number, constant) in constants {
+                self.push(&format!(
+                    "MUTANT_{number}.differs_if(mutated_value != {constant}); "
+                ));
+            }
+            self.push("mutated_value");
+        }
+    }
+}
+
+/// The range of the operator of a comparison whose replacement differs only for equal operands.
+fn boundary_operator(site: &Site) -> Option<Range<usize>> {
+    let Mutant {
         name,
         original,
         replacement,
         ..
-    }: &Mutant,
-) -> String {
-    let is_named = format!("::std::env::var_os({VARIABLE:?}).is_some_and(|name| name == {name:?})");
-    let tell = |what: &str| {
-        let times =
-            "static TIMES: ::std::sync::atomic::AtomicU64 = ::std::sync::atomic::AtomicU64::new(1)";
-        let count = "let time = TIMES.fetch_add(1, ::std::sync::atomic::Ordering::Relaxed)";
-        let is_told = "time.is_power_of_two() && time.trailing_zeros() % 2 == 0";
-        format!(
-            "{{ {times}; {count}; if {is_told} {{ ::std::println!(\"{REACHED}{name}{what}\") }} }}"
-        )
-    };
-    let is_on = format!(
-        "{{ {} static ON: ::std::sync::LazyLock<bool> = ::std::sync::LazyLock::new(|| {is_named}); *ON }}",
-        tell("")
-    );
-    let observed = if ["true", "false"].contains(&replacement.as_str()) {
-        format!(
-            "let value = ::std::convert::identity({original}); if value != {replacement} {} value",
-            tell(DIFFERS)
-        )
-    } else if let Some((left, operator, right)) =
-        boundary(original, replacement).filter(|_| name.starts_with("swap-"))
-    {
-        let compared = format!("if left == right {} left {operator} right", tell(DIFFERS));
-        format!("let (left, right) = (&({left}), &({right})); {compared}")
-    } else {
-        original.clone()
-    };
-    let choice = format!("if {is_on} {{ {replacement} }} else {{ {observed} }}");
-    // A call binds as tightly as parentheses, and is not warned of where they would be needless.
-    if original.ends_with(';') {
-        choice
-    } else {
-        format!("::std::convert::identity({choice})")
-    }
-}
+    } = site.mutant;
 
-/// The parts of a comparison whose replacement differs only for equal operands. `sim/mutator` swaps the outermost operator.
-fn boundary<'a>(original: &'a str, replacement: &str) -> Option<(&'a str, &'static str, &'a str)> {
-    [
-        (" < ", " <= "),
-        (" <= ", " < "),
-        (" > ", " >= "),
-        (" >= ", " > "),
-    ]
-    .into_iter()
-    .find_map(|(own, other)| {
-        let mut parts = original
+    // Only `sim/mutator` is known to swap the outermost operator.
+    if !name.starts_with("swap-") {
+        return None;
+    }
+
+    BOUNDARIES.into_iter().find_map(|(own, other)| {
+        let is_swapped = |at: &usize| {
+            [&original[..*at], other, &original[at + own.len()..]].concat() == *replacement
+        };
+        let at = original
             .match_indices(own)
-            .map(|(at, _)| (&original[..at], own, &original[at + own.len()..]));
-        parts.find(|(left, _, right)| [left, other, right].concat() == replacement)
+            .map(|(at, _)| at)
+            .find(is_swapped)?;
+        Some(site.range.start + at..site.range.start + at + own.len())
     })
 }
 
@@ -145,6 +319,7 @@ fn boundary<'a>(original: &'a str, replacement: &str) -> Option<(&'a str, &'stat
 mod tests {
     use std::process::Command;
 
+    use super::super::switch::{DIFFERS, MUTANT_VARIABLE, REACHED, REPORT_VARIABLE};
     use super::*;
 
     fn mutant(name: &str, original: &str, replacement: &str) -> Mutant {
@@ -163,61 +338,75 @@ mod tests {
         let mutants = [
             &mutant("wrong", "n.min(100)", "n + 1"),
             &mutant("forgotten", "n += 10;", ""),
+            &mutant("inside", "n += 10", "n -= 10"),
+            &mutant("whole", "n > 0 && n < 9", "false"),
             &mutant("never", "n > 0", "false"),
             &mutant("always", "n < 9", "true"),
+            &mutant("swap-unequal", "n < 9", "n <= 9"),
             &mutant("swap-equal", "n + 1 <= 12", "n + 1 < 12"),
+            &mutant("operand", "n + 1", "n - 1"),
         ];
-        let text = rewrite(source, &mutants).expect("rewritten");
+        let text = write(source, &mutants, &mut BTreeMap::new()).text;
         assert_eq!(text.lines().count(), source.lines().count());
+
         let scratch = std::env::temp_dir().join(format!("xtask-schemata-{}", std::process::id()));
         fs::create_dir_all(&scratch)
-            .and_then(|()| fs::write(scratch.join("main.rs"), text))
+            .and_then(|()| fs::write(scratch.join("main.rs"), text + &switch_module()))
             .expect("written");
-        let mut rustc = Command::new("rustc");
-        let compiled = rustc
-            .args(["-D", "warnings", "--out-dir"])
+        let compiled = Command::new("rustc")
+            .args(["--edition=2024", "-D", "warnings", "--out-dir"])
             .arg(&scratch)
             .arg(scratch.join("main.rs"))
             .status();
-        let printed = ["", "wrong", "forgotten"].map(|name| {
+        let printed = |variable: &str, value: &str| {
             let output = Command::new(scratch.join("main"))
-                .env(VARIABLE, name)
+                .env(variable, value)
                 .output();
             output
                 .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
                 .unwrap_or_default()
-        });
-        fs::remove_dir_all(scratch).expect("removed");
-        assert!(compiled.expect("rustc starts").success());
-        let reached = [
-            "never",
-            "never differs",
-            "always",
-            "forgotten",
-            "swap-equal",
-            "swap-equal differs",
+        };
+        let results = [
+            "",
             "wrong",
-        ];
-        let reached = reached.map(|name| format!("{REACHED}{name}\n"));
-        let without_sum = reached.concat().replace(&reached[5], "");
-        assert_eq!(
-            printed,
-            [
-                reached.concat() + "22",
-                reached.concat() + "24",
-                without_sum + "2"
-            ]
-        );
+            "forgotten",
+            "inside",
+            "whole",
+            "never",
+            "always",
+        ]
+        .map(|name| printed(MUTANT_VARIABLE, name));
+        let report = printed(REPORT_VARIABLE, "1");
+        fs::remove_dir_all(&scratch).expect("removed");
+
+        assert!(compiled.expect("rustc starts").success());
+        assert_eq!(results, ["22", "24", "2", "-18", "2", "2", "22"]);
+        for Mutant { name, .. } in mutants {
+            let is_same = ["always", "swap-unequal"].contains(&name.as_str());
+            assert!(report.contains(&format!("{REACHED}{name}\n")), "{name}");
+            assert_eq!(
+                report.contains(&format!("{DIFFERS}{name}\n")),
+                !is_same,
+                "{name}"
+            );
+        }
     }
 
     #[test]
-    fn an_original_that_is_missing_ambiguous_or_shared_is_refused() {
-        let problem = |mutants: &[&Mutant]| rewrite("a + b + a", mutants).expect_err("refused");
-        assert!(problem(&[&mutant("gone", "c", "d")]).contains("gone occurs 0 times"));
-        assert!(problem(&[&mutant("twice", "a", "d")]).contains("twice occurs 2 times"));
-        assert!(
-            problem(&[&mutant("outer", "a + b", "d"), &mutant("inner", "b", "d")])
-                .contains("inner overlaps")
-        );
+    fn an_original_that_is_missing_ambiguous_or_overlaps_in_part_is_left_out() {
+        let mutants = [
+            &mutant("gone", "c", "d"),
+            &mutant("twice", "a", "d"),
+            &mutant("first", "a + b", "d"),
+            &mutant("second", "b + a", "d"),
+        ];
+        let mut misfits = BTreeMap::new();
+
+        let mutated = write("a + b + a", &mutants, &mut misfits);
+
+        assert_eq!(mutated.placements.len(), 1);
+        assert!(misfits["gone"].contains("gone occurs 0 times"));
+        assert!(misfits["twice"].contains("twice occurs 2 times"));
+        assert!(misfits["second"].contains("second overlaps a part of `a + b`"));
     }
 }

@@ -1,15 +1,16 @@
 //! Plays one seed in a process of its own, so that a mutant that aborts or spins ends nothing else.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::schemata::{REACHED, VARIABLE};
+use super::switch::{DIFFERS, MUTANT_VARIABLE, REACHED, REPORT_VARIABLE};
 use crate::{Failure, processes};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// For a run that is blocked, and so takes no CPU time.
 const WALL_TIME_MAX: Duration = Duration::from_secs(900);
 const USAGE_ERROR: i32 = 2;
@@ -20,8 +21,10 @@ pub const OVER_TIME: &str = "over-time";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
     pub hash: String,
-    /// Names of mutants, each once more for four times as many executions.
-    pub reached: Vec<String>,
+    /// The mutants whose code was executed: 1 for once, 2 for four times, 3 for 16 times and so on.
+    pub reached: BTreeMap<String, u32>,
+    /// The same for the times at which a mutant may have had another value than its original.
+    pub differing: BTreeMap<String, u32>,
 }
 
 /// How a run ended.
@@ -34,38 +37,9 @@ pub enum Ending {
     Killed,
 }
 
-/// The simulator's arguments for a seed of the search. Most are of `swarm`.
-pub fn arguments(seed: u64) -> String {
-    let (seed, scenario) = match seed % 500 {
-        1 => return "costs".into(),
-        2 => (seed, "invalid-fields"),
-        3 => (seed, "calm"),
-        _ if seed.is_multiple_of(5) => (seed / 5, "conformance"),
-        // Few runs of `swarm` have these, and much code depends on them.
-        _ if seed % 25 == 4 => (seed, "archive"),
-        _ if seed % 25 == 7 => (
-            seed,
-            ["engine-bug", "lost-majority", "access", "backup"][(seed / 25 % 4) as usize],
-        ),
-        _ => (seed, "swarm"),
-    };
-    // Not `run`, whose child process would be neither measured nor ended.
+/// The simulator's arguments for one seed. They are not those of `run`, whose child process would be neither measured nor ended.
+pub fn replay(seed: u64, scenario: &str) -> String {
     format!("replay {seed} --scenario {scenario} --quiet")
-}
-
-/// Plays a seed with at most so much CPU time, and says how much it took.
-pub fn play(
-    binary: &Path,
-    mutant: Option<&str>,
-    seed: u64,
-    limit: Duration,
-) -> Result<(Ending, Duration), Failure> {
-    run(
-        Command::new(binary).args(arguments(seed).split(' ')),
-        mutant,
-        limit,
-        ending,
-    )
 }
 
 /// The names of the baseline's cases.
@@ -84,34 +58,26 @@ pub fn cases(binary: &Path) -> Result<Vec<String>, Failure> {
         .collect())
 }
 
-/// Plays one of them.
-pub fn check(
+/// Plays one run with at most so much CPU time, and says how much it took.
+pub fn play(
     binary: &Path,
     mutant: Option<&str>,
-    case: &str,
+    arguments: &str,
     limit: Duration,
 ) -> Result<(Ending, Duration), Failure> {
-    run(
-        Command::new(binary).args(["baseline", case]),
-        mutant,
-        limit,
-        ending,
-    )
-}
-
-/// The same for any program with mutants. `ending` gets its exit code and its output.
-pub fn run(
-    command: &mut Command,
-    mutant: Option<&str>,
-    limit: Duration,
-    ending: impl FnOnce(Option<i32>, &str) -> Result<Ending, Failure>,
-) -> Result<(Ending, Duration), Failure> {
-    let program = command.get_program().to_owned();
-    let failed = |error| format!("{}: {error}", program.display());
+    let failed = |error| format!("{}: {error}", binary.display());
+    let mut command = Command::new(binary);
     command
-        .env(VARIABLE, mutant.unwrap_or_default())
+        .args(arguments.split(' '))
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
+    match mutant {
+        Some(name) => command.env(MUTANT_VARIABLE, name),
+        None => command
+            .env_remove(MUTANT_VARIABLE)
+            .env(REPORT_VARIABLE, "1"),
+    };
+
     let (began, mut child) = (Instant::now(), command.spawn().map_err(failed)?);
     let mut output = child.stdout.take().ok_or("the simulator has no output")?;
     let reader = thread::spawn(move || {
@@ -125,7 +91,9 @@ pub fn run(
         let cpu = processes::cpu_time_of(child.id()).unwrap_or_else(|| began.elapsed());
         if let Some(status) = child.try_wait().map_err(failed)? {
             let printed = reader.join().ok().and_then(Result::ok).unwrap_or_default();
-            return Ok((ending(status.code(), &printed)?, cpu));
+            let ending = ending(status.code(), &printed)
+                .map_err(|problem| format!("{arguments}: {problem}"))?;
+            return Ok((ending, cpu));
         }
         if cpu >= limit || began.elapsed() >= WALL_TIME_MAX {
             child.kill().and_then(|()| child.wait()).map_err(failed)?;
@@ -136,7 +104,7 @@ pub fn run(
 }
 
 /// The simulator prints `seed 7 FAILED at 1.500 s: [never-early] …`; a panic has no name in brackets.
-pub fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
+fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
     let reason = printed
         .lines()
         .find_map(|line| line.split_once(" FAILED at ")?.1.split_once(" s: "));
@@ -151,12 +119,20 @@ pub fn ending(code: Option<i32>, printed: &str) -> Result<Ending, Failure> {
                     .filter_map(move |line| line.strip_prefix(start))
                     .map(str::to_owned)
             };
+            let count = |start| {
+                let mut lines = BTreeMap::new();
+                for name in after(start) {
+                    *lines.entry(name).or_default() += 1;
+                }
+                lines
+            };
             Ok(Ending::Clean(Trace {
                 hash: after("trace ").collect(),
-                reached: after(REACHED).collect(),
+                reached: count(REACHED),
+                differing: count(DIFFERS),
             }))
         }
-        Some(USAGE_ERROR) => Err("the simulator refuses the arguments that play one seed".into()),
+        Some(USAGE_ERROR) => Err("the simulator refuses these arguments".into()),
         Some(4) => Ok(Ending::Failed(OVER_TIME.into())),
         Some(_) => Ok(Ending::Failed(invariant.unwrap_or("panic").into())),
         None => Ok(Ending::Failed("signal".into())),
@@ -172,10 +148,14 @@ mod tests {
         let failed = |name: &str| Ok(Ending::Failed(name.into()));
         let trace = Trace {
             hash: "1f".into(),
-            reached: vec!["a".into()],
+            reached: [("a".into(), 2)].into(),
+            differing: [("a".into(), 1)].into(),
         };
         assert_eq!(
-            ending(Some(0), "reached mutant a\ntrace 1f\nseed 7 ok"),
+            ending(
+                Some(0),
+                "reached mutant a\ndiffering mutant a\nreached mutant a\ntrace 1f\nseed 7 ok"
+            ),
             Ok(Ending::Clean(trace))
         );
         assert_eq!(

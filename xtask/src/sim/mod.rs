@@ -10,7 +10,7 @@ use crate::cargo::{OPTIMISED, Profile, build_directory, without_rocksdb};
 use crate::{Failure, mutants, run};
 
 /// Chooses the profile for thousands of seeds.
-const SERIES: &str = "--profile=series";
+pub const SERIES: &str = "--profile=series";
 /// The arguments of cargo for the tests that play hundreds of seeds.
 pub const SERIES_TESTS: [&str; 5] = [
     "test",
@@ -27,8 +27,9 @@ const GATE_SEEDS: &str = "300";
 /// `production-mutants`, `regions` and `old-releases` are tasks of their own, since they build other programs.
 pub fn command() -> Result<(), Failure> {
     let mut words = std::env::args().skip(2).peekable();
+    let for_long_series = words.next_if_eq("--release").is_some();
     if words.next_if_eq(mutants::TASK).is_some() {
-        return mutants::command(&words.collect::<Vec<_>>());
+        return mutants::command(&words.collect::<Vec<_>>(), for_long_series);
     }
     if words.next_if_eq("regions").is_some() {
         return coverage::measure(&words.collect::<Vec<_>>());
@@ -41,7 +42,7 @@ pub fn command() -> Result<(), Failure> {
             seeds.map_err(|_| "usage: cargo xtask sim old-releases [NUMBER_OF_SEEDS]")?,
         );
     }
-    let simulator = if words.next_if_eq("--release").is_some() {
+    let simulator = if for_long_series {
         build_release()
     } else {
         build()
