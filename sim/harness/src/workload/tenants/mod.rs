@@ -24,7 +24,7 @@ mod list_filters;
 mod migration;
 pub(crate) mod models;
 pub(super) mod moving_slots;
-mod namespace;
+pub(crate) mod namespace;
 mod nexus;
 mod overload;
 mod priorities;

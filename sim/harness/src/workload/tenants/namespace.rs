@@ -30,7 +30,7 @@ use crate::fault::recent;
 use crate::violation::{Invariant, ensure, violated};
 
 /// Longer than a clock is ever wrong, so that no closed run expires.
-pub(super) const RETENTION: Duration = Duration::from_hours(30 * 24);
+pub(crate) const RETENTION: Duration = Duration::from_hours(30 * 24);
 /// The bounds of the exponential backoff between tries, in milliseconds. Hundreds of calls may wait for the same node.
 const BACKOFF: [u64; 2] = [100, 3_000];
 
@@ -52,7 +52,7 @@ macro_rules! once {
         .await
     }};
 }
-pub(super) use once;
+pub(crate) use once;
 
 /// Repeats a call until the answer stands, as [`Namespace::may_retry`] says.
 macro_rules! retry {
@@ -69,7 +69,7 @@ macro_rules! retry {
         }
     }};
 }
-pub(super) use retry;
+pub(crate) use retry;
 
 /// The same for a request that must succeed.
 macro_rules! succeed {
@@ -78,26 +78,26 @@ macro_rules! succeed {
         answer.unwrap_or_else(|status| $namespace.refused(stringify!($method), &status))
     }};
 }
-pub(super) use succeed;
+pub(crate) use succeed;
 
 /// A namespace, and a connection to the cluster.
 #[derive(Clone)]
-pub(super) struct Namespace {
-    pub(super) name: &'static str,
-    pub(super) client: Client,
+pub(crate) struct Namespace {
+    pub(crate) name: &'static str,
+    pub(crate) client: Client,
     /// The id of a deleted namespace of the same name.
-    pub(super) former_id: Option<String>,
+    pub(crate) former_id: Option<String>,
     addresses: Vec<SocketAddr>,
     bearer: Bearer,
 }
 
 impl Namespace {
-    pub(super) fn new(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
         Self::of(Bearer::Operator, name, addresses)
     }
 
     /// In a cluster that does not know the API keys of this run.
-    pub(super) fn without_keys(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
+    pub(crate) fn without_keys(name: &'static str, addresses: Vec<SocketAddr>) -> Self {
         Self::of(Bearer::Nobody, name, addresses)
     }
 
@@ -118,12 +118,12 @@ impl Namespace {
     }
 
     /// Another namespace of the same cluster.
-    pub(super) fn sibling(&self, name: &'static str) -> Self {
+    pub(crate) fn sibling(&self, name: &'static str) -> Self {
         Self::of(self.bearer, name, self.addresses.clone())
     }
 
     /// The same over a new connection, which tries this node first.
-    pub(super) fn at_node(&self, node: u8) -> Self {
+    pub(crate) fn at_node(&self, node: u8) -> Self {
         Self {
             client: Client::of(self.bearer, &self.addresses, node.into(), self.name),
             ..self.clone()
@@ -131,7 +131,7 @@ impl Namespace {
     }
 
     /// The same over a new connection, with another API key.
-    pub(super) fn with_bearer(&self, bearer: Bearer) -> Self {
+    pub(crate) fn with_bearer(&self, bearer: Bearer) -> Self {
         Self {
             former_id: self.former_id.clone(),
             ..Self::of(bearer, self.name, self.addresses.clone())
@@ -139,12 +139,12 @@ impl Namespace {
     }
 
     /// How many machines its cluster has.
-    pub(super) fn machines(&self) -> u8 {
+    pub(crate) fn machines(&self) -> u8 {
         self.addresses.len() as u8
     }
 
     /// The same over a new connection, to any node.
-    pub(super) fn reconnected(&self) -> Self {
+    pub(crate) fn reconnected(&self) -> Self {
         Self {
             former_id: self.former_id.clone(),
             ..self.sibling(self.name)
@@ -152,7 +152,7 @@ impl Namespace {
     }
 
     /// Whether a call in this namespace, which is registered, may be repeated after this answer.
-    pub(super) fn may_retry(&self, method: &str, status: &Status) -> bool {
+    pub(crate) fn may_retry(&self, method: &str, status: &Status) -> bool {
         let said = status.message();
         let is_result =
             method.contains("respond_activity_task") || method.contains("record_activity_task");
@@ -203,7 +203,7 @@ impl Namespace {
     }
 
     /// Ends the run, as a valid request was refused for good.
-    pub(super) fn refused(&self, method: &str, status: &Status) -> ! {
+    pub(crate) fn refused(&self, method: &str, status: &Status) -> ! {
         let detail = format!(
             "{method} in {} answered {:?}: {}",
             self.name,
@@ -213,7 +213,7 @@ impl Namespace {
         violated(Invariant::ValidRequestsSucceed, detail)
     }
 
-    pub(super) fn register_request(&self) -> api::RegisterNamespaceRequest {
+    pub(crate) fn register_request(&self) -> api::RegisterNamespaceRequest {
         api::RegisterNamespaceRequest {
             namespace: self.name.into(),
             workflow_execution_retention_period: RETENTION.try_into().ok(),
@@ -221,7 +221,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn register(&self) {
+    pub(crate) async fn register(&self) {
         coverage::met("register-namespace");
         match insist!(
             self.client.stub,
@@ -238,7 +238,7 @@ impl Namespace {
     }
 
     /// Returns the path of its URL.
-    pub(super) async fn create_endpoint(&self, name: &str, target: Variant) -> String {
+    pub(crate) async fn create_endpoint(&self, name: &str, target: Variant) -> String {
         coverage::met("create-nexus-endpoint");
         let spec = EndpointSpec {
             name: name.into(),
@@ -278,7 +278,7 @@ impl Namespace {
             .url_prefix
     }
 
-    pub(super) async fn add_search_attributes(&self, attributes: &[(&str, IndexedValueType)]) {
+    pub(crate) async fn add_search_attributes(&self, attributes: &[(&str, IndexedValueType)]) {
         coverage::met("add-search-attributes");
         let search_attributes = attributes
             .iter()
@@ -293,7 +293,7 @@ impl Namespace {
 
     /// A start that takes effect once, however often and however late it arrives. Its type and task queue have the
     /// names that the main workload uses.
-    pub(super) fn start_request(&self, workflow_id: &str) -> api::StartWorkflowExecutionRequest {
+    pub(crate) fn start_request(&self, workflow_id: &str) -> api::StartWorkflowExecutionRequest {
         api::StartWorkflowExecutionRequest {
             namespace: self.name.into(),
             workflow_id: workflow_id.into(),
@@ -307,7 +307,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         request: api::StartWorkflowExecutionRequest,
     ) -> WorkflowExecution {
@@ -318,7 +318,7 @@ impl Namespace {
         }
     }
 
-    pub(super) fn signal_request(
+    pub(crate) fn signal_request(
         &self,
         run: &WorkflowExecution,
         name: &str,
@@ -332,7 +332,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn terminate(&self, run: &WorkflowExecution) {
+    pub(crate) async fn terminate(&self, run: &WorkflowExecution) {
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.name.into(),
             workflow_execution: Some(run.clone()),
@@ -347,7 +347,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn history(&self, run: &WorkflowExecution) -> Vec<HistoryEvent> {
+    pub(crate) async fn history(&self, run: &WorkflowExecution) -> Vec<HistoryEvent> {
         let mut request = api::GetWorkflowExecutionHistoryRequest {
             namespace: self.name.into(),
             execution: Some(run.clone()),
@@ -364,7 +364,7 @@ impl Namespace {
         }
     }
 
-    pub(super) fn list_request(
+    pub(crate) fn list_request(
         &self,
         query: &str,
         page_size: i32,
@@ -378,7 +378,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn list(&self, query: &str, page_size: i32) -> Vec<WorkflowExecutionInfo> {
+    pub(crate) async fn list(&self, query: &str, page_size: i32) -> Vec<WorkflowExecutionInfo> {
         let (mut request, mut listed) = (self.list_request(query, page_size), Vec::new());
         loop {
             let page = succeed!(self, stub.list_workflow_executions, request.clone());
@@ -390,7 +390,7 @@ impl Namespace {
         }
     }
 
-    pub(super) async fn count(&self, query: &str) -> api::CountWorkflowExecutionsResponse {
+    pub(crate) async fn count(&self, query: &str) -> api::CountWorkflowExecutionsResponse {
         let request = api::CountWorkflowExecutionsRequest {
             namespace: self.name.into(),
             query: query.into(),
@@ -398,7 +398,7 @@ impl Namespace {
         succeed!(self, stub.count_workflow_executions, request)
     }
 
-    pub(super) fn poll_request(&self, queue: &str) -> api::PollWorkflowTaskQueueRequest {
+    pub(crate) fn poll_request(&self, queue: &str) -> api::PollWorkflowTaskQueueRequest {
         api::PollWorkflowTaskQueueRequest {
             namespace: self.name.into(),
             task_queue: named_queue(queue),
@@ -409,7 +409,7 @@ impl Namespace {
 
     /// Works on a task queue until each of these runs has completed its first workflow task, with these commands. Only
     /// they have tasks there. Returns how many eager activities the responses had.
-    pub(super) async fn complete_first_tasks(
+    pub(crate) async fn complete_first_tasks(
         &self,
         queue: &str,
         runs: Vec<(WorkflowExecution, Vec<Command>)>,
@@ -466,17 +466,17 @@ impl Namespace {
 }
 
 /// Waits after one more failure in a row.
-pub(super) async fn back_off(failures: &mut u32) {
+pub(crate) async fn back_off(failures: &mut u32) {
     let most = (BACKOFF[0] << (*failures).min(10)).min(BACKOFF[1]);
     *failures += 1;
     SimRuntime::sleep(Duration::from_millis(jitter(most / 4..most))).await;
 }
 
-pub(super) fn pick<T: Copy>(values: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(values: &[T]) -> T {
     values[draw(0..values.len() as u64) as usize]
 }
 
-pub(super) fn named_queue(name: &str) -> Option<TaskQueue> {
+pub(crate) fn named_queue(name: &str) -> Option<TaskQueue> {
     Some(TaskQueue {
         name: name.into(),
         ..TaskQueue::default()
@@ -484,13 +484,13 @@ pub(super) fn named_queue(name: &str) -> Option<TaskQueue> {
 }
 
 /// Nanoseconds since 1970; 0 for none.
-pub(super) fn nanos(time: Option<prost_types::Timestamp>) -> i64 {
+pub(crate) fn nanos(time: Option<prost_types::Timestamp>) -> i64 {
     time.map_or(0, |time| {
         time.seconds * 1_000_000_000 + i64::from(time.nanos)
     })
 }
 
-pub(super) fn json(text: String) -> Payload {
+pub(crate) fn json(text: String) -> Payload {
     let encoding = ("encoding".to_string(), Bytes::from_static(b"json/plain"));
     Payload {
         metadata: [encoding].into(),
@@ -500,7 +500,7 @@ pub(super) fn json(text: String) -> Payload {
 }
 
 /// The workflow ids of a list, in its order.
-pub(super) fn ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
+pub(crate) fn ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
     listed
         .iter()
         .map(|info| info.execution.clone().unwrap_or_default().workflow_id)
@@ -508,7 +508,7 @@ pub(super) fn ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
 }
 
 /// The same, sorted.
-pub(super) fn sorted_ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
+pub(crate) fn sorted_ids(listed: &[WorkflowExecutionInfo]) -> Vec<String> {
     let mut ids = ids(listed);
     ids.sort();
     ids
