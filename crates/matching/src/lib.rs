@@ -255,6 +255,12 @@ impl Matching {
             .is_some_and(|slot| slot.queue.has_recent_poller(&self.limits, now))
     }
 
+    /// The rate limits that operators have set: of whole queues, and of each of their fairness keys.
+    #[must_use]
+    pub fn operator_rates(&self) -> [&BTreeMap<QueueKey, f64>; 2] {
+        [&self.rates, &self.key_rates]
+    }
+
     /// Whether an operator or a worker has limited the rate of a queue or of its fairness keys.
     pub fn is_rate_limited(&self, queue: &QueueKey) -> bool {
         self.rates.contains_key(queue)

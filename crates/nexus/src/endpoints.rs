@@ -14,7 +14,7 @@ use crate::token::SigningKey;
 pub type Endpoint = Arc<NexusEndpointRecord>;
 
 /// All endpoints, and the key of completion tokens.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Endpoints {
     by_id: BTreeMap<String, Endpoint>,
     by_name: BTreeMap<String, Endpoint>,

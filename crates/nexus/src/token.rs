@@ -117,6 +117,13 @@ impl From<HandlerFields> for Handler {
 #[derive(Clone, Default)]
 pub struct SigningKey(Option<Hmac<Sha256>>);
 
+/// The secret cannot be read back, so two keys are equal if they sign alike.
+impl PartialEq for SigningKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.clone().map(Mac::finalize) == other.0.clone().map(Mac::finalize)
+    }
+}
+
 impl SigningKey {
     /// Of the stored bytes, which are empty if there is no key.
     #[must_use]

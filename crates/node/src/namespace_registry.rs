@@ -123,6 +123,11 @@ impl Registry {
             .collect()
     }
 
+    /// The ids of all namespaces, also of one whose name has passed to another.
+    pub(crate) fn ids(&self) -> Vec<String> {
+        lock(&self.known).by_id.keys().cloned().collect()
+    }
+
     /// Waits until no other task of this node puts the namespace into the group's log. The turn lasts from the choice of a
     /// revision until it is applied: otherwise an older revision could follow a newer one, and take back its limits.
     pub(crate) async fn await_turn_to_put(&self, group: u32, id: &str) -> OwnedMutexGuard<()> {

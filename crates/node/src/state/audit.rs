@@ -99,6 +99,7 @@ impl NodeState {
             ];
             if *group == METADATA_GROUP {
                 caches.extend(self.compare_metadata(&loaded));
+                caches.push(("feature levels", self.level.now() >= shard.level()?));
             }
             let stale = caches.into_iter().filter(|(_, is_equal)| !is_equal);
             audit
@@ -108,13 +109,17 @@ impl NodeState {
         Ok(audit)
     }
 
-    fn compare_metadata(&self, other: &Self) -> [(&'static str, bool); 9] {
+    fn compare_metadata(&self, other: &Self) -> Vec<(&'static str, bool)> {
         let ([access, their_access], [endpoints, their_endpoints]) = (
             [self, other].map(|it| it.access.now()),
             [self, other].map(|it| it.nexus.endpoints()),
         );
-        [
+        vec![
             ("namespaces", self.registry.all() == other.registry.all()),
+            (
+                "ids of namespaces",
+                self.registry.ids() == other.registry.ids(),
+            ),
             ("members", self.members.now() == other.members.now()),
             (
                 "replica assignments",
@@ -133,9 +138,10 @@ impl NodeState {
                 self.deployments.all() == other.deployments.all(),
             ),
             (
-                "Nexus endpoints",
-                endpoints.from("").eq(their_endpoints.from("")),
+                "versions of queues",
+                self.deployments.queues() == other.deployments.queues(),
             ),
+            ("Nexus endpoints", endpoints == their_endpoints),
             (
                 "configurations of queues",
                 *lock(&self.configured.0) == *lock(&other.configured.0),
@@ -143,6 +149,15 @@ impl NodeState {
             (
                 "weights and limits of queues",
                 self.dispatch.settings() == other.dispatch.settings(),
+            ),
+            (
+                "rates of queues",
+                self.dispatch.operator_rates() == other.dispatch.operator_rates(),
+            ),
+            ("fences", self.holds.fence() == other.holds.fence()),
+            (
+                "records of a restore",
+                self.restored.record() == other.restored.record(),
             ),
         ]
     }

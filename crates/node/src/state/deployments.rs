@@ -41,8 +41,8 @@ struct OfNamespace {
     queues: BTreeMap<i32, BTreeMap<String, OfQueue>>,
 }
 
-#[derive(Default)]
-struct OfQueue {
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct OfQueue {
     routing: QueueRouting,
     /// Versions whose workers have polled for the queue.
     versions: BTreeSet<Version>,
@@ -129,6 +129,20 @@ impl KnownDeployments {
             .values()
             .flat_map(|one| one.deployments.values().cloned())
             .collect()
+    }
+
+    /// What was worked out for each task queue, by namespace id, type and name, for an audit.
+    pub(super) fn queues(&self) -> BTreeMap<(String, i32, String), OfQueue> {
+        let mut all = BTreeMap::new();
+        for (namespace_id, namespace) in lock(&self.namespaces).iter() {
+            for (queue_type, queues) in &namespace.queues {
+                for (name, queue) in queues {
+                    let key = (namespace_id.clone(), *queue_type, name.clone());
+                    all.insert(key, queue.clone());
+                }
+            }
+        }
+        all
     }
 
     /// Takes what the metadata group's rows say, at a start or after a snapshot. Returns the queues whose routing is another now.

@@ -39,6 +39,14 @@ impl Dispatch {
         (weights.clone().into_iter().collect(), limits.collect())
     }
 
+    /// The rate limits that operators have set: of whole queues, and of each of their fairness keys.
+    pub(crate) fn operator_rates(&self) -> [BTreeMap<QueueKey, f64>; 2] {
+        lock(&self.inner)
+            .matching
+            .operator_rates()
+            .map(Clone::clone)
+    }
+
     /// Whether each is in use.
     pub(crate) fn usage(&self) -> [(&'static str, bool); 6] {
         let Inner {
