@@ -11,6 +11,7 @@ mod scripted;
 mod settle;
 mod wrong_rows;
 
+use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -263,7 +264,17 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
         };
     }
     if shape.script.is_none() {
-        return work_and_verify(shape, &world, ledger, kept).await;
+        let mut work = Box::pin(work_and_verify(shape, &world, ledger, kept));
+
+        // A discarded entry sets its workflow aside. Unless it is looked for before each step of the run, the hang or the
+        // alarm that follows would be reported in its place.
+        return poll_fn(|context| {
+            if !shape.beyond {
+                engine_bug::check_no_other(&world);
+            }
+            work.poll_unpin(context)
+        })
+        .await;
     }
     match select(
         pin!(scripted::serve(&world)),
@@ -544,7 +555,11 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         )
     });
     if let Some(follower) = follower {
-        world.bucket.iter().for_each(|bucket| bucket.stop_failing());
+        // Without a full copy the standby cannot catch up, which would be the archive's fault and not its own.
+        if let Some(bucket) = &world.bucket {
+            bucket.stop_failing();
+            archive::await_copy(bucket).await;
+        }
         patiently(shape, async {
             standby::catch_up(follower.end().await).await
         })

@@ -41,7 +41,7 @@ mod waiters;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
@@ -211,6 +211,29 @@ impl Tenant {
             (prng.below(kind.one_in()) == 0).then_some(Self { at, kind })
         });
         chosen.collect()
+    }
+
+    /// A tenant of each kind, in a cluster that is founded with so many shards. Seeds of the scenario `one-tenant` are
+    /// places in this list, so new kinds go at the end.
+    pub(crate) fn draw_each_kind(prng: &mut Prng, at: Duration, shards: u32) -> Vec<Self> {
+        let mut kinds = Vec::from(Kind::draw_general(prng));
+        kinds.extend([
+            Kind::Nexus(Nexus::draw(prng, true)),
+            Kind::Activities(Activities::draw(prng, features::NEWEST)),
+            Kind::TimeSkipping(TimeSkipping::draw(prng)),
+            Kind::LargeInputs(LargeInputs::draw(prng)),
+            Kind::LargeResults,
+            Kind::HotQueue,
+            Kind::Migration,
+            Kind::Archival,
+            Kind::FanOut(FanOut::draw(prng, shards)),
+            Kind::SignalOrder(SignalOrder::draw(prng)),
+            Kind::Teams(Teams::draw(prng)),
+            Kind::Generated(Generated::draw(prng)),
+        ]);
+        kinds.extend(Model::ALL.map(Kind::Model));
+
+        kinds.into_iter().map(|kind| Self { at, kind }).collect()
     }
 
     /// The tenant of a script.
