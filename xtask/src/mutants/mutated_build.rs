@@ -211,25 +211,41 @@ fn blame(message: &str, schemata: &Schemata) -> Option<String> {
     let mut characters = file.text[line_start..].char_indices();
     let at = line_start + characters.nth(column.checked_sub(1)?)?.0;
 
-    let placements = || file.placements.iter();
-    let in_replacement = placements().find(|placement| placement.replacement.contains(&at));
-
-    // A statement that is only sometimes executed no longer initialises, moves or diverges. That is reported nearby.
     let distance = |placement: &&Placement| {
         let switch = &placement.switch;
         switch.start.saturating_sub(at) + at.saturating_sub(switch.end)
     };
-    let nearest_statement = placements()
-        .filter(|placement| placement.is_statement)
-        .min_by_key(distance)
-        .filter(|placement| distance(placement) < BLAME_DISTANCE_MAX);
+    let nearby = || {
+        let placements = file.placements.iter();
+        placements.filter(|placement| distance(placement) < BLAME_DISTANCE_MAX)
+    };
+
+    let in_replacement = nearby().find(|placement| placement.replacement.contains(&at));
+
+    // Without its assignment a variable is uninitialised or stays moved, which is reported where it is used.
+    let lacks_value = ["E0381", "E0382"].iter().any(|code| message.contains(code));
+    let variable = message.split('`').nth(1);
+    let assigns_variable = |placement: &&Placement| {
+        let assigned = placement.original.split_once(" = ").map(|(left, _)| left);
+        assigned.is_some_and(|left| {
+            let is_variable = !left.contains(['.', '*', '[', '{']);
+            is_variable && variable.is_none_or(|variable| left.contains(variable))
+        })
+    };
+    let assignment = nearby()
+        .filter(|_| lacks_value)
+        .filter(assigns_variable)
+        .min_by_key(distance);
 
     // An original may lose a temporary or the inference of a type in its switch.
-    let innermost = placements()
-        .filter(|placement| placement.switch.contains(&at) && !message.contains("initialized"))
+    let innermost = nearby()
+        .filter(|placement| placement.switch.contains(&at))
         .min_by_key(|placement| placement.switch.len());
 
-    let blamed = in_replacement.or(innermost).or(nearest_statement)?;
+    let blamed = in_replacement
+        .or(assignment)
+        .or(innermost)
+        .or(nearby().min_by_key(distance))?;
     Some(blamed.name.clone())
 }
 
@@ -240,18 +256,19 @@ mod tests {
 
     #[test]
     fn blame_goes_to_the_mutant_at_the_place_of_the_error() {
-        let placement = |name: &str, replacement, switch| Placement {
+        let placement = |name: &str, original: &str, replacement, switch| Placement {
             name: name.into(),
-            is_statement: name == "statement",
+            original: original.into(),
             replacement,
             switch,
         };
         let file = MutatedFile {
             text: "é\n".to_owned() + &"x".repeat(100),
             placements: vec![
-                placement("first", 5..10, 3..30),
-                placement("second", 12..15, 3..30),
-                placement("statement", 40..42, 38..50),
+                placement("first", "b", 5..10, 3..30),
+                placement("second", "b", 12..15, 3..30),
+                placement("statement", "a = 1;", 40..42, 38..50),
+                placement("other", "c = 1;", 55..57, 51..60),
             ],
         };
         let schemata = Schemata {
@@ -273,7 +290,7 @@ mod tests {
             Some("statement".into())
         );
         assert_eq!(
-            blamed("a.rs:2:70: error[E0382]: moved value"),
+            blamed("a.rs:2:70: error[E0382]: use of moved value: `a`"),
             Some("statement".into())
         );
         assert_eq!(blamed("a.rs:2:10: warning: unused"), None);

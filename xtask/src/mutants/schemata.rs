@@ -42,7 +42,7 @@ pub struct MutatedFile {
 #[derive(Debug)]
 pub struct Placement {
     pub name: String,
-    pub is_statement: bool,
+    pub original: String,
     pub replacement: Range<usize>,
     /// The whole choice between the replacement and the original.
     pub switch: Range<usize>,
@@ -235,7 +235,7 @@ impl Writer<'_> {
         for (site, replacement) in alternatives.iter().zip(replacements) {
             self.out.placements.push(Placement {
                 name: site.mutant.name.clone(),
-                is_statement,
+                original: site.mutant.original.clone(),
                 replacement,
                 switch: begins..self.out.text.len(),
             });
