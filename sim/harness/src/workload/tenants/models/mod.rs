@@ -8,7 +8,7 @@ mod batch;
 mod calendar;
 mod commands;
 pub mod configuration;
-pub(super) mod episode;
+pub(crate) mod episode;
 mod fairness;
 mod import;
 mod nexus;
