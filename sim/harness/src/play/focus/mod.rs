@@ -1,6 +1,7 @@
 //! The steps and checks of each [`Focus`]. `scenario/focus` draws the shapes that have one.
 
 mod byte_limits;
+mod caller;
 mod clock_check;
 mod commit_floor;
 mod discards;
