@@ -29,6 +29,7 @@ mod runs;
 pub mod schedules;
 pub(crate) mod server_time;
 pub mod slots;
+pub(crate) mod split_steps;
 pub mod state_follows_history;
 pub mod timeliness;
 pub mod updates;

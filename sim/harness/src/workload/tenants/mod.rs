@@ -32,6 +32,7 @@ mod rate_limits;
 mod schedule_changes;
 mod search_attributes;
 mod signal_order;
+pub(crate) mod split_work;
 mod teams;
 
 mod time_skipping;
