@@ -8,12 +8,14 @@ use std::time::Duration;
 use mainstay_api::record::SplitRecord;
 use mainstay_base::{features, sometimes};
 use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Disk, Handle, NodeId, SimRuntime, draw, marks, trace};
 use mainstay_storage::StateBatch;
 
 use crate::fault::recent;
 use crate::fault::timeline::Scope;
+use crate::oracle::split_steps::PLANTED;
 use crate::oracle::{replicas_agree, slots};
 use crate::shape::{Shape, WrongRow};
 use crate::violation::{Invariant, ensure};
@@ -32,15 +34,25 @@ pub async fn check_split(shape: &Shape, world: &World) {
         return;
     };
 
-    let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
     let source = 1 + draw(0..u64::from(world.shards)) as u32;
+    if let Some(split) = split_with(world, wrong_row, source).await {
+        check_new_shard(world, wrong_row, &split);
+    }
+}
+
+/// Plants a row and has its shard split. Returns the split when it is over, unless it was refused.
+pub(super) async fn split_with(
+    world: &World,
+    wrong_row: WrongRow,
+    source: u32,
+) -> Option<SplitRecord> {
+    let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
     let holders = replicas_agree::holders(source, &nodes);
     let leader = splits::leader_of(world, source).await;
-    let Ok((slot, _)) = slots::table(&nodes[0].disk, world.shards).half_of(source) else {
-        return;
-    };
+    let table = slots::table(&nodes[0].disk, world.shards);
+    let (slot, _) = table.half_of(source).ok()?;
     if holders.len() < 3 && wrong_row != WrongRow::Untracked {
-        return;
+        return None;
     }
 
     let _damage = recent::begin("damage");
@@ -49,19 +61,29 @@ pub async fn check_split(shape: &Shape, world: &World) {
 
     // The commit may come before the operator's response.
     let paused_leader = loses_leader(wrong_row).then(pause_leader_after_commit);
-    let Some(split) = splits::split(world, source).await else {
-        return;
-    };
+    let split = splits::split(world, source).await?;
     if let Some(paused_leader) = paused_leader {
         lose_leader(world, &split, wrong_row, &paused_leader).await;
     }
-    if !await_end(world, split.target).await.is_published() {
+    Some(await_end(world, split.target).await)
+}
+
+/// The new shard of that split has the planted row only if a majority of the old replicas had it.
+pub(super) fn check_new_shard(world: &World, wrong_row: WrongRow, split: &SplitRecord) {
+    if !split.is_published() {
         return;
     }
 
+    let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
     let is_expected = wrong_row == WrongRow::Untracked;
     for node in replicas_agree::holders(split.target, &nodes) {
-        let row = node.disk.state().get(&key(split.target, slot));
+        // A node that was away may still be catching up.
+        let serving = Shard::new(split.target, node.disk.state()).serving();
+        if !serving.is_ok_and(|serving| serving.has_arrived()) {
+            continue;
+        }
+
+        let row = node.disk.state().get(&key(split.target, split.from));
         ensure(
             row.as_ref().is_ok_and(|row| row.is_some() == is_expected),
             Invariant::ReplicasAgree,
@@ -86,7 +108,7 @@ pub fn check_no_other(shape: &Shape) {
     );
 }
 
-fn loses_leader(wrong_row: WrongRow) -> bool {
+pub(super) fn loses_leader(wrong_row: WrongRow) -> bool {
     matches!(
         wrong_row,
         WrongRow::InFollowerOfLostLeader | WrongRow::InCopyOfLostLeader
@@ -170,7 +192,7 @@ fn write_wrong_row(disk: &Disk, key: Vec<u8>) {
 
 fn key(group: u32, slot: u32) -> Vec<u8> {
     let slot = (slot as u16).to_be_bytes();
-    [&group.to_be_bytes()[..], &[ENTITY_SPACE], &slot, b"wrong"].concat()
+    [&group.to_be_bytes()[..], &[ENTITY_SPACE], &slot, PLANTED].concat()
 }
 
 fn plant(wrong_row: WrongRow, holders: &[&SimNode], leader: Option<u64>, key: Vec<u8>) {

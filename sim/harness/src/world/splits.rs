@@ -8,6 +8,7 @@ use mainstay_api::record::SplitRecord;
 use mainstay_api::record::split_record::Phase;
 use mainstay_base::knob;
 use mainstay_base::sync::lock;
+use mainstay_consensus::applied_index;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_sim_runtime::{Disk, SimRuntime, draw, marks, trace};
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::{World, membership};
-use crate::client::{CALL_TIMEOUT, insist};
+use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::fault::Moment;
 use crate::oracle::{slots, voters};
 use crate::shape::Shape;
@@ -23,12 +24,12 @@ use crate::violation::{Invariant, ensure};
 
 /// The mark between the copy of all rows and the freeze.
 pub(crate) const BEFORE_FREEZE: &str = "split: replicas scan their rows for a digest";
-const FROZEN: &str = "split: slots frozen";
+pub(crate) const FROZEN: &str = "split: slots frozen";
 /// The mark between the commit and the entry that lets the new shard serve.
 pub(crate) const AFTER_COMMIT: &str = "split: about to hand over";
 
 /// The marks that a split passes if nothing aborts it.
-const STEPS: [&str; 5] = [
+pub(crate) const STEPS: [&str; 5] = [
     BEFORE_FREEZE,
     FROZEN,
     AFTER_COMMIT,
@@ -36,7 +37,8 @@ const STEPS: [&str; 5] = [
     "split: moved rows dropped",
 ];
 /// Those of an abort that comes during the freeze.
-const STEPS_OF_ABORT: [&str; 2] = ["split: freeze ended by an abort", "split: abort completed"];
+pub(crate) const STEPS_OF_ABORT: [&str; 2] =
+    ["split: freeze ended by an abort", "split: abort completed"];
 
 /// How long a split may take to reach a mark. It deletes its rows after 15 or 30 seconds.
 const MARK_TIMEOUT: Duration = Duration::from_secs(35);
@@ -94,15 +96,44 @@ pub(super) fn abort_next(world: &World, moment: Moment) {
             return;
         };
 
-        let request = AbortSplitRequest { shard };
-        let response = insist!(operator.admin, CALL_TIMEOUT, abort_split, request);
-        if let Some(split) = unless_refused(response.map(|response| response.split)) {
-            ensure(split.is_aborted(), Invariant::SlotsHaveOneShard, || {
-                format!("an abort is answered with {split:?}")
-            });
+        if let Some(split) = ask_to_abort(operator, shard).await {
             lock(&aborted_splits).insert(split.target);
         }
     }));
+}
+
+/// Asks to abort the last split of a shard, and returns it. That is refused once the split is committed.
+pub(crate) async fn abort(world: &World, shard: u32) -> Option<SplitRecord> {
+    let asking = ask_to_abort(membership::operator(world), shard);
+    let response = world.clients.spawn(asking).await;
+    response.expect("the operator lives")
+}
+
+async fn ask_to_abort(operator: Client, shard: u32) -> Option<SplitRecord> {
+    let request = AbortSplitRequest { shard };
+    let response = insist!(operator.admin, CALL_TIMEOUT, abort_split, request);
+    let split = unless_refused(response.map(|response| response.split))?;
+
+    ensure(
+        split.is_aborted() && split.source == shard,
+        Invariant::SlotsHaveOneShard,
+        || format!("an abort for shard {shard} is answered with {split:?}"),
+    );
+    Some(split)
+}
+
+/// The splits as the running node knows them that is furthest.
+pub(crate) fn known_splits(world: &World) -> Vec<SplitRecord> {
+    let nodes = world.nodes.iter().filter(|node| node.is_up());
+
+    // A state that is being installed or is damaged may not tell.
+    let replicas = nodes.filter_map(|node| {
+        let metadata = Shard::new(METADATA_GROUP, node.disk.state());
+        let applied = applied_index(metadata.applied().ok()??).ok()?;
+        Some((applied, metadata.splits().ok()?.splits))
+    });
+    let newest = replicas.max_by_key(|(applied, _)| *applied);
+    newest.map(|(_, splits)| splits).unwrap_or_default()
 }
 
 fn source_of_last_split(disks: &[Arc<Disk>]) -> Option<u32> {

@@ -1,0 +1,163 @@
+//! One split from the operator's request to its end, amid work and troubles.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use mainstay_api::record::SplitRecord;
+use mainstay_api::record::split_record::Phase;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
+use tokio::sync::Semaphore;
+
+use super::troubles::Trouble;
+use crate::play::wrong_rows;
+use crate::shape::WrongRow;
+use crate::violation::{Invariant, ensure};
+use crate::workload::tenants::split_work::{SplitWork, Turns};
+use crate::world::{World, splits};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The turns of work at the request, and at most at each later step.
+const FIRST_TURNS: u64 = 12;
+const TURNS_OF_STEP: u64 = 8;
+
+/// What an operator was told about a split.
+enum Response {
+    Decided(SplitRecord),
+    Aborted { target: u32 },
+    AbortRefused { target: u32 },
+}
+
+pub(super) struct Episode<'a> {
+    pub(super) world: &'a World,
+    pub(super) turns: Turns,
+    source: u32,
+    /// How many splits there were before.
+    earlier_splits: usize,
+    /// Has no permits, and is closed when the split is over.
+    end: Semaphore,
+    responses: RefCell<Vec<Response>>,
+}
+
+impl<'a> Episode<'a> {
+    pub(super) fn new(world: &'a World, source: u32) -> Self {
+        Self {
+            world,
+            turns: Turns::new(),
+            source,
+            earlier_splits: splits::known_splits(world).len(),
+            end: Semaphore::new(0),
+            responses: RefCell::default(),
+        }
+    }
+
+    /// Returns the work and the split, when that is over and all troubles are.
+    pub(super) async fn play(
+        &self,
+        work: SplitWork,
+        troubles: &[Trouble],
+        wrong_row: Option<WrongRow>,
+    ) -> (SplitWork, SplitRecord) {
+        self.turns.grant(FIRST_TURNS);
+        for step in splits::STEPS.iter().chain(&splits::STEPS_OF_ABORT) {
+            let turns = self.turns.clone();
+            let count = draw(0..TURNS_OF_STEP + 1);
+            marks::break_at(step, move |_| {
+                turns.grant(count);
+                true
+            });
+        }
+        let working = self.world.clients.spawn(work.work(self.turns.clone()));
+
+        let troubles = Vec::from_iter(troubles.iter().map(|trouble| trouble.arm(self)));
+        let splitting = async {
+            let split = self.split(wrong_row).await;
+            trace::event(format!("the split has ended: {split:?}"));
+            self.end.close();
+            split
+        };
+        let (split, _) = join(splitting, join_all(troubles)).await;
+
+        self.turns.end();
+        let work = working.await.expect("the writers live");
+        self.check_responses(&split);
+        (work, split)
+    }
+
+    /// Has the shard split, and returns when that is over.
+    async fn split(&self, wrong_row: Option<WrongRow>) -> SplitRecord {
+        if let Some(wrong_row) = wrong_row {
+            wrong_rows::split_with(self.world, wrong_row, self.source).await;
+        }
+
+        loop {
+            match self.known_split() {
+                Some(split) if split.is_over() => return split,
+                Some(_) => {}
+                // It is refused while a replica moves.
+                None => self.ask_for_split().await,
+            }
+            SimRuntime::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    fn known_split(&self) -> Option<SplitRecord> {
+        let splits = splits::known_splits(self.world);
+        splits.into_iter().nth(self.earlier_splits)
+    }
+
+    /// Now and then another operator asks at the same moment, for any of the first shards.
+    async fn ask_for_split(&self) {
+        let mut shards = vec![self.source];
+        if draw(0..4) == 0 {
+            shards.push(1 + draw(0..self.world.shards.into()) as u32);
+        }
+
+        let ask = |shard: &u32| splits::split(self.world, *shard);
+        let responses = join_all(shards.iter().map(ask)).await;
+        let decided = responses.into_iter().flatten().map(Response::Decided);
+        self.responses.borrow_mut().extend(decided);
+    }
+
+    pub(super) async fn await_end(&self) {
+        let _closed = self.end.acquire().await;
+    }
+
+    /// Asks for the abort of the split, if that has begun.
+    pub(super) async fn abort(&self) {
+        let Some(SplitRecord { source, target, .. }) = self.known_split() else {
+            return;
+        };
+
+        let response = match splits::abort(self.world, source).await {
+            Some(split) => Response::Aborted {
+                target: split.target,
+            },
+            None => Response::AbortRefused { target },
+        };
+        self.responses.borrow_mut().push(response);
+    }
+
+    /// The split has ended as operators were told. Their responses about a later split are not judged.
+    fn check_responses(&self, split: &SplitRecord) {
+        let slots = |split: &SplitRecord| (split.source, split.from, split.to);
+
+        for response in self.responses.borrow().iter() {
+            let (target, is_true, told) = match response {
+                Response::Decided(told) => (told.target, slots(told) == slots(split), "of another"),
+                Response::Aborted { target } => (*target, split.is_aborted(), "of its abort"),
+                Response::AbortRefused { target } => (
+                    *target,
+                    split.phase() == Phase::Done,
+                    "that it goes forward",
+                ),
+            };
+            ensure(
+                target > split.target || (target == split.target && is_true),
+                Invariant::SlotsHaveOneShard,
+                || format!("the split is {split:?}, and an operator was told {told}"),
+            );
+        }
+    }
+}

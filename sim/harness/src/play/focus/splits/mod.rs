@@ -1,0 +1,293 @@
+//! Shards that are split amid writes of every kind of row, while something goes wrong at any step.
+//!
+//! `oracle::split_steps` checks each step as it is committed. The work checks what clients see.
+
+mod engine_bugs;
+mod episode;
+mod troubles;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use mainstay_api::record::SplitRecord;
+use mainstay_base::features;
+use mainstay_runtime::AsyncRuntime;
+use mainstay_shard::Shard;
+use mainstay_sim_node::SimNode;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
+
+use crate::ledger::Ledger;
+use crate::oracle::{self, replicas_agree, slots, split_steps};
+use crate::play::{self, Report, wrong_rows};
+use crate::shape::Shape;
+use crate::violation::{Invariant, ensure};
+use crate::workload::tenants::split_work::{SplitWork, Victim};
+use crate::world::{World, engine_bug, membership, splits};
+use episode::Episode;
+use troubles::{Harm, Trouble};
+
+/// What a run has, beside the work and what its shape says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Plot {
+    /// So many splits with troubles. A later one meets what an earlier one has left: a retired shard, a base of sequences,
+    /// or a stalled leader.
+    Splits(u64),
+    /// One such split, of slots with a workflow that is set aside.
+    SetAside,
+    /// One split whose only trouble is an entry that both followers discard.
+    DiscardAtFollowers,
+}
+
+pub(super) async fn alone(shape: &Shape) -> Report {
+    let booted = play::boot(shape);
+    let world = &booted.world;
+    split_steps::watch(world.disks(), &world.clients);
+
+    // The writers are their own workers.
+    world.kill_workers();
+    world.await_founding().await;
+    membership::await_full_voters(world, 0).await;
+
+    let faults = split_amid_work(shape, world, draw_plot(shape)).await;
+    if shape.wrong_row.is_none() {
+        check_rows(world, &booted.ledger);
+    }
+    engine_bug::check_no_other(world);
+    Report {
+        faults,
+        ..Report::default()
+    }
+}
+
+/// The splits of the usual work are held to the contract.
+pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
+    split_steps::watch(world.disks(), &world.clients);
+}
+
+/// Where nothing speaks against it, a run gets one more split, with the work and the troubles of the scenario.
+pub(super) async fn after_recovery(shape: &Shape, world: &World) {
+    // A planted row would fail the checks of a crashed node's rows, and the autoscaler would ask for splits of its own. The
+    // oracles of a backup or an archive expect the usual work alone, and the writers expect no chaos.
+    let is_kept_apart = shape.wrong_row.is_some()
+        || shape.has_chaos
+        || shape.autoscaling.is_some()
+        || shape.archives
+        || shape.backups.is_some();
+    let has_features = shape.level >= features::AUTO_SCALING;
+    // Two nodes would not bear an outage, and a removed one cannot be a victim.
+    let bears_troubles = world.nodes.len() != 2 && world.nodes.iter().all(SimNode::is_up);
+
+    if !is_kept_apart && has_features && bears_troubles {
+        split_amid_work(shape, world, Plot::Splits(1)).await;
+    }
+}
+
+fn draw_plot(shape: &Shape) -> Plot {
+    if shape.wrong_row.is_some() {
+        return Plot::Splits(1);
+    }
+
+    // Delays could change the leader, and then any two replicas might discard the entry.
+    let has_steady_leader = shape.clocks.len() == 3 && shape.delays.is_none();
+    match draw(0..10) {
+        0 => Plot::SetAside,
+        1 | 2 if has_steady_leader => Plot::DiscardAtFollowers,
+        _ => Plot::Splits(troubles::pick(&[1, 1, 2, 2, 2, 3])),
+    }
+}
+
+/// Plays the splits of a plot, and checks the work. Returns the number of troubles.
+async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
+    trace::event(format!("the plot of the splits: {plot:?}"));
+    let source = 1 + draw(0..world.shards.into()) as u32;
+    let table = slots::table(&world.nodes[0].disk, world.shards);
+    let (from, to) = table.half_of(source).expect("it has many slots");
+    let preparing = SplitWork::prepare(world.addresses(), from..to);
+    let work = await_task(shape, world, preparing).await;
+
+    let played = match plot {
+        Plot::Splits(count) => play_splits(shape, world, work, source, count).await,
+        Plot::SetAside => {
+            let victim = engine_bugs::set_aside(shape, world, from..to).await;
+            let played = play_splits(shape, world, work, source, 1).await;
+            engine_bugs::resume(shape, world, victim).await;
+            played
+        }
+        Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, from..to).await,
+    };
+
+    await_rest(shape, world).await;
+    oracle::memory::check_follows_rows(&world.nodes, true).await;
+    await_task(shape, world, played.work.finish()).await;
+    check_refusals(world).await;
+    check_replicas(shape, world, &played.last_split).await;
+    played.trouble_count
+}
+
+/// What the splits of a run have come to.
+struct Played {
+    work: SplitWork,
+    last_split: SplitRecord,
+    trouble_count: usize,
+}
+
+async fn play_splits(
+    shape: &Shape,
+    world: &World,
+    mut work: SplitWork,
+    mut source: u32,
+    mut count: u64,
+) -> Played {
+    let mut trouble_count = 0;
+    loop {
+        let troubles = draw_troubles(shape, world);
+        trouble_count += troubles.len();
+        let episode = Episode::new(world, source);
+        let split;
+        (work, split) = in_time(shape, episode.play(work, &troubles, shape.wrong_row)).await;
+
+        let is_calm = trouble_count == 0 && shape.delays.is_none() && shape.sole_focus.is_some();
+        ensure(
+            !is_calm || shape.wrong_row.is_some() || split.is_published(),
+            Invariant::SlotsHaveOneShard,
+            || format!("a split was aborted in a calm cluster: {split:?}"),
+        );
+
+        count -= 1;
+        if count == 0 {
+            return Played {
+                work,
+                last_split: split,
+                trouble_count,
+            };
+        }
+
+        // Most writers' workflows are in the half that has moved.
+        let follows = split.is_published() && draw(0..3) != 0;
+        source = if follows { split.target } else { split.source };
+    }
+}
+
+async fn play_with_discard(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+    moving: Range<u32>,
+) -> Played {
+    let starting = Victim::start(world.addresses(), moving, None);
+    let victim = await_task(shape, world, starting).await;
+
+    let discarding = engine_bugs::discard_at_followers(world, &victim);
+    let episode = Episode::new(world, source);
+    let playing = join(episode.play(work, &[], None), discarding);
+    let ((work, last_split), is_acknowledged) = in_time(shape, playing).await;
+
+    membership::await_full_voters(world, 0).await;
+    if is_acknowledged {
+        await_task(shape, world, victim.check_signal()).await;
+    }
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
+    let mut troubles = Vec::new();
+    match shape.wrong_row {
+        // The loss of the leader is trouble enough, and another one could resume that leader before it is killed.
+        Some(wrong_row) if wrong_rows::loses_leader(wrong_row) => return troubles,
+        Some(_) if draw(0..3) == 0 => troubles.push(Trouble::outage_of_follower()),
+        _ => {}
+    }
+
+    let count = troubles::pick(&[0, 1, 1, 2, 2, 3, 4]);
+    while troubles.len() < count {
+        let trouble = Trouble::draw(world.nodes.len());
+        let is_outage = |trouble: &Trouble| trouble.harm == Harm::Outage;
+        let loses_majority = is_outage(&trouble) && troubles.iter().any(is_outage);
+        let meets_wrong_row = shape.wrong_row.is_some() && trouble.harm.checks_rows();
+        if !loses_majority && !meets_wrong_row {
+            troubles.push(trouble);
+        }
+    }
+    troubles
+}
+
+/// Waits for something that must end.
+async fn in_time<T>(shape: &Shape, work: impl Future<Output = T>) -> T {
+    let ended = play::patiently(shape, work).await;
+    ended.expect("nothing is damaged beyond repair")
+}
+
+/// Runs a task on the clients' machine. It must end in time.
+async fn await_task<T: Send + 'static>(
+    shape: &Shape,
+    world: &World,
+    task: impl Future<Output = T> + Send + 'static,
+) -> T {
+    let ended = in_time(shape, world.clients.spawn(task)).await;
+    ended.expect("the client lives")
+}
+
+/// Waits until all nodes know that no split is under way. A request that came late may have begun another one.
+async fn await_rest(shape: &Shape, world: &World) {
+    let resting = async {
+        while world.is_split_under_way() {
+            SimRuntime::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    in_time(shape, resting).await;
+}
+
+async fn check_replicas(shape: &Shape, world: &World, last_split: &SplitRecord) {
+    // A wrong replica of the source may stay wrong until replicas are next compared: it deletes other rows with each entry.
+    if let Some(wrong_row) = shape.wrong_row {
+        return wrong_rows::check_new_shard(world, wrong_row, last_split);
+    }
+
+    membership::await_full_voters(world, 0).await;
+    let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
+    replicas_agree::check(&nodes, world.groups()).await;
+}
+
+/// A shard that has no slots cannot be split, and has no split to abort.
+async fn check_refusals(world: &World) {
+    let known = splits::known_splits(world);
+    let retired = known.iter().rfind(|split| split.is_aborted());
+    let shard = retired.map_or(world.groups() + 1, |split| split.target);
+
+    let accepted = if draw(0..2) == 0 {
+        splits::split(world, shard).await
+    } else {
+        splits::abort(world, shard).await
+    };
+    ensure(accepted.is_none(), Invariant::SlotsHaveOneShard, || {
+        format!("shard {shard} has no slots, and a request is answered with {accepted:?}")
+    });
+}
+
+/// Each shard has only rows of its own slots, and `mainstay data check` finds its indexes and counters right.
+fn check_rows(world: &World, ledger: &Ledger) {
+    if world.is_split_under_way() {
+        return;
+    }
+
+    // The replicas are equal, so one node stands for all.
+    let node = &world.nodes[draw(0..world.nodes.len() as u64) as usize];
+    slots::check(ledger, node, world.shards);
+    for group in 1..world.groups() {
+        if replicas_agree::holders(group, &[node]).is_empty() {
+            continue;
+        }
+
+        let audit = Shard::new(group, node.disk.state()).audit(&mut |_| {});
+        ensure(audit.problems.is_empty(), Invariant::SplitsKeepRows, || {
+            format!("after splits, shard {group} has {:?}", audit.problems)
+        });
+    }
+}
