@@ -4,6 +4,7 @@
 //! means it knows only the table of [`operations`].
 
 mod addressed;
+mod archive;
 pub mod command_gate;
 pub mod grpc;
 mod limits;

@@ -67,7 +67,11 @@ impl<R: Runtime> Node<R> {
             takeover::take_over(&node, group)?;
             loader::load_if_requested(&node, group).await?;
         }
-        ensure_configured_namespaces(&node).await?;
+        if postpones_namespaces(&node) {
+            postpone_namespaces(&node);
+        } else {
+            ensure_configured_namespaces(&node).await?;
+        }
         node.state().has_met.store(true, Ordering::Release);
         begin(&node);
         Ok(node)
@@ -177,11 +181,7 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             .members
             .iter()
             .any(|member| me == Some((member.node_id, member.incarnation)));
-        // A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads and
-        // `backup stop` meanwhile.
-        let postpones_namespaces = node
-            .archive_record()
-            .is_some_and(|archive| archive.lease_s != 0);
+        let postpones_namespaces = postpones_namespaces(node);
 
         if registered
             && (postpones_namespaces || ensure_configured_namespaces(node).await.is_ok())
@@ -189,15 +189,29 @@ async fn meet<R: Runtime>(node: &Node<R>) {
         {
             node.state().has_met.store(true, Ordering::Release);
             if postpones_namespaces {
-                R::spawn_supervised(
-                    "configured namespaces",
-                    ensure_namespaces_with_lease(node.clone()),
-                );
+                postpone_namespaces(node);
             }
             return;
         }
         R::sleep(Knob::near("start: wait in meet", Duration::from_millis(50)).get()).await;
     }
+}
+
+/// A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads and
+/// `backup stop` meanwhile.
+fn postpones_namespaces<R: Runtime>(node: &Node<R>) -> bool {
+    // The rows may have had a lease that the log has ended since. The archiver, which would notice that, does not run yet.
+    node.drop_unneeded_archive_lease();
+
+    node.archive_record()
+        .is_some_and(|archive| archive.lease_s != 0)
+}
+
+fn postpone_namespaces<R: Runtime>(node: &Node<R>) {
+    R::spawn_supervised(
+        "configured namespaces",
+        ensure_namespaces_with_lease(node.clone()),
+    );
 }
 
 /// Creates the configured namespaces as soon as the node has its lease on the archive.

@@ -72,6 +72,8 @@ pub enum Effect {
     ClusterReleased(Box<RestoredRecord>),
     /// The cluster is fenced, or no longer. The record of the metadata group is the cluster's.
     FenceChanged(Box<FenceRecord>),
+    /// From now on a node works only while it has a lease on the archive with this `begun_ns`.
+    ArchiveLeaseBegun(i64),
     /// A worker deployment was made or changed.
     DeploymentPut(Box<DeploymentRecord>),
     /// A worker deployment is gone: its namespace's id, and its name.

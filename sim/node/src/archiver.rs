@@ -263,6 +263,10 @@ impl ArchiveSource for ObservedSource {
         self.node.drop_unneeded_archive_lease();
     }
 
+    fn announce_archive_lease(&self) -> BoxFuture<'_, Result<(), Error>> {
+        self.node.announce_archive_lease()
+    }
+
     fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>> {
         self.node.archive_lease_of_peers()
     }

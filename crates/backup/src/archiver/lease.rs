@@ -35,7 +35,7 @@ impl Archiver {
         }
     }
 
-    /// One attempt. If the cluster has a lease, the node depends on it afterwards. Returns the pause before the next attempt.
+    /// One attempt. Returns the pause before the next attempt.
     pub(super) async fn renew_lease<R: Runtime>(&self) -> Duration {
         let Some(record) = self.leased_record() else {
             self.node.drop_unneeded_archive_lease();
@@ -43,22 +43,16 @@ impl Archiver {
         };
         let duration = Duration::from_secs(record.lease_s);
         let period = duration / RENEWALS_PER_LEASE;
-        let lease_until = |until| ArchiveLease {
-            begun_ns: record.begun_ns,
-            until,
-        };
-
-        // A node that learns of the lease late may be beside a promoted standby already, so it must not work while it waits for
-        // its first answer. This shortens no lease that it has on this archive.
-        self.node.extend_archive_lease(lease_until(Duration::ZERO));
 
         let fence = self.node.fence();
         let asked_at = self.node.uptime();
         let timeout = period.min(ANSWER_WITHIN.get());
         match R::timeout(timeout, self.confirmed_successor(&record)).await {
             Ok(Ok(None)) => {
-                self.node
-                    .extend_archive_lease(lease_until(asked_at + duration));
+                self.node.extend_archive_lease(ArchiveLease {
+                    begun_ns: record.begun_ns,
+                    until: asked_at + duration,
+                });
                 period
             }
             Ok(Ok(Some(successor))) => {
@@ -81,11 +75,9 @@ impl Archiver {
         }
     }
 
-    /// The archive's settings, if they have a lease. It begins once the archive is open.
+    /// The archive's settings, if they have a lease.
     fn leased_record(&self) -> Option<ArchiveRecord> {
-        self.node
-            .archive_record()
-            .filter(|record| record.is_open && record.lease_s != 0)
+        self.node.archive_record().filter(ArchiveRecord::has_lease)
     }
 
     async fn confirmed_successor(&self, record: &ArchiveRecord) -> Result<Option<String>, Problem> {

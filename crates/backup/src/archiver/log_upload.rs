@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::BackupPoint;
-use mainstay_api::record::{FenceRecord, fence_record::Phase};
+use mainstay_api::record::{ArchiveRecord, FenceRecord, fence_record::Phase};
 use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 
@@ -55,6 +55,8 @@ pub struct LogUploader<'a, R: Runtime> {
     expiring: Option<Task<ExpiryStats>>,
     /// Whether a full copy was completed since the last expiry began.
     is_expiry_due: bool,
+    /// The `begun_ns` of the archive whose lease all shards are known to have heard of.
+    announced_lease: Option<i64>,
 }
 
 impl<'a, R: Runtime> LogUploader<'a, R> {
@@ -81,6 +83,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             copy_not_before,
             expiring: None,
             is_expiry_due: false,
+            announced_lease: None,
         }
     }
 
@@ -270,7 +273,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             .unwrap_or_default();
         next.end.is_fenced = fence.phase() == Phase::Fenced;
         if let Some(record) = self.archiver.node.archive_record() {
-            next.end.lease_s = (record.lease_s != 0).then_some(record.lease_s);
+            next.end.lease_s = self.lease_in_force(&record).await?;
         }
         let number = next.end.number;
         next.end.previous_identity = self
@@ -301,6 +304,23 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 .await?;
         }
         Ok(end)
+    }
+
+    /// The seconds of the lease that a part may name. A promotion takes the primary for stopped after that time, so every shard must
+    /// have heard of the lease first.
+    async fn lease_in_force(
+        &mut self,
+        record: &ArchiveRecord,
+    ) -> Result<Option<u64>, ArchiverError> {
+        if !record.has_lease() {
+            return Ok(None);
+        }
+
+        if self.announced_lease != Some(record.begun_ns) {
+            self.archiver.node.announce_archive_lease().await?;
+            self.announced_lease = Some(record.begun_ns);
+        }
+        Ok(Some(record.lease_s))
     }
 
     /// Repeats a request to the store until it succeeds, and reports why it fails meanwhile.

@@ -22,7 +22,7 @@ pub(super) const ANSWER_WITHIN: Knob<Duration> = Knob::near(
 impl Archiver {
     /// Ends the hold of a starting node, unless a standby was promoted. Then [`Archiver::run`] does, behind the fence.
     pub async fn check_at_start<R: Runtime>(&self) {
-        // First, so that the node depends on its lease before this hold ends.
+        // A node that serves before it has a lease would refuse its first callers.
         self.renew_lease::<R>().await;
 
         let answer = R::timeout(ANSWER_WITHIN.get(), async {

@@ -49,6 +49,8 @@ pub trait ArchiveSource: Send + Sync {
     fn extend_archive_lease(&self, lease: ArchiveLease);
     /// Lets the node work without a lease, if the archive's settings have none.
     fn drop_unneeded_archive_lease(&self);
+    /// Returns when no node can lead a shard in ignorance of the lease.
+    fn announce_archive_lease(&self) -> BoxFuture<'_, Result<(), Error>>;
     /// The best lease of the other nodes.
     fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>>;
     /// Creates a restore point.
@@ -138,6 +140,10 @@ impl<R: Runtime> ArchiveSource for Node<R> {
 
     fn drop_unneeded_archive_lease(&self) {
         Node::drop_unneeded_archive_lease(self);
+    }
+
+    fn announce_archive_lease(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(Node::announce_archive_lease(self))
     }
 
     fn archive_lease_of_peers(&self) -> BoxFuture<'_, Option<ArchiveLease>> {

@@ -9,12 +9,13 @@ use mainstay_api::peer::{self, call::Call};
 use mainstay_api::record::ArchiveRecord;
 use mainstay_base::sometimes;
 use mainstay_engine::Error;
-use mainstay_runtime::Runtime;
-use mainstay_shard::METADATA_GROUP;
+use mainstay_runtime::{Runtime, try_join_all};
+use mainstay_shard::{METADATA_GROUP, Placement};
 
+use crate::backup::fence;
 use crate::groups::UnchangedReplica;
 use crate::node::Node;
-use crate::routing::{command_gate, metadata};
+use crate::routing::{command_gate, metadata, propose};
 use crate::state::holds::ArchiveLease;
 use crate::unreadable;
 
@@ -24,25 +25,48 @@ const LEASE_S: RangeInclusive<u64> = 5..=3_600;
 impl<R: Runtime> Node<R> {
     /// From now on this node works only while it has a lease: this one, unless it has a longer one already.
     pub fn extend_archive_lease(&self, lease: ArchiveLease) {
-        set(self, Some(lease));
+        if self.state().holds.extend_lease(lease, || self.uptime()) {
+            resume(self);
+        }
     }
 
     /// Lets this node work without a lease, if the cluster's settings have none any more.
     pub fn drop_unneeded_archive_lease(&self) {
-        if self.state().holds.lease().is_none() {
+        let holds = &self.state().holds;
+        let Some(lease) = holds.lease() else {
             return;
-        }
+        };
 
         // Rows that cannot be read, or that a snapshot is replacing, must not pass for a backup that was stopped.
         let is_needed = || -> Result<bool, Error> {
             let replica = UnchangedReplica::from_now(self, METADATA_GROUP)?;
             let record = self.shard(METADATA_GROUP)?.archive().map_err(unreadable)?;
             replica.ensure(self)?;
-            Ok(record.is_some_and(|record| record.is_open && record.lease_s != 0))
+            Ok(record.is_some_and(|record| record.has_lease()))
         };
-        if matches!(is_needed(), Ok(false)) {
-            set(self, None);
+        if matches!(is_needed(), Ok(false)) && holds.drop_lease(lease.begun_ns, || self.uptime()) {
+            resume(self);
         }
+    }
+
+    /// Returns when no node can lead a shard in ignorance of the lease that this node's rows have.
+    ///
+    /// # Errors
+    /// If a shard is unavailable, or the fence is changed meanwhile.
+    pub async fn announce_archive_lease(&self) -> Result<(), Error> {
+        // The entry that began the lease has raised the fence's epoch. Memory follows the rows a moment later, so these are read.
+        let replica = UnchangedReplica::from_now(self, METADATA_GROUP)?;
+        let metadata = self.shard(METADATA_GROUP)?;
+        let fence = metadata.fence().map_err(unreadable)?;
+        let splits = metadata.splits().map_err(unreadable)?;
+        replica.ensure(self)?;
+
+        // A node opens the shard of a later split only after it has applied the lease.
+        let shards = Placement::of(self.config().shards, &splits).shards();
+        let copies: Vec<_> = (1..=shards)
+            .map(|group| propose::propose(self, group, fence::command(fence.clone())))
+            .collect();
+        try_join_all(copies).await.map(drop)
     }
 
     /// The best lease among the other nodes that answer, in this node's uptime.
@@ -60,12 +84,10 @@ impl<R: Runtime> Node<R> {
     }
 }
 
-fn set<R: Runtime>(node: &Node<R>, lease: Option<ArchiveLease>) {
-    let has_resumed = node.state().holds.set_lease(lease, || node.uptime());
-    if has_resumed {
-        sometimes!("lease: a node resumes after its expiry");
-        node.state().read_timers_again();
-    }
+/// Timers were passed over while the lease was expired.
+fn resume<R: Runtime>(node: &Node<R>) {
+    sometimes!("lease: a node resumes after its expiry");
+    node.state().read_timers_again();
 }
 
 /// The answer to another node.

@@ -17,7 +17,7 @@ use crate::backup::{archive_lease, restore_point, write_barrier};
 use crate::config::ArchiveNote;
 use crate::node::Node;
 use crate::routing::leader_calls::{self, Attempt, LeaderCall};
-use crate::routing::metadata;
+use crate::routing::{metadata, reads};
 use crate::state::slots::Place;
 use crate::{lock, unreadable};
 
@@ -186,6 +186,11 @@ pub(crate) async fn decide<R: Runtime>(
 ) -> Result<Option<ArchiveRecord>, Error> {
     node.state().restored.ensure_known()?;
     restore_point::check_level(node)?;
+
+    // A node that is behind would replace a running backup, or change its lease. Stopping it must work on any node.
+    if !wanted.address.is_empty() {
+        reads::catch_up(node, METADATA_GROUP).await?;
+    }
     let now = node.archive_record();
     if wanted.address.len() > ADDRESS_MAX || wanted.key_file.len() > ADDRESS_MAX {
         return Err(Error::invalid(

@@ -63,7 +63,7 @@ impl<R: Runtime> Node<R> {
     }
 }
 
-fn command(fence: FenceRecord) -> Command {
+pub(super) fn command(fence: FenceRecord) -> Command {
     Command {
         op: Some(Op::PutFence(fence)),
         ..Command::default()

@@ -1,5 +1,6 @@
 //! The conditions under which a node has no effect on the outside world: a restore that is not released, the fence for a standby, a
-//! promotion that is not ruled out yet, and an expired lease on the archive. [`mainstay_api::command_gate`] says what each one stops.
+//! promotion that is not ruled out yet, an expired lease on the archive, and metadata that may lack a fence or a lease.
+//! [`mainstay_api::command_gate`] says what each one stops.
 //!
 //! A node that has not heard from the metadata group cannot tell, and counts as restored.
 
@@ -27,7 +28,10 @@ pub(crate) struct Holds {
 #[derive(Default)]
 struct Facts {
     is_released: bool,
+    /// As the replica of the metadata group has it.
     fence: FenceRecord,
+    /// The latest epoch of the fence in the replica of any shard.
+    epoch_in_shards: u64,
     is_promotion_unchecked: bool,
     /// None: the cluster works without a lease.
     lease: Option<ArchiveLease>,
@@ -46,11 +50,15 @@ impl Facts {
     fn is_lease_expired(&self, now: impl FnOnce() -> Duration) -> bool {
         self.lease.is_some_and(|lease| lease.until <= now())
     }
+
+    fn is_metadata_behind(&self) -> bool {
+        self.fence.epoch < self.epoch_in_shards
+    }
 }
 
 /// The holds at one moment, the one first whose remedy comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ActiveHolds([Option<Condition>; 4]);
+pub(crate) struct ActiveHolds([Option<Condition>; 5]);
 
 impl ActiveHolds {
     pub(crate) fn is_empty(self) -> bool {
@@ -77,6 +85,9 @@ impl Holds {
                 .is_lease_expired(now)
                 .then_some(Condition::LeaseExpired),
             facts
+                .is_metadata_behind()
+                .then_some(Condition::MetadataBehind),
+            facts
                 .is_promotion_unchecked
                 .then_some(Condition::PromotionUnchecked),
             (!facts.is_released).then_some(Condition::Restored),
@@ -90,6 +101,7 @@ impl Holds {
         // Stored under the lock, so that of two changes the later one has the last word.
         let is_clear = facts.is_released
             && facts.fence.phase() == Phase::Open
+            && !facts.is_metadata_behind()
             && !facts.is_promotion_unchecked
             && facts.lease.is_none();
         self.is_clear.store(is_clear, Ordering::Release);
@@ -109,6 +121,11 @@ impl Holds {
         self.fence_changed.notify_waiters();
     }
 
+    /// A shard's copy of the fence has this epoch. The node is held until its replica of the metadata group has come as far.
+    pub(super) fn learn_epoch_in_shard(&self, epoch: u64) {
+        self.change(|facts| facts.epoch_in_shards = facts.epoch_in_shards.max(epoch));
+    }
+
     pub(crate) fn fence(&self) -> FenceRecord {
         lock(&self.facts).fence.clone()
     }
@@ -126,17 +143,35 @@ impl Holds {
         lock(&self.facts).is_promotion_unchecked
     }
 
-    /// Takes a lease, unless the node has a better one. None: the node needs no lease. Returns whether that has ended
+    /// From now on the node depends on a lease on this archive. That shortens none that it has.
+    pub(super) fn require_lease(&self, begun_ns: i64) {
+        let expired = ArchiveLease {
+            begun_ns,
+            until: Duration::ZERO,
+        };
+        self.change(|facts| facts.lease = facts.lease.max(Some(expired)));
+    }
+
+    /// Takes a lease, unless the node has a better one. Returns whether that has ended a hold.
+    pub(crate) fn extend_lease(&self, lease: ArchiveLease, now: impl Fn() -> Duration) -> bool {
+        self.change_lease(|held| held.max(Some(lease)), now)
+    }
+
+    /// The node needs no lease on this archive any more. One on an archive that has begun since stays. Returns whether that has ended
     /// a hold.
-    pub(crate) fn set_lease(
+    pub(crate) fn drop_lease(&self, begun_ns: i64, now: impl Fn() -> Duration) -> bool {
+        self.change_lease(|held| held.filter(|held| held.begun_ns != begun_ns), now)
+    }
+
+    fn change_lease(
         &self,
-        lease: Option<ArchiveLease>,
+        change: impl FnOnce(Option<ArchiveLease>) -> Option<ArchiveLease>,
         now: impl Fn() -> Duration,
     ) -> bool {
         // The clock is read under the lock, so an expiry that any caller of `active` has seen is seen here too.
         self.change(|facts| {
             let was_expired = facts.is_lease_expired(&now);
-            facts.lease = lease.and(lease.max(facts.lease));
+            facts.lease = change(facts.lease);
             was_expired && !facts.is_lease_expired(&now)
         })
     }
@@ -173,22 +208,49 @@ mod tests {
     #[test]
     fn a_lease_expires_by_itself_and_is_never_shortened() {
         let holds = Holds::default();
-        let set = |until: Option<u64>, now| {
-            let lease = until.map(|until| ArchiveLease {
+        let extend = |until, now| {
+            let lease = ArchiveLease {
                 begun_ns: 1,
                 until: Duration::from_secs(until),
-            });
-            holds.set_lease(lease, || Duration::from_secs(now))
+            };
+            holds.extend_lease(lease, || Duration::from_secs(now))
         };
         holds.learn_released(true);
 
-        assert!(!set(Some(10), 1) && !set(Some(5), 2));
+        assert!(!extend(10, 1) && !extend(5, 2));
+        holds.require_lease(1);
         assert_eq!(first_at(&holds, 9), None);
         assert_eq!(first_at(&holds, 10), Some(Condition::LeaseExpired));
 
-        assert!(!set(Some(11), 12), "a renewal that took too long");
-        assert!(set(Some(20), 12));
-        assert!(set(None, 30));
+        assert!(!extend(11, 12), "a renewal that took too long");
+        assert!(extend(20, 12));
+        assert!(holds.drop_lease(1, || Duration::from_secs(30)));
         assert_eq!(first_at(&holds, 30), None);
+    }
+
+    #[test]
+    fn the_end_of_one_lease_leaves_that_of_the_next_archive() {
+        let holds = Holds::default();
+        holds.learn_released(true);
+        holds.require_lease(2);
+
+        assert!(!holds.drop_lease(1, || Duration::ZERO));
+        assert_eq!(first_at(&holds, 0), Some(Condition::LeaseExpired));
+    }
+
+    #[test]
+    fn a_node_is_held_while_a_shard_knows_a_later_epoch() {
+        let holds = Holds::default();
+        holds.learn_released(true);
+
+        holds.learn_epoch_in_shard(2);
+        holds.learn_epoch_in_shard(0);
+        assert_eq!(first_at(&holds, 0), Some(Condition::MetadataBehind));
+
+        holds.learn_fence(FenceRecord {
+            epoch: 2,
+            ..FenceRecord::default()
+        });
+        assert_eq!(first_at(&holds, 0), None);
     }
 }

@@ -42,12 +42,13 @@ const KINDS: [CommandKind; 10] = [
 /// wait, since its poll just gets no task. Where the size matters, the four kinds from `Work` to `Report` that carry data are large, and
 /// so is `Cleanup`.
 #[rustfmt::skip]
-const TABLE: [(Option<Condition>, &str, &str); 14] = [
+const TABLE: [(Option<Condition>, &str, &str); 15] = [
     (None,                          "+ + + + + + + + + +", ""),
     (Some(C::Draining),             "- - - - + + + - + +", "a switchover is in progress"),
     (Some(C::Fenced),               "- - - - - - - - - +", "a switchover is in progress"),
     (Some(C::Superseded),           "- - - - - - - - + +", "its standby was promoted"),
     (Some(C::LeaseExpired),         "- - - - - - - + + +", "its lease has expired"),
+    (Some(C::MetadataBehind),       "- - - - - - - + + +", "has yet to learn"),
     (Some(C::PromotionUnchecked),   "- - - - - - - + + +", "a standby may have been promoted"),
     (Some(C::Restored),             "- - - + + - - + + +", "was restored from a backup"),
     (Some(C::NamespaceHeld),        "- - - - - - - + + +", "namespace default is held"),

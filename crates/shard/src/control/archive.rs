@@ -4,6 +4,8 @@ use mainstay_api::record::ArchiveRecord;
 use mainstay_storage::StorageError;
 use prost::Message;
 
+use super::fence;
+use crate::apply::Effect;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
@@ -15,30 +17,40 @@ pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     record: &ArchiveRecord,
     now_ns: i64,
-) -> Result<(), StorageError> {
+) -> Result<Vec<Effect>, StorageError> {
     let key = overlay.keys.archive();
     if record.address.is_empty() {
         overlay.delete(key);
-        return Ok(());
+        return Ok(Vec::new());
     }
+
     let is_new = record.begun_ns == 0;
     let stored = overlay
         .value(&key)?
         .map(|value| decode::<ArchiveRecord>(WHAT, &value))
         .transpose()?;
-    if is_new || stored.is_some_and(|stored| stored.begun_ns == record.begun_ns) {
-        let begun_ns = if is_new { now_ns } else { record.begun_ns };
-        overlay.put(
-            key,
-            ArchiveRecord {
-                begun_ns,
-                ..record.clone()
-            }
-            .encode_to_vec()
-            .into(),
-        );
+    let replaced = stored.filter(|stored| stored.begun_ns == record.begun_ns);
+    if !is_new && replaced.is_none() {
+        return Ok(Vec::new());
     }
-    Ok(())
+
+    let begun_ns = if is_new { now_ns } else { record.begun_ns };
+    let new = ArchiveRecord {
+        begun_ns,
+        ..record.clone()
+    };
+    overlay.put(key, new.encode_to_vec().into());
+
+    // No entry below the feature level of the lease has one.
+    let begins_lease = new.has_lease() && !replaced.is_some_and(|old| old.has_lease());
+    if !begins_lease {
+        return Ok(Vec::new());
+    }
+
+    // Every shard gets the new epoch, and by it a node that has missed this entry knows that it is behind. The effect of the
+    // lease comes first, since that of the epoch ends the hold of such a node.
+    let fence = fence::raise_epoch(overlay)?;
+    Ok(vec![Effect::ArchiveLeaseBegun(begun_ns), fence])
 }
 
 impl Shard {
@@ -111,5 +123,41 @@ mod tests {
             Some(11)
         );
         assert_eq!(after(12, open).map(|record| record.begun_ns), Some(11));
+    }
+
+    #[test]
+    fn a_lease_raises_the_epoch_of_the_fence_once_when_it_begins() {
+        let shard = Shard::new(METADATA_GROUP, Arc::new(MemoryState::default()));
+        let epoch_after = |index: u64, record: &ArchiveRecord| {
+            let command = Command {
+                op: Some(Op::PutArchive(record.clone())),
+                ..Command::default()
+            };
+            let entry = Entry {
+                now_ns: index as i64,
+                version: features::ARCHIVE_LEASE,
+                command: Some(command),
+                ..Entry::default()
+            };
+            let entries = [(index, entry.encode_to_vec().into())];
+            let applied = shard.apply(&entries, Bytes::from_static(b"mark"));
+            assert!(applied.expect("applies")[0].reply.is_ok());
+            shard.fence().expect("reads").epoch
+        };
+
+        let new = ArchiveRecord {
+            address: "/a".into(),
+            lease_s: 5,
+            ..ArchiveRecord::default()
+        };
+        assert_eq!(epoch_after(7, &new), 0, "it is not open yet");
+
+        let open = ArchiveRecord {
+            begun_ns: 7,
+            is_open: true,
+            ..new
+        };
+        assert_eq!(epoch_after(8, &open), 1);
+        assert_eq!(epoch_after(9, &open), 1);
     }
 }

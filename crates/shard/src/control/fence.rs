@@ -61,6 +61,14 @@ pub(crate) fn put(
     Ok(Ok(vec![Effect::FenceChanged(Box::new(new.clone()))]))
 }
 
+/// Gives the fence its next epoch, and leaves it otherwise as it is.
+pub(crate) fn raise_epoch(overlay: &mut Overlay<'_>) -> Result<Effect, StorageError> {
+    let mut fence = read(overlay)?;
+    fence.epoch += 1;
+    overlay.put(overlay.keys.fence(), fence.encode_to_vec().into());
+    Ok(Effect::FenceChanged(Box::new(fence)))
+}
+
 impl Shard {
     /// The fence as this group's log has it; open if there never was one.
     ///

@@ -52,7 +52,7 @@ pub(crate) fn apply(
         Some(Op::HoldSlots(hold)) => is_serving_changed = serving.freeze(hold),
         Some(Op::ReleaseCluster(_)) => effects.extend(restored::release(overlay, now_ns)?),
         Some(Op::ReportBackup(backup)) => last_backup::put(overlay, backup)?,
-        Some(Op::PutArchive(record)) => archive::put(overlay, record, now_ns)?,
+        Some(Op::PutArchive(record)) => effects.extend(archive::put(overlay, record, now_ns)?),
         Some(Op::PutArchival(record)) => archival::put(overlay, record),
         Some(Op::PutFence(record)) => {
             outcome = fence::put(overlay, record)?.map(|changed| (empty(), changed))

@@ -53,6 +53,7 @@ impl LockedGroup<'_> {
             Effect::KeysLostNamespace(keys) => crate::state::access::log_lost_namespace(&keys),
             Effect::AccessPut(settings) => node.access.settings_put(*settings),
             Effect::ClusterReleased(record) => node.learn_restored(Some(*record)),
+            Effect::ArchiveLeaseBegun(begun_ns) => node.holds.require_lease(begun_ns),
             Effect::DeploymentPut(record) => {
                 node.dispatch.reroute(&node.deployments.put(*record), now);
             }
@@ -74,8 +75,11 @@ impl LockedGroup<'_> {
             Effect::DiscardsConfirmed(set_aside) => self.discards_confirmed(set_aside),
 
             // Shards have these too, but the node goes by the metadata group.
-            Effect::LevelRaised(_) | Effect::FenceChanged(_) if group != METADATA_GROUP => {}
+            Effect::LevelRaised(_) if group != METADATA_GROUP => {}
             Effect::LevelRaised(level) => node.level.learn(level),
+            Effect::FenceChanged(copy) if group != METADATA_GROUP => {
+                node.holds.learn_epoch_in_shard(copy.epoch);
+            }
             Effect::FenceChanged(fence) => {
                 node.holds.learn_fence(*fence);
                 node.read_timers_again();

@@ -1,5 +1,6 @@
 //! Reads from a group's rows what every replica remembers: when the group is opened, and when its rows were replaced.
 
+use mainstay_api::record::ArchiveRecord;
 use mainstay_base::Timestamp;
 use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_storage::StorageError;
@@ -38,6 +39,8 @@ impl NodeState {
                 }
             }
             self.load_metadata(shard, now)?;
+        } else {
+            self.holds.learn_epoch_in_shard(shard.fence()?.epoch);
         }
 
         locked.set_serving(shard.serving()?, now);
@@ -62,6 +65,11 @@ impl NodeState {
         // A new group has applied who its members are, and no entry yet.
         if shard.now()? > 0 {
             self.level.learn(shard.level()?);
+
+            // The lease comes first, since the fence's epoch ends the hold of a node that was behind.
+            if let Some(archive) = shard.archive()?.filter(ArchiveRecord::has_lease) {
+                self.holds.require_lease(archive.begun_ns);
+            }
             self.holds.learn_fence(shard.fence()?);
             self.learn_restored(shard.restored()?);
         }
