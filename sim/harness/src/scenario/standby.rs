@@ -23,6 +23,7 @@ use crate::conventions::key;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::World;
 use crate::world::bucket::Bucket;
+use crate::world::fence::contract::Promise;
 use crate::world::fence::{self, operate};
 use crate::world::standby::Site;
 
@@ -322,7 +323,7 @@ pub async fn catch_up(mut site: Site) -> Site {
 /// Two standbys are promoted at about the same time, and the fence may be lifted, until one of them has won.
 pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
     let lease = Lease::draw(world, &site.archive).await;
-    if let Some(lease) = lease {
+    if let Some(lease) = &lease {
         lease.check_outage(world).await;
     }
 
@@ -357,6 +358,10 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
             soon().await;
             match own.promote(mode, draw(0..3)).await {
                 Ok(promotion) => {
+                    if let Some(lease) = &lease {
+                        let stopped = Promise::Stopped("beside a promoted standby");
+                        lease.contract.expect(stopped);
+                    }
                     if is_cut_off {
                         standby_lease::check_stopped(world, "beside a promoted standby").await;
                     }
@@ -405,6 +410,9 @@ pub async fn take_over(world: &World, mut site: Site) -> (Site, Promotion) {
         standby_lease::check_stays_stopped(world).await;
     }
     check_stands_still(world).await;
+    if let Some(lease) = &lease {
+        lease.contract.check();
+    }
     won
 }
 

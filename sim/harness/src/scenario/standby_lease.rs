@@ -1,8 +1,11 @@
 //! The lease on the archive, in half of the runs in which a standby takes over. The primary must work while any of its nodes reaches the
-//! bucket, must stop when none does, and must have stopped by the time a promotion returns.
+//! bucket, must stop when none does, and must have stopped by the time a promotion returns. That holds also for a node that has missed
+//! the beginning of the lease.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::select;
 use mainstay_api::admin::{GetClusterStatusRequest, PutArchiveRequest};
 use mainstay_api::record::ArchiveRecord;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
@@ -15,8 +18,10 @@ use tonic::Code;
 
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, call, insist};
 use crate::violation::{Invariant, ensure, violated};
-use crate::world::World;
+use crate::world::fence::contract::{Contract, Promise};
 use crate::world::fence::operate;
+use crate::world::fence::straggler::Straggler;
+use crate::world::{World, membership};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// A node that reaches the bucket, or a peer that does, has a lease again within this time.
@@ -25,14 +30,29 @@ const RESUMES_WITHIN: Duration = Duration::from_secs(30);
 const SLACK: Duration = Duration::from_secs(3);
 
 /// The lease of a run's primary.
-#[derive(Clone, Copy)]
-pub(super) struct Lease(Duration);
+pub(super) struct Lease {
+    duration: Duration,
+    /// Holds all that the primary commits against the lease.
+    pub(super) contract: Contract,
+}
 
 impl Lease {
     /// Perhaps gives the cluster a lease. Returns when the archive says so.
     pub(super) async fn draw(world: &World, archive: &Archive) -> Option<Self> {
         let lease_s = draw(5..10);
-        if draw(0..2) == 0 || !operate(world, "the lease", |it| configure(it, lease_s)).await {
+        if draw(0..2) == 0 {
+            return None;
+        }
+
+        let mut straggler = None;
+        if draw(0..2) == 0 {
+            membership::await_full_voters(world, 0).await;
+            straggler = Straggler::begin(world).await;
+        }
+        if !operate(world, "the lease", |it| configure(it, lease_s)).await {
+            if let Some(straggler) = straggler {
+                straggler.end().await;
+            }
             return None;
         }
 
@@ -43,11 +63,41 @@ impl Lease {
         while !is_archived().await {
             SimRuntime::sleep(LOOK_EVERY).await;
         }
-        Some(Self(Duration::from_secs(lease_s)))
+
+        let lease = Self {
+            duration: Duration::from_secs(lease_s),
+            contract: Contract::watch(world),
+        };
+        lease.contract.expect(Promise::Lease(lease.duration));
+        if let Some(straggler) = straggler {
+            lease.check_straggler(world, straggler).await;
+        }
+        Some(lease)
+    }
+
+    /// Lets the lease expire, and then gives a node that knows nothing of it the chance to lead shards and to take commands.
+    async fn check_straggler(&self, world: &World, mut straggler: Straggler<'_>) {
+        straggler.rejoin().await;
+        cut_off_primary(world);
+        SimRuntime::sleep(self.duration + SLACK).await;
+
+        let node = straggler.node;
+        let probe = async {
+            loop {
+                works(world, node).await;
+                SimRuntime::sleep(LOOK_EVERY).await;
+            }
+        };
+        select(pin!(straggler.contend()), pin!(probe)).await;
+        self.contract.check();
+
+        straggler.end().await;
+        reconnect(world);
+        await_work(world, node, "although the bucket is back").await;
     }
 
     /// Cuts one node or all of them off from the bucket for longer than the lease, and connects them again.
-    pub(super) async fn check_outage(self, world: &World) {
+    pub(super) async fn check_outage(&self, world: &World) {
         let members = running_members(world);
         let Some(&node) = members.get(draw(0..members.len().max(1) as u64) as usize) else {
             return;
@@ -58,7 +108,7 @@ impl Lease {
         } else {
             cut_off_primary(world);
         }
-        SimRuntime::sleep(self.0 + SLACK).await;
+        SimRuntime::sleep(self.duration + SLACK).await;
 
         if cuts_one {
             await_work(world, node, "while other nodes reach the bucket").await;
@@ -81,6 +131,12 @@ async fn configure(operator: Client, lease_s: u64) -> bool {
         }
         SimRuntime::sleep(LOOK_EVERY).await;
     };
+
+    // A straggler's apply hangs after this entry, which changes nothing.
+    let unchanged = PutArchiveRequest {
+        archive: Some(record.clone()),
+    };
+    let _put = insist!(operator.admin, CALL_TIMEOUT, put_archive, unchanged);
 
     let request = PutArchiveRequest {
         archive: Some(ArchiveRecord { lease_s, ..record }),

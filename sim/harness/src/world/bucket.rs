@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use mainstay_backup::archive::{ListEntry, MARK, Store, StoreError};
 use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::{SimRuntime, draw, draw_span, trace};
 
 use crate::mutants::Mutant;
 
@@ -35,6 +35,10 @@ pub struct Bucket {
     is_calm: AtomicBool,
     /// Whether its objects were copied from another store.
     is_replica: bool,
+    /// When a request found that no promotion had closed the archive, in order.
+    found_open: Mutex<Vec<Duration>>,
+    /// The longest time that the answer to such a request is on its way.
+    answer_delay_max: Mutex<Duration>,
     /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
     phantom_sizes: Option<Mutex<BTreeMap<String, u64>>>,
 }
@@ -103,6 +107,33 @@ impl Bucket {
     pub fn fail_for(&self, lasts: Duration) {
         let mut until = lock(&self.fails_until);
         *until = (*until).max(trace::now() + lasts);
+    }
+
+    /// From now on, the answer that the archive is not closed takes up to so long.
+    pub fn delay_answers(&self, most: Duration) {
+        *lock(&self.answer_delay_max) = most;
+    }
+
+    /// The last time up to this one at which a request found that no promotion had closed the archive.
+    pub fn last_found_open(&self, until: Duration) -> Option<Duration> {
+        let found_open = lock(&self.found_open);
+        let count = found_open.partition_point(|at| *at <= until);
+        found_open[..count].last().copied()
+    }
+
+    /// The names of the parts of the log, in order.
+    pub fn log_names(&self) -> Vec<String> {
+        let mut names = lock(&self.order).clone();
+        names.retain(|name| name.contains("/log/"));
+        names
+    }
+
+    /// An object is lost, or its content is replaced.
+    pub fn damage(&self, name: &str, content: Option<Bytes>) {
+        match content {
+            Some(content) => self.objects().insert(name.into(), content),
+            None => self.objects().remove(name),
+        };
     }
 
     /// For each part of a log that was ever created, a store without faults in which the log ends with that part.
@@ -219,7 +250,18 @@ impl Store for Bucket {
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
-        Box::pin(self.look(|objects| objects.get(name).cloned()))
+        Box::pin(async move {
+            let content = self.look(|objects| objects.get(name).cloned()).await?;
+
+            if content.is_none() && name.ends_with("/closed") {
+                lock(&self.found_open).push(trace::now());
+                let delay_max = *lock(&self.answer_delay_max);
+                if !delay_max.is_zero() {
+                    SimRuntime::sleep(draw_span(&(Duration::ZERO..delay_max))).await;
+                }
+            }
+            Ok(content)
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {

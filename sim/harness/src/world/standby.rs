@@ -28,6 +28,8 @@ async fn run_for<T>(lasts: Duration, process: impl Future<Output = T>) -> Option
 pub struct Site {
     pub archive: Archive,
     pub state: Arc<MemoryState>,
+    /// Whether its operator lets a promotion close a replica of the archive.
+    pub allows_replica: bool,
     spool: Arc<Bucket>,
     /// The engine's bug, which it shares with the primary. It comes and goes while the two are at different entries.
     failpoint: Failpoint,
@@ -38,6 +40,7 @@ impl Site {
         Self {
             archive,
             state: Arc::default(),
+            allows_replica: false,
             spool: Arc::new(Bucket::calm([].into())),
             failpoint,
         }
@@ -58,6 +61,7 @@ impl Site {
             state,
             spool,
             archive: self.archive.clone(),
+            allows_replica: self.allows_replica,
             failpoint: self.failpoint.clone(),
         }
     }
@@ -133,6 +137,7 @@ impl Site {
         mode: PromotionMode,
         log: &dyn LogStore,
     ) -> Result<Promotion, StandbyError> {
-        self.open().await.promote::<SimRuntime>(mode, 1, log).await
+        let standby = self.open().await.allow_replica(self.allows_replica);
+        standby.promote::<SimRuntime>(mode, 1, log).await
     }
 }

@@ -1,17 +1,42 @@
-//! Scenario `fence`. A primary that is fenced while its standby is promoted.
+//! Scenario `fence`. A primary that is fenced, or loses its lease, while its standby is promoted.
 
 use std::time::Duration;
 
 use mainstay_base::Prng;
 
+use crate::fault::{Fault, delays};
 use crate::shape::{Focus, Shape};
+use crate::worker::Habits;
 
-pub(in crate::scenario) fn draw_shape(_prng: &mut Prng, seed: u64) -> Shape {
-    Shape {
+/// Faults begin within this time, which most runs take.
+const SPAN: Duration = Duration::from_secs(25);
+
+pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    let nodes = if prng.below(3) == 0 { 1 } else { 3 };
+    let mut shape = Shape {
         seed,
+        shards: 1 + prng.below(3) as u32,
+        habits: Habits::default(),
+        archives: true,
+        knobs: (prng.next_u64(), [0, 0, 30][prng.below(3) as usize]),
+        latency: Duration::from_millis(1 + prng.below(10)),
         sole_focus: Some(Focus::Fence),
         ..Shape::default()
     }
+    .on(prng, nodes);
+
+    // The other runs are calm, and so can be held to bounds in time.
+    if prng.below(3) == 0 {
+        for _ in 0..1 + prng.below(4) {
+            shape.faults.push(Fault {
+                at: Duration::from_millis(prng.below(SPAN.as_millis() as u64)),
+                ..Fault::on_the_way(prng, nodes)
+            });
+        }
+        shape.delays = (prng.below(3) == 0).then(|| delays::draw(prng, SPAN));
+    }
+    shape
 }
 
+/// The runs of `swarm` in which a standby takes over have the contract and the straggler: see `scenario::standby_lease`.
 pub(super) fn join_swarm(_shape: &mut Shape, _prng: &mut Prng, _span: Duration) {}

@@ -1,6 +1,10 @@
 //! An operator who fences the cluster and lifts the fence, and the check that a fenced cluster stands still.
 
+pub mod contract;
+pub mod straggler;
+
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::{FenceClusterRequest, GetClusterStatusRequest, ReleaseClusterRequest};
@@ -8,6 +12,7 @@ use mainstay_api::record::{FenceRecord, fence_record::Phase};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{Shard, kind_of_row};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_storage::StateStore;
 
 use super::World;
 use crate::client::{CALL_TIMEOUT, Client, insist};
@@ -104,13 +109,18 @@ pub(super) async fn inject(world: &World, lasts: Duration) {
 
 /// The batches of history on all disks, by their keys without the shard, which a split may change.
 pub fn histories(world: &World) -> BTreeSet<Vec<u8>> {
-    let mut found = BTreeSet::new();
-    for (disk, group) in world
-        .disks()
+    let disks = world.disks();
+    let of_disks = disks
         .iter()
-        .flat_map(|disk| (1..world.groups()).map(move |group| (disk, group)))
-    {
-        let (rows, from, to, _) = Shard::new(group, disk.state()).range();
+        .map(|disk| histories_in(&disk.state(), world.groups()));
+    of_disks.flatten().collect()
+}
+
+/// The same in one store, which has so many groups.
+pub fn histories_in(state: &Arc<dyn StateStore>, groups: u32) -> BTreeSet<Vec<u8>> {
+    let mut found = BTreeSet::new();
+    for group in 1..groups {
+        let (rows, from, to, _) = Shard::new(group, Arc::clone(state)).range();
         let scanned = rows.scan(&from, &to, &mut |key, _| {
             found.extend((kind_of_row(key) == "a part of a history").then(|| key[4..].to_vec()));
             true

@@ -1,0 +1,150 @@
+//! The story of a failover without a lease. The primary works on while it cannot reach the bucket, and stops soon after it can.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstay_backup::archive::Archive;
+use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw};
+
+use super::primary::{Primary, sleep_millis};
+use super::second_primary;
+use crate::conventions::key;
+use crate::violation::{Invariant, ensure};
+use crate::world::fence::contract::Promise;
+use crate::world::standby::Site;
+
+/// A calm primary looks at the bucket every two seconds. This also covers two slow answers.
+const NOTICES_WITHIN: Duration = Duration::from_millis(4_500);
+
+pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
+    let archive = primary.start_backup(0).await;
+    let site = primary.follow(archive).await;
+
+    match draw(0..4) {
+        0 => check_outage_stops_nothing(primary).await,
+        1 => check_drill(primary, &site).await,
+        2 => check_replica(primary, &site).await,
+        _ => {}
+    }
+    let has_gap = draw(0..4) == 0 && lose_part(primary, &site).await;
+
+    // Amid faults some node may be up, or start without its peers.
+    let is_down = primary.is_calm && draw(0..2) == 0;
+    if is_down {
+        primary.crash_all();
+    }
+    let promotion = primary.promote(&site, PromotionMode::AcceptLoss).await;
+    check_loss_is_reported(&promotion, has_gap);
+
+    if is_down {
+        restart_beside_successor(primary).await;
+    } else if primary.is_calm {
+        SimRuntime::sleep(NOTICES_WITHIN).await;
+        let stopped = Promise::Stopped("although its archive is closed");
+        primary.contract.expect(stopped);
+    }
+    (site, promotion)
+}
+
+/// What a failover tells the operator, who decides by it whether to look for lost work and to stop the old primary.
+pub(super) fn check_loss_is_reported(promotion: &Promotion, has_gap: bool) {
+    let has_warnings = !promotion.warnings.is_empty();
+    let is_true = !promotion.is_lossless
+        && promotion.is_closed
+        && !promotion.is_replica
+        && has_warnings == has_gap;
+    ensure(is_true, Invariant::OnePrimary, || {
+        format!("a failover (with a gap: {has_gap}) reports {promotion:?}")
+    });
+}
+
+/// The bucket loses or damages a part of the log that the standby has not downloaded. Returns whether there was one.
+pub(super) async fn lose_part(primary: &Primary<'_>, site: &Site) -> bool {
+    let downloaded = primary.bucket.log_names().len();
+    sleep_millis(5_000).await;
+
+    // The last two parts tell whether the store is a replica.
+    let names = primary.bucket.log_names();
+    if names.len() < downloaded + 3 {
+        return false;
+    }
+    let content = (draw(0..2) == 0).then(|| Bytes::from_static(b"damaged"));
+    primary.bucket.damage(&names[downloaded], content);
+
+    primary.check_planned_is_refused(site, "behind a gap").await;
+    true
+}
+
+/// Without a lease the primary does not depend on the bucket, not even at its start.
+async fn check_outage_stops_nothing(primary: &Primary<'_>) {
+    primary.cut_off_all();
+    let when = "without its bucket, although it has no lease";
+    primary.check_works_for(Duration::from_secs(3), when).await;
+
+    let restart = async {
+        primary.crash_all();
+        primary.restart_all().await;
+    };
+    primary.resume_by(restart, when).await;
+    primary.reconnect();
+}
+
+/// A promotion without the archive leaves production alone, and says that it has not fenced it.
+async fn check_drill(primary: &Primary<'_>, site: &Site) {
+    let drill = site.copy();
+    let promotion = primary.promote(&drill, PromotionMode::WithoutArchive).await;
+    ensure(
+        !promotion.is_closed && !promotion.is_lossless,
+        Invariant::OnePrimary,
+        || format!("a drill reports {promotion:?}"),
+    );
+
+    primary
+        .check_works_for(NOTICES_WITHIN, "after a drill")
+        .await;
+    second_primary::check_learns_of_primary(primary, &drill, &promotion).await;
+}
+
+/// Closing a replica of the bucket fences nothing, so it needs the operator's word.
+async fn check_replica(primary: &Primary<'_>, site: &Site) {
+    let mut site = site.copy();
+    let replica = Arc::new(primary.bucket.copy());
+    site.archive = Archive::of(replica, site.archive.cluster(), key());
+
+    // Twice, since the closing part of the first promotion was written to the replica itself.
+    for _ in 0..2 {
+        let refused = site.copy().promote(PromotionMode::AcceptLoss, 0).await;
+        ensure(
+            matches!(refused, Err(StandbyError::Replica(_))),
+            Invariant::OnePrimary,
+            || format!("a promotion through a replica of the bucket gave {refused:?}"),
+        );
+
+        let mut allowed = site.copy();
+        allowed.allows_replica = true;
+        let promoted = allowed.promote(PromotionMode::AcceptLoss, 0).await;
+        let is_true = match &promoted {
+            Ok(promotion) => promotion.is_replica,
+            Err(error) => matches!(error, StandbyError::Closed(_)),
+        };
+        ensure(is_true, Invariant::OnePrimary, || {
+            format!("an allowed promotion through a replica gave {promoted:?}")
+        });
+    }
+}
+
+/// A primary that starts does nothing before it has looked at the bucket, for which it waits five seconds.
+async fn restart_beside_successor(primary: &Primary<'_>) {
+    let stopped = Promise::Stopped("after a start with a closed archive");
+    primary.contract.expect(stopped);
+
+    // Timers become due meanwhile.
+    sleep_millis(draw(500..2_000)).await;
+    primary.cut_off_all();
+    primary.restart_all().await;
+    sleep_millis([0, 3_500][draw(0..2) as usize]).await;
+    primary.reconnect();
+}
