@@ -1,6 +1,7 @@
 //! The simulated cluster of a run: nodes, the workers' machine, the clients' machine, and the links between them.
 
 pub mod autoscaling;
+pub(crate) mod bare_group;
 pub mod bucket;
 mod chaos;
 pub mod engine_bug;
