@@ -14,20 +14,25 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstay_api::record::{ChildRecord, ExecutionRecord, RunDetails, RunRecord, ScheduleRecord};
+use mainstay_api::record::{
+    ChildRecord, ExecutionRecord, RecentAction, RunDetails, RunRecord, RunningAction,
+    ScheduleRecord, ScheduleStop,
+};
 use mainstay_api::temporal::enums::v1::{
     ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
 };
+use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_base::{RunId, Slot, Timestamp, sometimes};
 use mainstay_engine::{
     self as engine, Context, EntityKey, Repair, Row, Table, child_row, details_row,
-    request_id_of_child,
+    request_id_of_child, shard_ns,
 };
 use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use crate::overlay::Overlay;
 use crate::relatives::{
-    CLOCKS_DIFFER_NS, Home, event, is_in_outbox, is_superseded, last_of_chain, time_of,
+    CLOCKS_DIFFER_NS, Home, StopOrder, event, has_missed_stop, is_in_outbox, is_superseded,
+    last_of_chain, time_of,
 };
 use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
@@ -196,6 +201,17 @@ impl<'a> Comparison<'a> {
         self.repairs.push((home.group, home.entity.clone(), repair));
     }
 
+    /// Has a chain report its end again. `last` is the last of its runs that is left, and is closed.
+    fn tell_end(&mut self, home: &Home<'_>, last: RunId) -> Result<(), StorageError> {
+        if home.details(last)?.successor_run_id.is_empty() {
+            self.repair(home, Repair::TellEnd { run: last });
+        } else {
+            // The run that ended the chain was deleted, and only that one could tell how.
+            self.found.missing.push(home.entity.workflow_id.clone());
+        }
+        Ok(())
+    }
+
     /// What a run knows of a child.
     fn compare_child(
         &mut self,
@@ -249,16 +265,24 @@ impl<'a> Comparison<'a> {
             None => {}
             Some((last, record)) if record.close_ns != 0 && is_open => {
                 sometimes!("recovery: end of a child told again");
-                self.repair(&there, Repair::TellEnd { run: last });
+                self.tell_end(&there, last)?;
             }
             Some((_, record)) if record.close_ns != 0 => {}
-            Some(_) if !lives_on => self.repair(
-                home,
-                Repair::CloseChild {
-                    run,
-                    initiated_event_id,
-                },
-            ),
+            Some((last, _)) if !lives_on => {
+                let order = match child.policy() {
+                    Policy::RequestCancel => StopOrder::Cancel,
+                    _ => StopOrder::Terminate,
+                };
+
+                // A child may be open although it has got the order: a client can reset it afterwards.
+                if has_missed_stop(&there, last, order, shard_ns(&parent, parent.close_ns))? {
+                    let close = Repair::CloseChild {
+                        run,
+                        initiated_event_id,
+                    };
+                    self.repair(home, close);
+                }
+            }
             // A start that is recorded is looked at from the child's side.
             Some((last, record)) if record.awaits_parent && child.run_id.is_empty() => {
                 self.repair(&there, Repair::Release { run: last });
@@ -304,15 +328,13 @@ impl<'a> Comparison<'a> {
             .run(&home.entity, first)?
             .map_or(i64::MIN, |record| record.start_ns);
         let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
-        let known = parent.shard.run(&parent.entity, parent_run)?;
-        if is_recent
-            && known.is_none_or(|known| known.next_event_id <= details.parent_initiated_event_id)
-        {
+        let initiated_event_id = details.parent_initiated_event_id;
+        if is_recent && !has_asked_for(&parent, parent_run, initiated_event_id, &home.entity)? {
             self.found.orphans.push(home.entity.workflow_id.clone());
             self.repair(home, Repair::Orphan { run });
         } else if record.awaits_parent && record.close_ns == 0 {
             // A parent that has recorded the start, or even the end, never says again that the child may begin.
-            let row = child_row(parent_run, details.parent_initiated_event_id);
+            let row = child_row(parent_run, initiated_event_id);
             let child: Option<ChildRecord> = parent.shard.record(&parent.entity, &row)?;
             if child.is_none_or(|child| !child.run_id.is_empty()) {
                 self.repair(home, Repair::Release { run });
@@ -327,43 +349,98 @@ impl<'a> Comparison<'a> {
         home: &Home<'a>,
         schedule: &ScheduleRecord,
     ) -> Result<(), StorageError> {
-        let recent = schedule
-            .recent
-            .iter()
-            .filter(|action| action.status() == Status::Running);
-        for action in recent.filter(|_| schedule.close_ns == 0) {
-            let Ok(first) = action.run_id.parse() else {
-                continue;
-            };
-            let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
-            if there.group == home.group {
-                continue;
+        if schedule.close_ns != 0 {
+            return Ok(());
+        }
+
+        let mut started_again = Vec::new();
+        for action in &schedule.recent {
+            if action.status() == Status::Running && self.is_lost(home, action)? {
+                let number = action.number;
+                self.found.started_again.push(action.workflow_id.clone());
+                self.repair(home, Repair::StartAction { number });
+                started_again.push(number);
             }
-            let is_awaited = schedule
-                .running
-                .iter()
-                .any(|running| running.number == action.number);
-            match last_of_chain(&there, first)? {
-                None if self.end_ns(&there)
-                    <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS) =>
-                {
-                    self.found.started_again.push(action.workflow_id.clone());
-                    self.repair(
-                        home,
-                        Repair::StartAction {
-                            number: action.number,
-                        },
-                    );
-                }
-                None if is_awaited => self.found.missing.push(action.workflow_id.clone()),
-                Some((last, record)) if is_awaited && record.close_ns != 0 => {
-                    self.repair(&there, Repair::TellEnd { run: last });
-                }
-                _ => {}
+        }
+
+        // These need not be among the recent ones: a backfill can start any number of others meanwhile.
+        for action in &schedule.running {
+            if !started_again.contains(&action.number) {
+                self.compare_awaited_action(home, action)?;
+            } else if action.stop() != ScheduleStop::Unspecified {
+                let number = action.number;
+                self.repair(home, Repair::StopAction { number });
             }
         }
         Ok(())
     }
+
+    /// Whether the workflow of an action began after the end of the log that should have it.
+    fn is_lost(&self, home: &Home<'_>, action: &RecentAction) -> Result<bool, StorageError> {
+        let Ok(first) = action.run_id.parse() else {
+            return Ok(false);
+        };
+        let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
+
+        let may_be_after_end =
+            self.end_ns(&there) <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS);
+        Ok(
+            there.group != home.group
+                && may_be_after_end
+                && last_of_chain(&there, first)?.is_none(),
+        )
+    }
+
+    /// A workflow whose end a schedule waits for.
+    fn compare_awaited_action(
+        &mut self,
+        home: &Home<'_>,
+        action: &RunningAction,
+    ) -> Result<(), StorageError> {
+        let Ok(first) = action.run_id.parse() else {
+            return Ok(());
+        };
+        let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
+        if there.group == home.group {
+            return Ok(());
+        }
+
+        let Some((last, record)) = last_of_chain(&there, first)? else {
+            self.found.missing.push(action.workflow_id.clone());
+            return Ok(());
+        };
+        if record.close_ns != 0 {
+            return self.tell_end(&there, last);
+        }
+
+        // The schedule orders a workflow to make way only once, and does not record when.
+        let order = match action.stop() {
+            ScheduleStop::Unspecified => return Ok(()),
+            ScheduleStop::Cancel => StopOrder::Cancel,
+            ScheduleStop::Terminate => StopOrder::Terminate,
+        };
+        if has_missed_stop(&there, last, order, i64::MIN)? {
+            let number = action.number;
+            self.repair(home, Repair::StopAction { number });
+        }
+        Ok(())
+    }
+}
+
+/// Whether this event of a run asks for the child. It is not enough that the history is so long: the log of a deposed
+/// leader ends with events that the others have replaced.
+fn has_asked_for(
+    parent: &Home<'_>,
+    run: RunId,
+    initiated_event_id: i64,
+    child: &EntityKey,
+) -> Result<bool, StorageError> {
+    let attributes = event(parent, run, initiated_event_id)?.and_then(|event| event.attributes);
+    Ok(matches!(
+        attributes,
+        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated))
+            if initiated.workflow_id == child.workflow_id
+    ))
 }
 
 /// Whether a run was reset to one that has the same child, and answers for it.

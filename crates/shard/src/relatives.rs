@@ -1,6 +1,8 @@
 //! Reads for the comparison of related entities in different shards, which both the reconciliation
 //! after a quorum loss and the search for lost messages need.
 
+use std::collections::BTreeSet;
+
 use mainstay_api::record::{ExecutionRecord, RunDetails, RunRecord};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot};
@@ -77,7 +79,7 @@ pub(crate) fn last_of_chain(
         return read(id);
     }
     // The runs of a migration could name each other.
-    let (mut last, mut seen) = (read(first)?, std::collections::BTreeSet::new());
+    let (mut last, mut seen) = (read(first)?, BTreeSet::new());
     while let Some((id, _)) = last {
         let details = home.details(id)?;
         let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
@@ -87,6 +89,51 @@ pub(crate) fn last_of_chain(
         last = next;
     }
     Ok(last)
+}
+
+/// How a workflow was told to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopOrder {
+    Cancel,
+    Terminate,
+}
+
+/// Whether the runs of an open chain prove that an order to stop, which was sent at `sent_ns` or
+/// later, has not reached it.
+pub(crate) fn has_missed_stop(
+    home: &Home<'_>,
+    last: RunId,
+    order: StopOrder,
+    sent_ns: i64,
+) -> Result<bool, StorageError> {
+    // The runs of a migration could name each other.
+    let mut visited = BTreeSet::new();
+    let mut run = last;
+
+    while visited.insert(run) {
+        let Some(record) = home.shard.run(&home.entity, run)? else {
+            return Ok(false);
+        };
+
+        // A workflow may ignore a cancel request, and its next run does not inherit it.
+        if order == StopOrder::Cancel && record.cancel_requested {
+            return Ok(false);
+        }
+        if record.start_ns.saturating_add(CLOCKS_DIFFER_NS) <= sent_ns {
+            return Ok(true);
+        }
+
+        // A reset or an import may have revived a chain that did stop.
+        let details = home.details(run)?;
+        if details.original_execution_run_id != record.run_id {
+            return Ok(false);
+        }
+        match details.continued_from_run_id.parse() {
+            Ok(previous) => run = previous,
+            Err(_) => return Ok(true),
+        }
+    }
+    Ok(false)
 }
 
 /// One event of a run.

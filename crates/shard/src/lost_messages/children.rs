@@ -1,7 +1,5 @@
 //! Lost messages between parents and children.
 
-use std::collections::BTreeSet;
-
 use mainstay_api::log::repair_relation::Kind;
 use mainstay_api::record::{ChildRecord, RunRecord};
 use mainstay_api::temporal::enums::v1::{
@@ -13,7 +11,9 @@ use mainstay_engine::{HISTORY_SERVICE, child_row, request_id_of_child, shard_ns}
 use mainstay_storage::StorageError;
 
 use super::{Loss, Remedy, ScannedRun, Search, Suspicion};
-use crate::relatives::{CLOCKS_DIFFER_NS, Home, event, is_in_outbox, is_superseded, last_of_chain};
+use crate::relatives::{
+    Home, StopOrder, event, has_missed_stop, is_in_outbox, is_superseded, last_of_chain,
+};
 
 /// The state of a chain of runs, for an entity that waits for its end.
 pub(super) enum ChainState {
@@ -43,13 +43,6 @@ impl ChainState {
             Self::Ended(last, record)
         })
     }
-}
-
-/// How a workflow was told to stop.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum StopOrder {
-    Cancel,
-    Terminate,
 }
 
 impl Search<'_> {
@@ -352,44 +345,6 @@ fn may_be_superseded(run: &ScannedRun<'_>) -> Result<bool, StorageError> {
     let is_current =
         execution.is_some_and(|execution| execution.current_run_id == run.record.run_id);
     Ok(!is_current && terminated.identity != HISTORY_SERVICE)
-}
-
-/// Whether the runs of an open chain prove that an order to stop, which was sent at `sent_ns` or
-/// later, has not reached it.
-pub(super) fn has_missed_stop(
-    home: &Home<'_>,
-    last: RunId,
-    order: StopOrder,
-    sent_ns: i64,
-) -> Result<bool, StorageError> {
-    // The runs of a migration could name each other.
-    let mut visited = BTreeSet::new();
-    let mut run = last;
-
-    while visited.insert(run) {
-        let Some(record) = home.shard.run(&home.entity, run)? else {
-            return Ok(false);
-        };
-
-        // A workflow may ignore a cancel request, and its next run does not inherit it.
-        if order == StopOrder::Cancel && record.cancel_requested {
-            return Ok(false);
-        }
-        if record.start_ns.saturating_add(CLOCKS_DIFFER_NS) <= sent_ns {
-            return Ok(true);
-        }
-
-        // A reset or an import may have revived a chain that did stop.
-        let details = home.details(run)?;
-        if details.original_execution_run_id != record.run_id {
-            return Ok(false);
-        }
-        match details.continued_from_run_id.parse() {
-            Ok(previous) => run = previous,
-            Err(_) => return Ok(true),
-        }
-    }
-    Ok(false)
 }
 
 pub(super) fn task_id_of(

@@ -7,9 +7,9 @@ use mainstay_api::log::repair_relation::Kind;
 use mainstay_api::record::{RunningAction, ScheduleRecord, ScheduleStop};
 use mainstay_storage::StorageError;
 
-use super::children::{ChainState, StopOrder, has_missed_stop, task_id_of};
+use super::children::{ChainState, task_id_of};
 use super::{Loss, Remedy, Search, Suspicion};
-use crate::relatives::Home;
+use crate::relatives::{Home, StopOrder, has_missed_stop};
 
 impl Search<'_> {
     /// Compares the actions that a schedule waits for with their workflows.
