@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use mainstay_base::Knob;
 use mainstay_base::sync::lock;
 use mainstay_storage::{StateBatch, StateOp, StateView, StorageError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -18,7 +19,8 @@ use crate::moving::{Section, Slots};
 use crate::{Shard, corrupt};
 
 /// After so many rows a scan checks whether its digest is still wanted.
-const ROWS_BETWEEN_CHECKS: u64 = 1_024;
+const ROWS_BETWEEN_CHECKS: Knob<u64> =
+    Knob::new("split: rows of a scan between checks", 1_024, &[8]);
 
 /// What a digest is valid for. A digest of another generation needs another scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +124,8 @@ impl Shard {
             self.scan_rows_in(&*view, &section.from, &section.to, &mut |key, value| {
                 sum = sum.wrapping_add(hash_of_row(slots, key, value)?);
                 rows += 1;
-                Ok(!rows.is_multiple_of(ROWS_BETWEEN_CHECKS) || self.keeps_slot_digest(ticket))
+                Ok(!rows.is_multiple_of(ROWS_BETWEEN_CHECKS.get())
+                    || self.keeps_slot_digest(ticket))
             })?;
             if !self.keeps_slot_digest(ticket) {
                 return Ok(());
