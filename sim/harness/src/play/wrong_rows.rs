@@ -2,17 +2,20 @@
 //!
 //! No key of an entity looks like that row's, so this comes after all oracles that read rows.
 
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mainstay_api::record::SplitRecord;
-use mainstay_base::{features, sometimes};
+use mainstay_api::record::{SplitRecord, VisibilityRecord};
+use mainstay_base::{Slot, features, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Disk, Handle, NodeId, SimRuntime, draw, marks, trace};
 use mainstay_storage::StateBatch;
+use prost::Message;
 
+use crate::conventions::workflow_id;
 use crate::fault::recent;
 use crate::fault::timeline::Scope;
 use crate::oracle::split_steps::PLANTED;
@@ -25,6 +28,8 @@ use crate::world::{World, splits};
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(240);
 /// The key space of entities. Their keys go on with the slot.
 const ENTITY_SPACE: u8 = 1;
+/// That of the rows of lists.
+const LIST_SPACE: u8 = 4;
 
 pub async fn check_split(shape: &Shape, world: &World) {
     // A backup would have the row.
@@ -35,6 +40,11 @@ pub async fn check_split(shape: &Shape, world: &World) {
     };
 
     let source = 1 + draw(0..u64::from(world.shards)) as u32;
+    let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
+    if replicas_agree::holders(source, &nodes).len() < 3 && wrong_row != WrongRow::Untracked {
+        return;
+    }
+
     if let Some(split) = split_with(world, wrong_row, source).await {
         check_new_shard(world, wrong_row, &split);
     }
@@ -51,9 +61,6 @@ pub(super) async fn split_with(
     let leader = splits::leader_of(world, source).await;
     let table = slots::table(&nodes[0].disk, world.shards);
     let (slot, _) = table.half_of(source).ok()?;
-    if holders.len() < 3 && wrong_row != WrongRow::Untracked {
-        return None;
-    }
 
     let _damage = recent::begin("damage");
     trace::event(format!("shard {source} gets a wrong row: {wrong_row:?}"));
@@ -188,6 +195,28 @@ fn write_wrong_row(disk: &Disk, key: Vec<u8>) {
     let mut batch = StateBatch::new();
     batch.put(key, "wrong");
     disk.stored_state().write(batch).expect("the disk is sound");
+}
+
+/// Gives all replicas of a shard a row that no comparison can copy: that of a list, under another key than its own.
+pub(super) fn plant_uncopyable_row(world: &World, group: u32, slots: Range<u32>) {
+    let namespace_id = String::from("planted");
+    let moves = |id: &String| slots.contains(&Slot::of(&namespace_id, id).get().into());
+    let workflow_id = (0..).map(workflow_id).find(moves);
+
+    // The key that the new shard gives it ends with the run id.
+    let row = VisibilityRecord {
+        workflow_id: workflow_id.expect("some slots move"),
+        namespace_id,
+        run_id: String::from_utf8_lossy(PLANTED).into(),
+        ..VisibilityRecord::default()
+    };
+    let key = [&group.to_be_bytes()[..], &[LIST_SPACE], PLANTED].concat();
+    for node in &world.nodes {
+        let mut batch = StateBatch::new();
+        batch.put(key.clone(), row.encode_to_vec());
+        let written = node.disk.stored_state().write(batch);
+        written.expect("the disk is sound");
+    }
 }
 
 fn key(group: u32, slot: u32) -> Vec<u8> {

@@ -9,13 +9,14 @@ use crate::shape::{Focus, Purges, Shape, WrongRow};
 use crate::workload::operation::Action;
 
 /// The knobs of splits, each with the number of its alternatives. A small shard needs them to have second pages.
-const KNOBS: [(&str, u64); 10] = [
+const KNOBS: [(&str, u64); 11] = [
     ("split: rows compared at once", 2),
     ("split: bytes copied at once", 2),
     ("split: rows scanned by a drop", 2),
     ("split: rows dropped by an entry", 2),
     ("split: rows left when slots are frozen", 2),
     ("split: bytes of changed keys", 1),
+    ("split: rows of a scan between checks", 1),
     ("split: timeout of the freeze", 1),
     ("split: backoff of requests for a digest", 1),
     (
@@ -32,8 +33,8 @@ fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
 }
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
-    // With four nodes, one has no replica of a shard.
-    let nodes = pick(prng, &[1, 1, 3, 3, 3, 3, 3, 3, 3, 4]);
+    // With two nodes, half of the voters are no majority. With four, one has no replica of a shard.
+    let nodes = pick(prng, &[1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4]);
     let mut shape = Shape {
         seed,
         shards: pick(prng, &[1, 1, 1, 2, 3]),
@@ -58,7 +59,9 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
 
     // A snapshot could give a wrong row to a majority, so a run has either.
-    if nodes == 3 && prng.below(3) == 0 {
+    if nodes == 2 && shape.level >= features::VERIFIED_SPLITS {
+        shape.wrong_row = Some(WrongRow::InLeader);
+    } else if nodes == 3 && prng.below(3) == 0 {
         shape.wrong_row = Some(draw_wrong_row(prng, shape.level));
     } else if nodes > 1 && prng.below(3) == 0 {
         shape.purges = Some(Purges {

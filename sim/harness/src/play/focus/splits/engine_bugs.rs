@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, SimRuntime, delays, draw, marks, trace};
@@ -65,7 +65,7 @@ pub(super) fn discard_at_followers<'a>(
 ) -> impl Future<Output = bool> + 'a {
     let (tell, told) = oneshot::channel();
     let mut tell = Some(tell);
-    let stall = Duration::from_micros(draw(1..30_000));
+    let stall = Duration::from_millis(draw(1..100));
     marks::break_at(splits::BEFORE_FREEZE, move |machine| {
         delays::hang_running_task(trace::now() + stall);
         let _is_awaited = tell.take().map(|tell| tell.send(machine));
@@ -87,20 +87,25 @@ pub(super) fn discard_at_followers<'a>(
             has_fix.get()
         });
 
-        let signal = world.clients.spawn(victim.clone().signal()).await;
         let is_leader = |node: &SimNode| node.handle.id() == leader;
-        let crash = Fault {
+        let node = world.nodes.iter().position(is_leader).unwrap_or_default();
+        let fault = |kind| Fault {
             at: trace::now(),
-            lasts: Duration::from_millis(draw(2_000..8_000)),
-            node: world.nodes.iter().position(is_leader).unwrap_or_default(),
-            kind: Kind::Crash(Crash::Process),
+            lasts: Duration::from_millis(draw(1_000..5_000)),
+            node,
+            kind,
         };
-        let crashing = async {
-            if draw(0..2) == 0 {
-                crash.strike(world).await;
+
+        // A follower that can ask the leader about the entry is soon quarantined, and has no digest to answer with.
+        let hiding = fault(Kind::ClosedPort { inbound: true }).strike(world);
+        let signalling = async {
+            let signal = world.clients.spawn(victim.clone().signal(node)).await;
+            if draw(0..3) == 0 {
+                fault(Kind::Crash(Crash::Process)).strike(world).await;
             }
+            signal
         };
-        join(crashing, SimRuntime::sleep(BUG_LASTS)).await;
+        let (signal, ..) = join3(signalling, hiding, SimRuntime::sleep(BUG_LASTS)).await;
 
         is_fixed.set(true);
         signal.expect("the client lives")

@@ -35,6 +35,8 @@ pub(super) struct Episode<'a> {
     source: u32,
     /// How many splits there were before.
     earlier_splits: usize,
+    /// The split as it was last seen. No node tells while all are down.
+    last_seen: RefCell<Option<SplitRecord>>,
     /// Has no permits, and is closed when the split is over.
     end: Semaphore,
     responses: RefCell<Vec<Response>>,
@@ -47,6 +49,7 @@ impl<'a> Episode<'a> {
             turns: Turns::new(),
             source,
             earlier_splits: splits::known_splits(world).len(),
+            last_seen: RefCell::default(),
             end: Semaphore::new(0),
             responses: RefCell::default(),
         }
@@ -68,9 +71,13 @@ impl<'a> Episode<'a> {
                 true
             });
         }
+        let leader = splits::leader_of(self.world, self.source).await;
+        let mut nodes = self.world.nodes.iter();
+        let leader = nodes.position(|node| Some(node.id()) == leader);
         let working = self.world.clients.spawn(work.work(self.turns.clone()));
 
-        let troubles = Vec::from_iter(troubles.iter().map(|trouble| trouble.arm(self)));
+        let arm = |trouble: &Trouble| trouble.arm(self, leader.unwrap_or_default());
+        let troubles = Vec::from_iter(troubles.iter().map(arm));
         let splitting = async {
             let split = self.split(wrong_row).await;
             trace::event(format!("the split has ended: {split:?}"));
@@ -104,7 +111,10 @@ impl<'a> Episode<'a> {
 
     fn known_split(&self) -> Option<SplitRecord> {
         let splits = splits::known_splits(self.world);
-        splits.into_iter().nth(self.earlier_splits)
+        if let Some(split) = splits.into_iter().nth(self.earlier_splits) {
+            self.last_seen.replace(Some(split));
+        }
+        self.last_seen.borrow().clone()
     }
 
     /// Now and then another operator asks at the same moment, for any of the first shards.
@@ -118,6 +128,11 @@ impl<'a> Episode<'a> {
         let responses = join_all(shards.iter().map(ask)).await;
         let decided = responses.into_iter().flatten().map(Response::Decided);
         self.responses.borrow_mut().extend(decided);
+    }
+
+    /// The number that the new shard will have.
+    pub(super) fn target(&self) -> u32 {
+        self.world.shards + self.earlier_splits as u32 + 1
     }
 
     pub(super) async fn await_end(&self) {
@@ -134,6 +149,8 @@ impl<'a> Episode<'a> {
             Some(split) => Response::Aborted {
                 target: split.target,
             },
+            // A request that came late may have begun another split, which the refusal may be about.
+            None if splits::known_splits(self.world).len() != self.earlier_splits + 1 => return,
             None => Response::AbortRefused { target },
         };
         self.responses.borrow_mut().push(response);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use mainstay_api::admin::GetClusterStatusResponse;
 use mainstay_api::record::SplitRecord;
 use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
@@ -18,15 +19,19 @@ use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
+use crate::fault::recent;
 use crate::ledger::Ledger;
 use crate::oracle::{self, replicas_agree, slots, split_steps};
 use crate::play::{self, Report, wrong_rows};
-use crate::shape::Shape;
+use crate::shape::{Shape, WrongRow};
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::split_work::{SplitWork, Victim};
 use crate::world::{World, engine_bug, membership, splits};
 use episode::Episode;
 use troubles::{Harm, Trouble};
+
+/// The knob that lets a few long keys be more than a split can track.
+const TRACKED_BYTES: &str = "split: bytes of changed keys";
 
 /// What a run has, beside the work and what its shape says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +43,8 @@ enum Plot {
     SetAside,
     /// One split whose only trouble is an entry that both followers discard.
     DiscardAtFollowers,
+    /// One split whose only trouble is a row that cannot be copied, as by a bug of splits.
+    UncopyableRow,
 }
 
 pub(super) async fn alone(shape: &Shape) -> Report {
@@ -76,8 +83,8 @@ pub(super) async fn after_recovery(shape: &Shape, world: &World) {
         || shape.archives
         || shape.backups.is_some();
     let has_features = shape.level >= features::AUTO_SCALING;
-    // Two nodes would not bear an outage, and a removed one cannot be a victim.
-    let bears_troubles = world.nodes.len() != 2 && world.nodes.iter().all(SimNode::is_up);
+    // A node that was removed cannot be a victim.
+    let bears_troubles = world.nodes.iter().all(SimNode::is_up);
 
     if !is_kept_apart && has_features && bears_troubles {
         split_amid_work(shape, world, Plot::Splits(1)).await;
@@ -85,8 +92,10 @@ pub(super) async fn after_recovery(shape: &Shape, world: &World) {
 }
 
 fn draw_plot(shape: &Shape) -> Plot {
-    if shape.wrong_row.is_some() {
-        return Plot::Splits(1);
+    match shape.wrong_row {
+        Some(WrongRow::Untracked) if draw(0..2) == 0 => return Plot::UncopyableRow,
+        Some(_) => return Plot::Splits(1),
+        None => {}
     }
 
     // Delays could change the leader, and then any two replicas might discard the entry.
@@ -104,7 +113,8 @@ async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
     let source = 1 + draw(0..world.shards.into()) as u32;
     let table = slots::table(&world.nodes[0].disk, world.shards);
     let (from, to) = table.half_of(source).expect("it has many slots");
-    let preparing = SplitWork::prepare(world.addresses(), from..to);
+    let has_long_ids = shape.chosen_knobs.contains_key(TRACKED_BYTES) && draw(0..2) == 0;
+    let preparing = SplitWork::prepare(world.addresses(), from..to, has_long_ids);
     let work = await_task(shape, world, preparing).await;
 
     let played = match plot {
@@ -116,13 +126,16 @@ async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
             played
         }
         Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, from..to).await,
+        Plot::UncopyableRow => play_with_uncopyable_row(shape, world, work, source, from..to).await,
     };
 
     await_rest(shape, world).await;
     oracle::memory::check_follows_rows(&world.nodes, true).await;
     await_task(shape, world, played.work.finish()).await;
     check_refusals(world).await;
-    check_replicas(shape, world, &played.last_split).await;
+    if plot != Plot::UncopyableRow {
+        check_replicas(shape, world, &played.last_split).await;
+    }
     played.trouble_count
 }
 
@@ -196,12 +209,58 @@ async fn play_with_discard(
     }
 }
 
+/// A copy that stays wrong is never handed over in silence, and does not keep its slots frozen for good.
+async fn play_with_uncopyable_row(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+    moving: Range<u32>,
+) -> Played {
+    let _damage = recent::begin("damage");
+    wrong_rows::plant_uncopyable_row(world, source, moving);
+    let episode = Episode::new(world, source);
+    let (work, last_split) = in_time(shape, episode.play(work, &[], None)).await;
+
+    // The second operator may have had another shard split.
+    if last_split.source == source && last_split.is_published() {
+        let can_abort = shape.level >= features::ABORTABLE_SPLITS;
+        let has_alarm = in_time(shape, has_alarm(world, last_split.target)).await;
+        ensure(!can_abort && has_alarm, Invariant::SplitsKeepRows, || {
+            format!("a wrong copy is handed over; with an alarm: {has_alarm}; {last_split:?}")
+        });
+    }
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+async fn has_alarm(world: &World, group: u32) -> bool {
+    loop {
+        let status = membership::status(world).await;
+
+        // A node that is late leaves its alarms out.
+        let is_complete = |status: &GetClusterStatusResponse| {
+            status.nodes.iter().all(|node| !node.groups.is_empty())
+        };
+        if let Some(status) = status.filter(is_complete) {
+            let mut alarms = status.nodes.iter().flat_map(|node| &node.alarms);
+            return alarms.any(|alarm| alarm.group == group);
+        }
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
     let mut troubles = Vec::new();
     match shape.wrong_row {
         // The loss of the leader is trouble enough, and another one could resume that leader before it is killed.
         Some(wrong_row) if wrong_rows::loses_leader(wrong_row) => return troubles,
-        Some(_) if draw(0..3) == 0 => troubles.push(Trouble::outage_of_follower()),
+        Some(_) if world.nodes.len() > 2 && draw(0..3) == 0 => {
+            troubles.push(Trouble::outage_of_follower())
+        }
         _ => {}
     }
 

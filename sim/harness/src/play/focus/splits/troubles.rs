@@ -1,17 +1,21 @@
 //! What goes wrong at the steps of a split.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use mainstay_base::mark::Fact;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{Crash, NodeId, SimRuntime, delays, draw, marks, trace};
 use tokio::sync::oneshot;
 
 use super::episode::Episode;
 use crate::fault::timeline::Scope;
 use crate::fault::{Fault, Kind, TARGETS, recent};
+use crate::oracle::contracts;
 use crate::world::splits;
 
 /// Marks that only some splits pass: most of them follow another trouble.
@@ -42,20 +46,41 @@ pub(super) enum Harm {
     Outage,
     /// An operator aborts the split.
     Abort,
+    /// What the node sends from this very moment on is held back for so long. So what it proposes next arrives after the
+    /// entries of the next leader.
+    LateProposal(Duration),
 }
 
-/// Something that goes wrong when a node reaches a mark.
+/// The moment of a trouble.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trigger {
+    /// Any node reaches this mark.
+    Mark(&'static str),
+    /// The source's leader has read the new shard, as it does before most of its proposals.
+    LeaderReadsTarget,
+    /// That leader has applied an entry of the new shard, and so sends the next import.
+    LeaderAppliesTarget,
+}
+
+/// What the trigger tells the task that does the harm.
+struct Triggered {
+    node: usize,
+    /// The rule of the firewall that holds a late proposal back.
+    rule: Option<RuleId>,
+}
+
+/// Something that goes wrong at some moment of a split.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Trouble {
-    mark: &'static str,
-    /// How often the mark is passed before.
+    trigger: Trigger,
+    /// How often that happens before.
     passes: u64,
-    /// The task that has reached the mark stands still for so long, while its node runs on. So it may go on with a split
+    /// The task that has set it off stands still for so long, while its node runs on. So it may go on with a split
     /// that another leader has ended.
     stall: Duration,
-    /// The time between the mark and the harm.
+    /// The time between the trigger and the harm.
     delay: Duration,
-    /// The victim is so many places after the node that has reached the mark.
+    /// The victim is so many places after the node that has set it off.
     victim_offset: usize,
     pub(super) harm: Harm,
 }
@@ -75,6 +100,7 @@ impl Trouble {
         match draw(0..8) {
             0 => Self::abort_behind_leader(),
             1 if nodes > 1 => Self::stale_leader(),
+            2 | 3 if nodes > 2 => Self::late_proposal(),
             _ => Self::draw_any(nodes),
         }
     }
@@ -89,7 +115,7 @@ impl Trouble {
         let harm = match draw(0..10) {
             0 => Harm::Nothing,
             1 => Harm::Abort,
-            2 if nodes > 1 => Harm::Outage,
+            2 if nodes > 2 => Harm::Outage,
             _ => Harm::Fault(draw_fault(nodes), Duration::from_millis(draw(300..6_000))),
         };
 
@@ -106,7 +132,7 @@ impl Trouble {
         };
         let hits_other = draw(0..3) == 0;
         Self {
-            mark,
+            trigger: Trigger::Mark(mark),
             passes,
             stall: Duration::from_millis(stall_millis),
             delay,
@@ -118,7 +144,7 @@ impl Trouble {
     /// A follower dies before the freeze. Beside a wrong replica, the voters that are left have no majority.
     pub(super) fn outage_of_follower() -> Self {
         Self {
-            mark: splits::BEFORE_FREEZE,
+            trigger: Trigger::Mark(splits::BEFORE_FREEZE),
             passes: 0,
             stall: Duration::ZERO,
             delay: Duration::ZERO,
@@ -130,12 +156,12 @@ impl Trouble {
     /// An abort that races with a leader which has not heard of it: with its freeze, its commit or its hand-over.
     fn abort_behind_leader() -> Self {
         Self {
-            mark: pick(&[
+            trigger: Trigger::Mark(pick(&[
                 splits::BEFORE_FREEZE,
                 splits::FROZEN,
                 splits::FROZEN,
                 splits::AFTER_COMMIT,
-            ]),
+            ])),
             passes: 0,
             stall: draw_time(4_096),
             delay: Duration::ZERO,
@@ -148,7 +174,7 @@ impl Trouble {
     fn stale_leader() -> Self {
         let lasts = Duration::from_millis(draw(1_500..3_000));
         Self {
-            mark: pick(&splits::STEPS[..4]),
+            trigger: Trigger::Mark(pick(&splits::STEPS[..4])),
             passes: 0,
             stall: draw_time(8_192),
             delay: Duration::ZERO,
@@ -157,20 +183,42 @@ impl Trouble {
         }
     }
 
-    /// Sets the breakpoint at once. The future does the harm, or ends with the split if the mark is not reached.
-    pub(super) fn arm<'a>(self, episode: &'a Episode<'a>) -> impl Future<Output = ()> + 'a {
+    /// The leader is cut off as it begins a session, imports rows, commits or hands over. It repeats that proposal at the
+    /// next leader, which may have ended the split by then.
+    fn late_proposal() -> Self {
+        let (trigger, passes) = match draw(0..6) {
+            0 | 1 => (Trigger::LeaderReadsTarget, 0),
+            2 => (Trigger::LeaderReadsTarget, draw(1..4)),
+            3 => (Trigger::LeaderAppliesTarget, draw(0..6)),
+            _ => (Trigger::Mark(splits::AFTER_COMMIT), 0),
+        };
+        Self {
+            trigger,
+            passes,
+            stall: Duration::ZERO,
+            delay: Duration::ZERO,
+            victim_offset: 0,
+            harm: Harm::LateProposal(Duration::from_millis(draw(800..3_000))),
+        }
+    }
+
+    /// Sets the trigger at once. The future does the harm, or ends with the split if nothing sets it off.
+    pub(super) fn arm<'a>(
+        self,
+        episode: &'a Episode<'a>,
+        leader: usize,
+    ) -> impl Future<Output = ()> + 'a {
         let (tell, told) = oneshot::channel();
         let tell = Rc::new(Cell::new(Some(tell)));
-        let machines = Vec::from_iter(episode.world.nodes.iter().map(|node| node.handle.id()));
-        self.break_at_mark(machines, Rc::clone(&tell));
+        self.set_trigger(episode, leader, Rc::clone(&tell));
 
         async move {
-            let Either::Left((Ok(node), _)) = select(told, Box::pin(episode.await_end())).await
+            let Either::Left((Ok(triggered), _)) = select(told, pin!(episode.await_end())).await
             else {
                 return drop(tell.take());
             };
 
-            trace::event(format!("node {node} meets {self:?}"));
+            trace::event(format!("node {} meets {self:?}", triggered.node));
             let _stall = recent::begin("pause");
             let stall_ends = trace::now() + self.stall;
             episode.turns.grant(draw(0..12));
@@ -178,15 +226,24 @@ impl Trouble {
                 SimRuntime::sleep(self.delay).await;
             }
 
-            let victim = (node + self.victim_offset) % episode.world.nodes.len();
+            let victim = (triggered.node + self.victim_offset) % episode.world.nodes.len();
             self.harm.strike(episode, victim).await;
+            triggered.rule.into_iter().for_each(net::remove_rule);
             SimRuntime::sleep(stall_ends.saturating_sub(trace::now())).await;
         }
     }
 
-    fn break_at_mark(self, machines: Vec<NodeId>, tell: Rc<Cell<Option<oneshot::Sender<usize>>>>) {
+    fn set_trigger(
+        self,
+        episode: &Episode<'_>,
+        leader: usize,
+        tell: Rc<Cell<Option<oneshot::Sender<Triggered>>>>,
+    ) {
+        let machines = Vec::from_iter(episode.world.nodes.iter().map(|node| node.handle.id()));
         let mut passes = self.passes;
-        marks::break_at(self.mark, move |machine| {
+
+        // It runs inside the node, and returns whether the trigger is used up.
+        let mut set_off = move |machine: NodeId| {
             let Some(node) = machines.iter().position(|id| *id == machine) else {
                 return false;
             };
@@ -196,13 +253,39 @@ impl Trouble {
             }
 
             if let Some(tell) = tell.take() {
-                if !self.stall.is_zero() {
-                    delays::hang_running_task(trace::now() + self.stall);
-                }
-                let _is_awaited = tell.send(node);
+                let rule = self.begin_inside(machine);
+                let _is_awaited = tell.send(Triggered { node, rule });
             }
             true
+        };
+
+        if let Trigger::Mark(mark) = self.trigger {
+            return marks::break_at(mark, set_off);
+        }
+        let target = episode.target();
+        contracts::listen(move |node, fact| {
+            let is_meant = match (self.trigger, fact) {
+                (Trigger::LeaderReadsTarget, Fact::Read { group, .. })
+                | (Trigger::LeaderAppliesTarget, Fact::Applied { group, .. }) => group == target,
+                _ => false,
+            };
+            if is_meant && node == leader {
+                set_off(marks::machine());
+            }
         });
+    }
+
+    /// Does what cannot wait for another task.
+    fn begin_inside(self, machine: NodeId) -> Option<RuleId> {
+        if !self.stall.is_zero() {
+            delays::hang_running_task(trace::now() + self.stall);
+        }
+
+        let outgoing = Rule {
+            from: Some(machine),
+            ..Rule::all(Effect::Drop)
+        };
+        matches!(self.harm, Harm::LateProposal(_)).then(|| net::add_rule(outgoing))
     }
 }
 
@@ -262,6 +345,10 @@ impl Harm {
                 world.restart(node).await;
             }
             Self::Abort => episode.abort().await,
+            Self::LateProposal(lasts) => {
+                let _impairment = world.timeline.begin(Scope::Node(node));
+                SimRuntime::sleep(lasts).await;
+            }
         }
     }
 }

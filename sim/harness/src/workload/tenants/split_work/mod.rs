@@ -11,12 +11,13 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Slot;
 use mainstay_sim_runtime::draw;
 use tokio::sync::Semaphore;
 
+use super::deletion;
 use super::namespace::{Namespace, succeed};
 use crate::conventions::workflow_id;
 use crate::oracle;
@@ -93,11 +94,18 @@ impl Site {
 pub(crate) struct SplitWork {
     bystanders: Bystanders,
     writers: Vec<Writer>,
+    /// A namespace with a workflow in the moving slots. It is deleted during the first split.
+    doomed: Option<Namespace>,
 }
 
 impl SplitWork {
-    /// Makes the rows that are there before a split of these slots.
-    pub(crate) async fn prepare(addresses: Vec<SocketAddr>, moving: Range<u32>) -> Self {
+    /// Makes the rows that are there before a split of these slots. Long ids make long keys, of which a split can track only
+    /// a limited number.
+    pub(crate) async fn prepare(
+        addresses: Vec<SocketAddr>,
+        moving: Range<u32>,
+        has_long_ids: bool,
+    ) -> Self {
         let bystanders = async {
             let site = Site::register("split-bystanders", addresses.clone(), moving.clone()).await;
             Bystanders::prepare(site).await
@@ -111,17 +119,28 @@ impl SplitWork {
             let moving = numbers(true).take(MOVING_WRITERS);
             let all = Vec::from_iter(moving.chain(numbers(false).take(STAYING_WRITERS)));
 
-            // Long ids make long keys, of which a split can track only a limited number.
-            let id_padding = if draw(0..3) == 0 { 900 } else { 0 };
+            let id_padding = if has_long_ids { 900 } else { 0 };
             let prepare =
                 |number: &u64| Writer::prepare(site.clone(), *number, all.clone(), id_padding);
             join_all(all.iter().map(prepare)).await
         };
 
-        let (bystanders, writers) = join(bystanders, writers).await;
+        let doomed = async {
+            if draw(0..4) != 0 {
+                return None;
+            }
+            let site = Site::register("split-doomed", addresses.clone(), moving.clone()).await;
+            let id = (0..).map(workflow_id).find(|id| site.moves(id));
+            let namespace = site.any_node();
+            namespace.start(namespace.start_request(&id?)).await;
+            Some(namespace.clone())
+        };
+
+        let (bystanders, writers, doomed) = join3(bystanders, writers, doomed).await;
         Self {
             bystanders,
             writers,
+            doomed,
         }
     }
 
@@ -138,7 +157,13 @@ impl SplitWork {
             }
         };
 
-        join(join_all(writing), reading).await;
+        let deleting = async {
+            if let Some(namespace) = self.doomed.take() {
+                deletion::delete_namespace(&namespace, false).await;
+            }
+        };
+
+        join3(join_all(writing), reading, deleting).await;
         self
     }
 

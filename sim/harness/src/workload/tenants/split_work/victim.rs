@@ -43,9 +43,9 @@ impl Victim {
         Self { site, number, run }
     }
 
-    /// Sends a signal once, and returns whether it was acknowledged.
-    pub(crate) async fn signal(self) -> bool {
-        let namespace = self.site.any_node();
+    /// Sends a signal once through this node, and returns whether it was acknowledged.
+    pub(crate) async fn signal(self, node: usize) -> bool {
+        let namespace = &self.site.connections[node];
         let request = namespace.signal_request(&self.run, "struck");
         once!(namespace, stub.signal_workflow_execution, request).is_ok()
     }

@@ -162,7 +162,7 @@ impl Writer {
 
     /// The old shard keeps its rows for a while, and must not answer from them.
     async fn start_and_read(&mut self) {
-        let count = if self.id_padding > 0 { draw(1..5) } else { 1 };
+        let count = if self.id_padding > 0 { draw(3..10) } else { 1 };
         self.start_others(count as usize).await;
         let run = self.open.last().expect("one was just started");
 
