@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use mainstay_api::record::{SlotsRecord, SplitRecord};
 use mainstay_base::mark::Fact;
-use mainstay_base::sometimes;
+use mainstay_base::{knob, sometimes};
 use mainstay_consensus::applied_index;
 use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_sim_runtime::{Disk, NodeHandle, marks, trace};
@@ -27,6 +27,9 @@ use rows::Snapshot;
 
 /// The old shard keeps moved rows for 15 seconds, by a clock that may drift.
 const KEPT_FOR_LISTS: Duration = Duration::from_secs(14);
+/// The timeout of a freeze and its alternative, likewise.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(29);
+const SHORT_FREEZE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The key of a shard's [`SlotsRecord`], without the shard's number.
 const SLOTS_KEY: &[u8] = b"\0slots";
 
@@ -87,6 +90,8 @@ struct Committed {
     slots: BTreeMap<u32, SlotsRecord>,
     /// When each split was published, at the earliest. By target.
     published_at: BTreeMap<u32, Duration>,
+    /// When the slots of each split were frozen, at the earliest. By target.
+    frozen_at: BTreeMap<u32, Duration>,
     /// What each replica of a source had when it applied the freeze. By target, until that serves.
     frozen: BTreeMap<u32, Vec<Snapshot>>,
     /// The targets that serve.
@@ -124,11 +129,15 @@ impl Committed {
             return Ok(Checked::Steps);
         }
 
+        let applied_at = missed_since.unwrap_or_else(trace::now);
         if group == METADATA_GROUP {
             let Ok(record) = shard.splits() else {
                 return Ok(Checked::Steps);
             };
-            self.follow_table(record.splits, missed_since.unwrap_or_else(trace::now))?;
+            self.follow_table(record.splits, applied_at)?;
+        }
+        for left in &slots.left {
+            self.frozen_at.entry(left.target).or_insert(applied_at);
         }
         let has_just_arrived = order::has_arrived(&slots) && self.arrived.insert(group);
         self.follow_slots(group, slots.clone());
@@ -231,8 +240,30 @@ impl Committed {
             let may_drop = published_at.is_some_and(|at| trace::now() >= *at + KEPT_FOR_LISTS);
             order::check_shards(split, source, target, may_drop)
                 .map_err(|offence| format!("{offence}: {split:?}, {source:?}, {target:?}"))?;
+            self.check_timeout(split)?;
         }
         Ok(())
+    }
+
+    /// A split aborts itself only when its freeze has timed out. A cluster has few splits, and each abort uses one up.
+    fn check_timeout(&self, split: &SplitRecord) -> Result<(), String> {
+        if split.abort.as_ref().is_none_or(|abort| abort.by_operator) {
+            return Ok(());
+        }
+
+        let is_shortened = knob::changed().contains_key("split: timeout of the freeze");
+        let timeout = if is_shortened {
+            SHORT_FREEZE_TIMEOUT
+        } else {
+            FREEZE_TIMEOUT
+        };
+        let frozen_at = self.frozen_at.get(&split.target);
+        if frozen_at.is_some_and(|at| trace::now() >= *at + timeout) {
+            return Ok(());
+        }
+        Err(format!(
+            "frozen at {frozen_at:?}, a split has aborted itself: {split:?}"
+        ))
     }
 }
 

@@ -7,6 +7,7 @@ use futures_util::future::{join, join_all};
 use mainstay_api::record::SplitRecord;
 use mainstay_api::record::split_record::Phase;
 use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
 use tokio::sync::Semaphore;
 
@@ -151,9 +152,23 @@ impl<'a> Episode<'a> {
             },
             // A request that came late may have begun another split, which the refusal may be about.
             None if splits::known_splits(self.world).len() != self.earlier_splits + 1 => return,
-            None => Response::AbortRefused { target },
+            None => {
+                self.check_is_committed();
+                Response::AbortRefused { target }
+            }
         };
         self.responses.borrow_mut().push(response);
+    }
+
+    /// Only a commit is a reason to refuse an abort. The node that has refused it knows that commit, unless it has died since.
+    fn check_is_committed(&self) {
+        let are_all_up = self.world.nodes.iter().all(SimNode::is_up);
+        let split = self.known_split();
+        ensure(
+            !are_all_up || split.as_ref().is_none_or(|split| !split.is_abortable),
+            Invariant::SlotsHaveOneShard,
+            || format!("an abort is refused: {split:?}"),
+        );
     }
 
     /// The split has ended as operators were told. Their responses about a later split are not judged.
