@@ -220,6 +220,8 @@ impl Kind {
     pub const AT_NEW_REPLICAS: std::ops::Range<usize> = 4..8;
     /// That of a change of voters.
     pub const AT_NEW_VOTERS: std::ops::Range<usize> = 7..8;
+    /// The one at which a message between workflows is delivered, and its sender does not know that yet.
+    pub const AT_ACKNOWLEDGEMENT: std::ops::Range<usize> = 11..12;
     /// That of a damaged replica.
     pub const AT_QUARANTINE: std::ops::Range<usize> = 14..15;
     /// Those of a split.

@@ -6,6 +6,7 @@ mod clock_check;
 mod commit_floor;
 mod discards;
 mod divergence;
+mod driving;
 mod due_decisions;
 mod due_times;
 mod fence;
