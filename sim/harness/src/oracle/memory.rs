@@ -51,6 +51,14 @@ pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {
     .await;
 }
 
+/// When a node has returned by a snapshot.
+pub async fn check_caches_are_fresh(nodes: &[SimNode]) {
+    check(nodes, Invariant::MetadataCachesAreFresh, &|audits| {
+        own_differences(audits).collect()
+    })
+    .await;
+}
+
 /// When all clients and workers have gone.
 pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
     check(nodes, Invariant::MemoryIsReleased, &|audits| {
@@ -65,18 +73,22 @@ pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
     .await;
 }
 
+/// Where the memory of a node differs from its own rows.
+fn own_differences<'a>(audits: &'a Audits<'_>) -> impl Iterator<Item = String> + 'a {
+    audits.iter().flat_map(|(name, audit)| {
+        audit
+            .differences
+            .iter()
+            .map(move |it| format!("{name}: {it}"))
+    })
+}
+
 fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let queued: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.queued).collect();
     let offered: BTreeSet<_> = audits
         .iter()
         .flat_map(|(_, audit)| &audit.offered)
         .collect();
-    let own = audits.iter().flat_map(|(name, audit)| {
-        audit
-            .differences
-            .iter()
-            .map(move |it| format!("{name}: {it}"))
-    });
     let lost = offered
         .difference(&queued)
         .map(|task| format!("task {task:?} is in no queue"));
@@ -89,7 +101,8 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
         "excuse: a task that is gone stays in its queue"
     );
     let stale = queued.difference(&offered).filter(|_| !is_excused);
-    own.chain(lost)
+    own_differences(audits)
+        .chain(lost)
         .chain(stale.map(|task| format!("task {task:?} is in a queue, and no leader offers it")))
         .collect()
 }

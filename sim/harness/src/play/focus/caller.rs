@@ -1,9 +1,12 @@
 //! Calls of the API as JSON through chosen nodes, for a focus that also acts on machines between its calls.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstay_sim_runtime::trace;
+use futures_util::future::{Either, select};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, trace};
 use serde_json::{Value, json};
 use tonic::Status;
 
@@ -26,6 +29,19 @@ impl<'a> Caller<'a> {
         Self {
             world,
             connections: nodes.iter().map(connect).collect(),
+        }
+    }
+
+    /// The same connections, for another namespace.
+    pub(super) fn in_namespace(&self, name: &'static str) -> Self {
+        let rename = |connection: &Namespace| {
+            let mut renamed = connection.clone();
+            renamed.name = name;
+            renamed
+        };
+        Self {
+            world: self.world,
+            connections: self.connections.iter().map(rename).collect(),
         }
     }
 
@@ -153,4 +169,12 @@ pub(super) fn running_nodes(world: &World) -> Vec<usize> {
 /// The base64 form of about so many bytes that no other payload has.
 pub(super) fn data_of(bytes: u64) -> String {
     unique().repeat(bytes.div_ceil(6) as usize)
+}
+
+/// None if the work takes longer. The runtime's own timeout takes no future that borrows the world.
+pub(super) async fn within<T>(timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    match select(Box::pin(work), pin!(SimRuntime::sleep(timeout))).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(_) => None,
+    }
 }
