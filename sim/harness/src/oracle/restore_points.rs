@@ -116,6 +116,24 @@ pub fn check_backup(rows: &Arc<dyn StateStore>, furthest: &[u64]) {
     }
 }
 
+/// A backup is not dated before any of its entries, whichever clock gave them their time. A restored cluster tells by that time
+/// which runs it has inherited.
+///
+/// # Panics
+/// If it is.
+pub fn check_time(point: &BackupPoint, rows: &Arc<dyn StateStore>, invariant: Invariant) {
+    for group in &point.groups {
+        let last_ns = Shard::new(group.group, Arc::clone(rows)).now();
+        let last_ns = last_ns.expect("memory can be read");
+        ensure(last_ns <= point.taken_ns, invariant, || {
+            format!(
+                "a backup of {} has an entry of {last_ns} in group {}",
+                point.taken_ns, group.group
+            )
+        });
+    }
+}
+
 /// A log part that completes a restore point ends where one of these does. A restore stops at such a part if the
 /// archiver dies before its next upload.
 ///

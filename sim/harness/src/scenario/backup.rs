@@ -24,6 +24,7 @@ use crate::fault::Fault;
 use crate::ledger::Ledger;
 use crate::oracle::{restore_points, state_follows_history};
 use crate::shape::Shape;
+use crate::violation::Invariant;
 use crate::worker;
 use crate::world::World;
 use crate::world::standby::Site;
@@ -87,6 +88,7 @@ pub async fn keep_making(
             .expect("the splits can be read");
         state_follows_history::check_restore_point(&copy.state, &Placement::of(shards, &splits));
         restore_points::check_backup(&copy.state, &furthest);
+        restore_points::check_time(&copy.point, &copy.state, Invariant::RestoreEndsInTime);
         made += 1;
         last = Some(copy);
     }
@@ -95,7 +97,7 @@ pub async fn keep_making(
 }
 
 /// None if it was refused, or the node died on the way.
-async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
+pub(crate) async fn make(client: &Client, promised: Arc<Ledger>) -> Option<Copy> {
     // A part holds at least one row, however large.
     let mut admin = client.admin.clone().max_decoding_message_size(usize::MAX);
     let asked = SimRuntime::timeout(
