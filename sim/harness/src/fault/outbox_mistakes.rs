@@ -63,6 +63,11 @@ impl OutboxMistakes {
 
     /// Orders a few mistakes of each node. It returns before they are made.
     pub(crate) async fn order(self, nodes: &[SimNode]) {
+        self.order_in(NAMESPACE, nodes).await;
+    }
+
+    /// The same for the messages of another namespace than that of fan-out.
+    pub(crate) async fn order_in(self, namespace: &'static str, nodes: &[SimNode]) {
         LOSES.set(self.fate == Fate::Lost);
         AWAITS_REPAIR.set(LOSES.get());
         SimRuntime::sleep(self.from.saturating_sub(trace::now())).await;
@@ -71,7 +76,7 @@ impl OutboxMistakes {
             SimRuntime::sleep(Duration::from_millis(draw(0..1_000))).await;
             for node in nodes {
                 node.order_mistake(OutboxMistake {
-                    namespace: NAMESPACE,
+                    namespace,
                     is_wanted: KINDS[draw(0..KINDS.len() as u64) as usize],
                     is_lost: self.fate == Fate::Lost,
                     until: self.until(),
@@ -89,7 +94,17 @@ fn note_hit(id: MessageId) {
 
 /// Whether a leader was made to acknowledge this message without a delivery.
 pub(crate) fn may_have_lost(id: MessageId) -> bool {
-    LOSES.get() && HIT.with_borrow(|hit| hit.contains(&id))
+    loses_messages() && has_hit(id)
+}
+
+/// Whether the messages that are hit in this run are acknowledged without a delivery.
+pub(crate) fn loses_messages() -> bool {
+    LOSES.get()
+}
+
+/// Whether a leader was made to forget this message.
+pub(crate) fn has_hit(id: MessageId) -> bool {
+    HIT.with_borrow(|hit| hit.contains(&id))
 }
 
 /// Whether a leader was made to forget any message in this run.

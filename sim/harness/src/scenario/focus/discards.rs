@@ -1,17 +1,73 @@
-//! Scenario `discards`. Entries that fail in apply, and the verdicts on them.
+//! Scenario `discards`: the engines of some or all nodes fail on the entries of one workflow, while a replica is away.
+//!
+//! Who fails and who is away depends on who leads, so `play/focus/discards/plan.rs` draws that during the run.
 
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 
-use crate::shape::{Focus, Shape};
+use crate::fault::{Kind, delays};
+use crate::shape::{Focus, Purges, Shape};
+use crate::worker::Habits;
 
-pub(in crate::scenario) fn draw_shape(_prng: &mut Prng, seed: u64) -> Shape {
-    Shape {
+/// By then the calls of a run have ended.
+const DELAYS_UNTIL: Duration = Duration::from_secs(12);
+
+fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
+    values[prng.below(values.len() as u64) as usize]
+}
+
+pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    // With four nodes one has no replica, and can take the place of another.
+    let nodes = pick(prng, &[1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5]);
+    let mut shape = Shape {
         seed,
+        shards: if nodes == 1 {
+            1 + prng.below(2) as u32
+        } else {
+            1
+        },
+        replicas: if nodes == 5 { 5 } else { 3 },
+        latency: Duration::from_millis(pick(prng, &[1, 3, 15])),
+        habits: Habits::default(),
+        stops_for: vec!["was removed from the cluster".into()],
         sole_focus: Some(Focus::Discards),
         ..Shape::default()
     }
+    .on(prng, nodes);
+
+    // Where the log is purged at once, only the pin of a discard keeps what a returning replica needs.
+    let kept = pick(prng, &[0, 0, 1_000]);
+    shape.purges = Some(Purges {
+        every: Duration::from_millis(pick(prng, &[500, 1_000, 3_000])),
+        keep: kept,
+        hold: kept,
+    });
+
+    shape
+        .chosen_knobs
+        .insert("verdict alarm: alarm after".into(), 0);
+    shape.chosen_knobs.insert(
+        "apply: time between batches of a follower".into(),
+        pick(prng, &[0, 0, 1, 2]),
+    );
+    if prng.below(4) == 0 {
+        shape.delays = Some(delays::draw(prng, DELAYS_UNTIL));
+    }
+    shape
 }
 
-pub(super) fn join_swarm(_shape: &mut Shape, _prng: &mut Prng, _span: Duration) {}
+/// The contract watches each engine bug of `swarm`. Some other runs get a bug on chosen replicas after their recovery.
+pub(super) fn join_swarm(shape: &mut Shape, prng: &mut Prng, _span: Duration) {
+    let has_engine_bug = shape
+        .faults
+        .iter()
+        .any(|fault| matches!(fault.kind, Kind::EngineBug(_)));
+
+    // A standby has an engine of its own, which that bug does not model. Chaos refuses calls, and fails tasks.
+    let is_kept_apart = shape.archives || shape.has_chaos;
+    let may_get_bug = shape.level == features::NEWEST && !is_kept_apart;
+    if has_engine_bug || (may_get_bug && prng.below(8) == 0) {
+        shape.focuses.push(Focus::Discards);
+    }
+}
