@@ -44,6 +44,13 @@ const ENDPOINTS: Kind = Kind {
     data: "/spec/description/data",
     may_overshoot: true,
 };
+const WORKERS: Kind = Kind {
+    method: "ListWorkers",
+    items: "/workers_info",
+    name: "/worker_heartbeat/worker_instance_key",
+    data: "/worker_heartbeat/host_info/host_name",
+    may_overshoot: false,
+};
 
 /// The name and the large part of an item.
 type Item = (String, String);
@@ -87,6 +94,8 @@ impl Lists {
                 .change("CreateNexusEndpoint", json!({"spec": spec}))
                 .await;
         }
+
+        check_workers(caller).await;
         lists
     }
 
@@ -99,6 +108,17 @@ impl Lists {
         ENDPOINTS.check(reader, json!({}), &self.endpoints).await;
         NAMESPACES.check(reader, json!({}), &self.namespaces).await;
     }
+}
+
+/// Only the memory of one node has the heartbeats of workers, so they are read back at once.
+async fn check_workers(caller: &Caller<'_>) {
+    let workers = draw_items(4);
+    for (name, data) in &workers {
+        let heartbeat = json!({"worker_instance_key": name, "host_info": {"host_name": data}});
+        let request = json!({"worker_heartbeat": [heartbeat]});
+        caller.change("RecordWorkerHeartbeat", request).await;
+    }
+    WORKERS.check(caller, json!({}), &workers).await;
 }
 
 /// In the order of their names. Some are larger than a whole page of the small alternative.

@@ -1,4 +1,5 @@
-//! Changes of the cluster itself while a node is away: a new member, a split, and a fence that is lifted.
+//! Changes of the cluster itself while a node is away: a new member, a split, a fence that is lifted, and
+//! authentication that is enforced.
 
 use mainstay_api::admin::ReleaseClusterRequest;
 use mainstay_sim_runtime::draw;
@@ -7,7 +8,7 @@ use serde_json::json;
 use crate::client::Client;
 use crate::fault::recent;
 use crate::play::focus::caller::Caller;
-use crate::scenario::archive;
+use crate::scenario::{access, archive};
 use crate::shape::Shape;
 use crate::world::{World, fence};
 
@@ -18,6 +19,7 @@ pub(super) struct ClusterChanges {
     split_shard: Option<u64>,
     /// The feature level, if the node leaves a fenced cluster.
     fenced_at_level: Option<u32>,
+    enforces_access: bool,
 }
 
 impl ClusterChanges {
@@ -26,6 +28,7 @@ impl ClusterChanges {
             joiner: (shape.joiners > 0).then(|| shape.clocks.len() - 1),
             split_shard: (draw(0..3) == 0).then(|| 1 + draw(0..shape.shards.into())),
             fenced_at_level: shape.archives.then_some(shape.level),
+            enforces_access: draw(0..4) == 0,
         }
     }
 
@@ -51,6 +54,9 @@ impl ClusterChanges {
 
             // The log stays for as long as there is an archive.
             operator.change("PutArchive", json!({})).await;
+        }
+        if self.enforces_access {
+            access::begin(world).await;
         }
         if let Some(shard) = self.split_shard {
             operator.change("SplitShard", json!({"shard": shard})).await;

@@ -165,6 +165,8 @@ impl Metadata {
 
     pub(super) fn questions(&self, old_ids: &OldIds) -> Vec<Question> {
         let mut questions = vec![
+            ("WhoAmI", json!({})),
+            ("ListKeys", json!({})),
             ("ListNamespaces", json!({})),
             ("ListNexusEndpoints", json!({})),
         ];

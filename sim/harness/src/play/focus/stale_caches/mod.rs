@@ -9,7 +9,7 @@
 //! | deployments, and the versions and routing of each queue | [`metadata`] |
 //! | Nexus endpoints by name, id and origin, their callers, the key of tokens | [`metadata`] |
 //! | API keys, and the frontend's cache of verified secrets | [`keys`] |
-//! | members, replica assignments, splits, served slots, the fence | [`cluster_changes`] |
+//! | members, replica assignments, splits, served slots, the fence, settings of access | [`cluster_changes`] |
 //!
 //! The feature level and the record of a restore are audited too, but neither changes while a node is away. The records of
 //! the archive and of archival are read from their rows each time.
