@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use prost_reflect::MessageDescriptor;
+use prost_reflect::{FieldDescriptor, MessageDescriptor};
 
 use crate::descriptors::METHODS;
 
 /// Counts as a method whose requests are the entries of logs. Operations are fields of `mainstay.log.Command`.
 pub const ENTRY: &str = "mainstay.log.Entry";
+/// Lines of names, below comments that give their reason.
+const UNUSED: &str = include_str!("../unused-api.txt");
 /// Only chains of causes are deeper, and they repeat their fields.
 const DEPTH_MAX: usize = 12;
 
@@ -77,10 +79,7 @@ impl Schema {
         if place == next {
             self.messages.push(BTreeMap::new());
             for field in message.fields() {
-                let name = field
-                    .full_name()
-                    .trim_start_matches("temporal.api.")
-                    .replace(".v1.", ".");
+                let name = name_of(&field);
                 // What is inside operations is a test of the recorded logs.
                 let is_leaf = name.starts_with("mainstay.log.") && field.name() != "command";
                 let item = self.add_item(name, field.kind().as_message().filter(|_| !is_leaf));
@@ -145,6 +144,26 @@ pub fn all_but(is_left_out: &dyn Fn(&str) -> bool) -> BTreeSet<usize> {
         .values()
         .for_each(|method| SCHEMA.collect(*method, is_left_out, &mut found));
     found
+}
+
+/// The names in a file like `unused-api.txt`.
+pub(crate) fn listed_in(text: &'static str) -> impl Iterator<Item = &'static str> {
+    text.lines()
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(str::split_whitespace)
+}
+
+/// The methods and fields that a long series need not use.
+pub(crate) fn exempt() -> impl Iterator<Item = &'static str> {
+    listed_in(UNUSED)
+}
+
+/// The name of a field, as in [`names`].
+pub(crate) fn name_of(field: &FieldDescriptor) -> String {
+    field
+        .full_name()
+        .trim_start_matches("temporal.api.")
+        .replace(".v1.", ".")
 }
 
 /// Counts the calls of this thread from now on.

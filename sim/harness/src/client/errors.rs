@@ -124,6 +124,8 @@ pub(super) fn check_retryable(method: &str, status: &Status, began: Duration) {
         Code::Unavailable if says(status, "archival: sim://") => {
             sometimes!("excuse: the store of archived histories fails")
         }
+        // The archiver takes its own restore points meanwhile. `mainstay cluster fence` tries again.
+        Code::Aborted if method == "FenceCluster" && says(status, "another backup") => {}
         Code::Aborted if says(status, "earlier pages") => {
             sometimes!("excuse: a worker has left out a page")
         }

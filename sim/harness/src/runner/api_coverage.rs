@@ -3,10 +3,7 @@
 use std::fmt::Write as _;
 
 use super::report::Line;
-use crate::usage::{self, Use};
-
-/// Lines of names, below comments that give their reason.
-const EXEMPT: &str = include_str!("../../unused-api.txt");
+use crate::usage::{self, Use, exempt};
 
 /// How a series used a method or a field.
 pub struct Row {
@@ -30,13 +27,6 @@ impl Row {
             self.sent == 0
         }
     }
-}
-
-fn exempt() -> impl Iterator<Item = &'static str> {
-    EXEMPT
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .flat_map(str::split_whitespace)
 }
 
 /// All that is not exempt: methods, then fields, the rarest first.

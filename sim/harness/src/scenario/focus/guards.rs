@@ -4,14 +4,23 @@ use std::time::Duration;
 
 use mainstay_base::Prng;
 
+use super::due_times::{add_cases, idle_cluster};
 use crate::shape::{Focus, Shape};
+use crate::workload::tenants::models::cases::Topic;
 
-pub(in crate::scenario) fn draw_shape(_prng: &mut Prng, seed: u64) -> Shape {
+pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     Shape {
-        seed,
-        sole_focus: Some(Focus::Guards),
-        ..Shape::default()
+        // Only a cluster with an archive can be fenced and released.
+        archives: true,
+        // The last case of a run may remove a node.
+        stops_for: vec!["was removed from the cluster".into()],
+        ..idle_cluster(prng, seed, Focus::Guards)
     }
 }
 
-pub(super) fn join_swarm(_shape: &mut Shape, _prng: &mut Prng, _span: Duration) {}
+pub(super) fn join_swarm(shape: &mut Shape, prng: &mut Prng, span: Duration) {
+    // With versioned workers, nodes drain versions and forget pollers within seconds, while a case still counts on them.
+    if !shape.habits.versioned {
+        add_cases(shape, prng, span, Topic::Guards);
+    }
+}

@@ -28,6 +28,8 @@ pub struct Episode<'a> {
     pub id: String,
     number: u32,
     began: Duration,
+    /// What is violated if the episode cannot go on in a calm cluster.
+    pub(super) invariant: Invariant,
 }
 
 /// A text that no other step has. It is also valid base64.
@@ -109,6 +111,7 @@ impl<'a> Episode<'a> {
             id: format!("episode{number}"),
             number,
             began: trace::now(),
+            invariant: Invariant::ModelsHold,
         }
     }
 
@@ -120,11 +123,26 @@ impl<'a> Episode<'a> {
         }
     }
 
+    /// The same over other connections.
+    pub(super) fn over<'b>(&self, connections: &'b [Namespace]) -> Episode<'b> {
+        Episode {
+            connections,
+            id: self.id.clone(),
+            number: self.number,
+            began: self.began,
+            invariant: self.invariant,
+        }
+    }
+
     /// Its share of a list that the episodes of a run divide.
     pub fn share_of<T>(&self, all: impl Iterator<Item = T>) -> Vec<T> {
         all.skip(self.number as usize)
             .step_by(super::EPISODES_MAX as usize)
             .collect()
+    }
+
+    pub(super) fn connection(&self) -> &Namespace {
+        &self.connections[0]
     }
 
     pub fn namespace(&self) -> &'static str {
@@ -151,14 +169,29 @@ impl<'a> Episode<'a> {
 
     /// Ends the episode for a reason that only a fault explains.
     pub fn give_up<T>(&self, reason: &str) -> Option<T> {
-        ensure(!self.is_calm(), Invariant::ModelsHold, || {
+        ensure(!self.is_calm(), self.invariant, || {
             format!("{} {}: {reason}", self.namespace(), self.id)
         });
         None
     }
 
     /// One try. It adds the namespace, an identity and a request id.
-    pub async fn attempt(&self, name: &str, mut request: Value) -> Option<Result<Value, Status>> {
+    pub async fn attempt(&self, name: &str, request: Value) -> Option<Result<Value, Status>> {
+        let deadline = if name.starts_with("Poll") {
+            POLL_DEADLINE
+        } else {
+            CALL_TIMEOUT
+        };
+        self.attempt_within(name, request, deadline).await
+    }
+
+    /// The same with a deadline of the caller's choice.
+    pub async fn attempt_within(
+        &self,
+        name: &str,
+        mut request: Value,
+        deadline: Duration,
+    ) -> Option<Result<Value, Status>> {
         let (method, shown) = (&METHODS[name], format!("{:.2000}", request.to_string()));
         for (field, value) in [
             ("namespace", Some(self.namespace())),
@@ -171,11 +204,6 @@ impl<'a> Episode<'a> {
         }
         let request = DynamicMessage::deserialize(method.input(), request)
             .unwrap_or_else(|error| panic!("{name}: {error}"));
-        let deadline = if name.starts_with("Poll") {
-            POLL_DEADLINE
-        } else {
-            CALL_TIMEOUT
-        };
         let client = &self.connections[jitter(0..self.connections.len() as u64) as usize].client;
         let answer = client
             .call_encoded(method, &request.encode_to_vec(), deadline)

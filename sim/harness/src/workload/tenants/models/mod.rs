@@ -6,6 +6,7 @@
 mod activity;
 mod batch;
 mod calendar;
+pub(crate) mod cases;
 mod commands;
 pub mod configuration;
 pub(crate) mod episode;
@@ -25,6 +26,7 @@ use mainstay_base::sometimes;
 use mainstay_sim_runtime::trace;
 
 use super::namespace::Namespace;
+use cases::Topic;
 use episode::Episode;
 
 /// No episode begins later.
@@ -61,6 +63,8 @@ pub enum Model {
     Rules,
     /// Runs that follow by cron or a retry.
     Successors,
+    /// A few written cases, in place of random steps. They join `swarm` by their focus, and are not in [`Self::ALL`].
+    Cases(Topic),
 }
 
 impl Model {
@@ -99,6 +103,7 @@ impl Model {
             Self::Import => "import-model",
             Self::Rules => "rules-model",
             Self::Successors => "successors-model",
+            Self::Cases(topic) => topic.namespace(),
         }
     }
 
@@ -108,7 +113,7 @@ impl Model {
             [(); 3].map(|()| namespace.reconnected()),
         );
         // These have one namespace, or one endpoint.
-        let episodes = if matches!(self, Self::Settings | Self::Nexus) {
+        let episodes = if matches!(self, Self::Settings | Self::Nexus | Self::Cases(_)) {
             1
         } else {
             EPISODES_MAX
@@ -131,6 +136,7 @@ impl Model {
                 Self::Import => import::play(episode).await,
                 Self::Rules => rules::play(episode).await,
                 Self::Successors => successors::play(episode).await,
+                Self::Cases(topic) => topic.play_some(&connections).await,
             };
             sometimes!(ended.is_some(), "model: episode completed");
             sometimes!(

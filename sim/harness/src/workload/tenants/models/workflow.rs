@@ -48,7 +48,7 @@ pub(super) async fn play(episode: &Episode<'_>) -> Option<()> {
     Some(())
 }
 
-fn message(update_id: &Value, kind: &str, body: Value) -> Value {
+pub(super) fn message(update_id: &Value, kind: &str, body: Value) -> Value {
     let body = merged(
         json!({"@type": format!("type.googleapis.com/temporal.api.update.v1.{kind}")}),
         body,
@@ -62,7 +62,7 @@ fn acceptance(update_id: &Value) -> Value {
     message(update_id, "Acceptance", body)
 }
 
-fn stage(name: &str) -> Value {
+pub(super) fn stage(name: &str) -> Value {
     json!({"lifecycle_stage": format!("UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_{name}")})
 }
 
