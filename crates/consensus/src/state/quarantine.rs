@@ -32,6 +32,8 @@ pub(crate) struct Quarantine {
     begun: Notify,
     /// How many rebuild tasks have started. Only the last one goes on.
     pub rebuilds: AtomicU64,
+    /// How often the replica has got a sound state, see [`Self::sound_period`].
+    recoveries: AtomicU64,
     /// The numbers of the transfers that this replica has asked a leader for, also in earlier quarantines.
     requested: Mutex<VecDeque<u64>>,
 }
@@ -81,11 +83,20 @@ impl Quarantine {
     pub fn end(&self) {
         let mut state = self.lock();
         *state = State::default();
+        self.recoveries.fetch_add(1, Ordering::AcqRel);
         self.active.store(false, Ordering::Release);
     }
 
     pub fn is_active(&self) -> bool {
         self.active.load(Ordering::Acquire)
+    }
+
+    /// A number that stays the same for as long as the replica has not been in quarantine. None while it is.
+    pub fn sound_period(&self) -> Option<u64> {
+        let state = self.lock();
+        let recoveries = self.recoveries.load(Ordering::Acquire);
+
+        state.reason.is_none().then_some(recoveries)
     }
 
     pub fn reason(&self) -> Option<String> {

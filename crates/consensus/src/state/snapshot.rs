@@ -295,7 +295,7 @@ pub(crate) enum TransferError {
     Peer(#[from] PeerError),
     #[error("there is no state to send, or it is ahead of the leader that sends it")]
     Unfit,
-    #[error("the replica here is in quarantine, and its state may be wrong")]
+    #[error("the replica here is or was in quarantine, and the state may be wrong")]
     Quarantined,
 }
 
@@ -314,7 +314,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             .reserve(&self.node.to_string(), TRANSFER_BYTES)
             .await;
         let range = self.machine.range();
-        self.ensure_sound()?;
+        let sound_period = self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;
         // The last entry may be of a later leader. The receiver would not accept it from the leader of this vote.
@@ -343,7 +343,12 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             parts > 0,
             "the applied position is a row of the state, so there is one"
         );
-        self.ensure_sound()?;
+
+        // The view keeps the old rows. If this replica was quarantined and rebuilt meanwhile, those were the wrong ones.
+        if self.ensure_sound()? != sound_period {
+            return Err(TransferError::Quarantined);
+        }
+
         let held = self
             .call(
                 End {
@@ -362,12 +367,11 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     }
 
     /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
-    fn ensure_sound(&self) -> Result<(), TransferError> {
-        if self.quarantine.is_active() {
-            Err(TransferError::Quarantined)
-        } else {
-            Ok(())
-        }
+    /// Returns the [period](Quarantine::sound_period) in which the replica is sound.
+    fn ensure_sound(&self) -> Result<u64, TransferError> {
+        self.quarantine
+            .sound_period()
+            .ok_or(TransferError::Quarantined)
     }
 
     async fn call(&self, message: Bytes, within: Duration) -> Result<Vote, TransferError> {
