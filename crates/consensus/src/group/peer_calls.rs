@@ -414,11 +414,18 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
+
         let entries = append.entries.iter().map(|entry| entry.log_id);
-        self.check_leader(
-            append.vote,
-            append.prev.into_iter().chain(append.commit).chain(entries),
-        )?;
+        let named = append.prev.into_iter().chain(append.commit).chain(entries);
+        self.check_leader(append.vote, named.clone())?;
+
+        // Until openraft has this leader's vote, it may still commit entries of the earlier leader. It would then take
+        // this append to match them without comparing, so the check is repeated once the commit position stands still.
+        if self.current_vote().leader_id < append.vote.leader_id {
+            self.take_up_vote(append.vote).await?;
+            self.check_leader(append.vote, named)?;
+        }
+
         self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.current_vote().leader_id {
@@ -478,6 +485,22 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         let answer = answer.await.map_err(said)?;
         self.appended(answer, vote, last)
+    }
+
+    /// Has openraft follow a leader, by an append that names no entry. It refuses earlier leaders when this returns.
+    async fn take_up_vote(&self, vote: Vote) -> Result<(), String> {
+        // The leader counts as heard while its vote is on the way to the disk.
+        self.timer.hear();
+
+        let announcement = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        self.raft.append_entries(announcement).await.map_err(said)?;
+
+        Ok(())
     }
 
     fn appended(
