@@ -33,6 +33,7 @@ const CLEAR_TIMEOUT: Duration = Duration::from_secs(10);
 /// No kind of row has this key space.
 const UNUSED_SPACE: u8 = 200;
 
+/// Plays it in a recovered cluster, if its knobs let the next comparison come soon.
 pub async fn check(shape: &Shape, world: &World) {
     // A backup of that replica would have the row.
     let is_copied = shape.archives || shape.backups.is_some();
@@ -42,58 +43,85 @@ pub async fn check(shape: &Shape, world: &World) {
     {
         return;
     }
-    let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
+
     let group = draw(0..world.groups().into()) as u32;
-    let holders = replicas_agree::holders(group, &nodes);
-    if holders.len() < 3 {
-        return;
-    }
-    let (victim, _damage) = (
-        holders[draw(0..holders.len() as u64) as usize],
-        recent::begin("damage"),
-    );
+    check_group(world, group, async {}).await;
+}
+
+/// The running nodes that have a replica of a group.
+pub fn holders(world: &World, group: u32) -> Vec<&SimNode> {
+    let nodes: Vec<&SimNode> = world.nodes.iter().filter(|node| node.is_up()).collect();
+    replicas_agree::holders(group, &nodes)
+}
+
+/// The key of a row of this group that no entry writes.
+pub fn wrong_key(group: u32) -> Vec<u8> {
+    [&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat()
+}
+
+pub fn plant_wrong_row(node: &SimNode, group: u32, value: &str) {
     trace::event(format!(
         "{}: the replica of group {group} diverges",
-        victim.name
+        node.name
     ));
-    // Those of earlier faults could use up what a node may keep.
-    victim.evidence().delete_checkpoints();
-    let (key, mut batch) = (
-        [&group.to_be_bytes()[..], &[UNUSED_SPACE]].concat(),
-        StateBatch::new(),
-    );
-    batch.put(key.clone(), "wrong");
-    victim
-        .disk
+
+    let mut batch = StateBatch::new();
+    batch.put(wrong_key(group), value.to_owned());
+    node.disk
         .stored_state()
         .write(batch)
         .expect("the disk is sound");
+}
+
+pub fn has_wrong_row(node: &SimNode, group: u32) -> bool {
+    node.disk.stored_state().get(&wrong_key(group)) != Ok(None)
+}
+
+/// By when a replica that differs from now on is found and rebuilt.
+pub fn deadline() -> Duration {
     let pending = if knob::changed().contains_key(TIMEOUT.0) {
         Duration::ZERO
     } else {
         TIMEOUT.1
     };
-    let until = trace::now() + pending + REBUILT_WITHIN;
+
+    trace::now() + pending + REBUILT_WITHIN
+}
+
+/// Plants a row in one replica of a group, does some `work`, and waits until that replica is rebuilt.
+pub async fn check_group(world: &World, group: u32, work: impl Future<Output = ()>) {
+    let holders = holders(world, group);
+    if holders.len() < 3 {
+        return;
+    }
+    let victim = holders[draw(0..holders.len() as u64) as usize];
+    let _damage = recent::begin("damage");
+
+    // Those of earlier faults could use up what a node may keep.
+    victim.evidence().delete_checkpoints();
+    plant_wrong_row(victim, group, "wrong");
+    work.await;
+
+    let until = deadline();
     let digest = |node: &SimNode| Shard::new(group, node.disk.state()).digest();
-    let is_wrong = |node: &SimNode| {
-        node.disk.state().get(&key) != Ok(None) || digest(node) != digest(holders[0])
-    };
+    let is_wrong =
+        |node: &SimNode| has_wrong_row(node, group) || digest(node) != digest(holders[0]);
     while let Some(node) = holders.iter().find(|node| is_wrong(node)) {
-        ensure(trace::now() < until, Invariant::ReplicasAgree, || {
+        ensure(trace::now() < until, Invariant::DivergenceIsFound, || {
             format!("{} still differs in group {group}", node.name)
         });
         SimRuntime::sleep(Duration::from_secs(1)).await;
     }
+
     sometimes!("digests: diverged replica rebuilt");
-    check_evidence(world, victim, group, &key).await;
+    check_evidence(world, victim, group).await;
 }
 
-/// The node whose replica had the row with this key has kept the evidence.
-async fn check_evidence(world: &World, victim: &SimNode, group: u32, key: &[u8]) {
-    let evidence = victim.evidence();
+/// The node whose replica had the wrong row has kept the evidence.
+async fn check_evidence(world: &World, victim: &SimNode, group: u32) {
     ensure(
-        evidence.has_checkpoint_with(key),
-        Invariant::ReplicasAgree,
+        victim.evidence().has_checkpoint_with(&wrong_key(group)),
+        Invariant::DivergenceIsFound,
         || {
             format!(
                 "{} was rebuilt without a checkpoint of the wrong row",
@@ -102,24 +130,30 @@ async fn check_evidence(world: &World, victim: &SimNode, group: u32, key: &[u8])
         },
     );
 
-    let is_of_divergence = |alarm: &Alarm| (alarm.kind(), alarm.group) == (Kind::Divergence, group);
-    ensure(
-        evidence.load_alarms().iter().any(is_of_divergence),
-        Invariant::HealthIsTrue,
-        || {
-            format!(
-                "{} has stored no alarm for its divergence in group {group}",
-                victim.name
-            )
-        },
-    );
+    ensure(has_alarm(victim, group), Invariant::HealthIsTrue, || {
+        format!(
+            "{} has stored no alarm for its divergence in group {group}",
+            victim.name
+        )
+    });
+    clear_alarm(world, victim, group).await;
+}
 
+/// Whether a node has stored an alarm for a divergence in this group.
+pub fn has_alarm(node: &SimNode, group: u32) -> bool {
+    let is_of_divergence = |alarm: &Alarm| (alarm.kind(), alarm.group) == (Kind::Divergence, group);
+    node.evidence().load_alarms().iter().any(is_of_divergence)
+}
+
+/// An operator clears that alarm, if the node has one.
+pub async fn clear_alarm(world: &World, node: &SimNode, group: u32) {
     // The operator asks any node, and mostly not the one that has the alarm.
     let operator = Probe::behind_balancer(0, &world.member_addresses(), &world.timeline);
     let until = trace::now() + CLEAR_TIMEOUT;
-    while evidence.load_alarms().iter().any(is_of_divergence) {
+
+    while has_alarm(node, group) {
         ensure(trace::now() < until, Invariant::HealthIsTrue, || {
-            format!("the alarm of {} cannot be cleared", victim.name)
+            format!("the alarm of {} cannot be cleared", node.name)
         });
         let operator = operator.clone();
         let clearing = world

@@ -1,16 +1,44 @@
 //! Replicas that are quarantined and rebuilt.
+//!
+//! `docs/internals/mechanisms/quarantine.md` has the invariant, and what each kind of run shows of it.
+
+mod sole_member;
+mod turmoil;
+mod whole_nodes;
+mod wrong_leader;
 
 use std::sync::Arc;
+
+use mainstay_sim_node::bare_replica::BareGroup;
+use mainstay_sim_runtime::{draw, trace};
 
 use crate::ledger::Ledger;
 use crate::play::Report;
 use crate::shape::Shape;
 use crate::world::World;
+use crate::world::bare_group::Doubt;
 
-pub(super) async fn alone(_shape: &Shape) -> Report {
-    unimplemented!()
+pub(super) async fn alone(shape: &Shape) -> Report {
+    match draw(0..20) {
+        0 => sole_member::play().await,
+        1..4 => whole_nodes::play(shape).await,
+        4..11 => wrong_leader::play().await,
+        _ => turmoil::play(shape.clocks.len() as u64).await,
+    }
+
+    Report::default()
+}
+
+/// Quarantines a replica of a bare group for the wrong row that it has.
+fn convict(node: u64, group: &BareGroup, doubt: &Doubt) {
+    trace::event(format!("node {node} is quarantined"));
+    group.quarantine("it has a row that no entry wrote");
+    doubt.convict();
 }
 
 pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}
+pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
+    let group = draw(0..world.groups().into()) as u32;
+    whole_nodes::restart_in_quarantine(world, group).await;
+}

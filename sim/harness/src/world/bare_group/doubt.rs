@@ -129,6 +129,8 @@ impl Doubt {
     }
 
     pub fn note_replaced(&self) {
+        trace::event(format!("node {}: its rows are replaced", self.node));
+
         let mut state = lock(&self.state);
         state.damage = None;
         state.replacements += 1;

@@ -1,0 +1,292 @@
+//! The ways in which an old copy can learn of the commits that it has forgotten.
+//!
+//! Each leaves only that one way open, and keeps the witnesses from being elected. So nothing but the floor stands
+//! between the copy, the laggards and a leader that lacks acknowledged entries.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use mainstay_sim_runtime::{draw, net, trace};
+
+use super::old_copy::{CopyAge, Roles, freeze_leader_at_conflict};
+use crate::world::bare_group::{BareCluster, NetworkFault, one_in, pick, sleep_millis};
+
+/// Who tells the copy, and how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Informant {
+    /// A witness that runs and answers at once.
+    Running,
+    /// A witness that listens, and opens its replica after the copy.
+    Starting,
+    /// A witness that is frozen for longer than a question waits.
+    Paused,
+    /// A witness each of whose answers takes longer than a question waits.
+    Distant,
+    /// A witness that is down when the copy starts, and comes back before the laggards.
+    Late,
+    /// A laggard that passes the question on, since the copy does not know the address of any witness.
+    Intermediary,
+    /// A node that is no member, and has only heard of the commits when it started.
+    Bystander,
+    /// The leader, by an append. It dies before it has sent the entries.
+    Leader,
+}
+
+impl Informant {
+    pub fn draw() -> Self {
+        pick(&[
+            Self::Running,
+            Self::Starting,
+            Self::Starting,
+            Self::Paused,
+            Self::Distant,
+            Self::Late,
+            Self::Late,
+            Self::Late,
+            Self::Intermediary,
+            Self::Intermediary,
+            Self::Bystander,
+            Self::Leader,
+        ])
+    }
+}
+
+/// The return of an old copy into a group in which it has forgotten commits.
+pub struct Comeback<'a> {
+    pub cluster: &'a BareCluster,
+    pub roles: &'a Roles,
+    /// The cut around the laggards.
+    pub cut: NetworkFault,
+}
+
+impl Comeback<'_> {
+    /// Starts the copy, lets it meet the laggards for some seconds, and ends all faults of the network.
+    pub async fn play(mut self, informant: Informant) {
+        trace::event(format!("the copy's informant: {informant:?}"));
+        let (cluster, roles) = (self.cluster, self.roles);
+        cluster.kill(&roles.witnesses[1..]);
+
+        let mut muted = NetworkFault::default();
+        if informant != Informant::Leader {
+            muted = cluster.mute(&roles.witnesses);
+        }
+
+        match informant {
+            Informant::Running => self.with_running_witness().await,
+            Informant::Starting => self.with_starting_witness().await,
+            Informant::Paused => self.with_paused_witness().await,
+            Informant::Distant => self.with_distant_witness().await,
+            Informant::Late => self.with_late_witness().await,
+            Informant::Intermediary => self.with_intermediary().await,
+            Informant::Bystander => self.with_bystander().await,
+            Informant::Leader => self.with_dying_leader().await,
+        }
+
+        muted.heal();
+    }
+
+    /// The witness that may be asked.
+    fn witness(&self) -> u64 {
+        self.roles.witnesses[0]
+    }
+
+    async fn start_copy(&self) {
+        self.cluster.start(&[self.roles.copy]).await;
+    }
+
+    async fn await_link(&self, from: u64, to: u64) {
+        let is_up = || {
+            let peers = self.cluster.peers(from);
+            peers.is_some_and(|peers| peers.answers_at_its_address(to))
+        };
+        self.cluster.until("a link is up", is_up).await;
+    }
+
+    fn hide_witnesses_from_copy(&self) {
+        self.cluster
+            .set_known_nodes(self.roles.copy, self.roles.laggards.clone());
+    }
+
+    /// Gives the ignorant majority the time and the reasons to commit.
+    async fn tempt(&self) {
+        let cluster = self.cluster;
+
+        // An idle leader offers to quiesce, and a busy one sends entries.
+        if one_in(2) {
+            sleep_millis(0..1_500).await;
+        }
+
+        // A transfer makes its target stand for election without a timeout.
+        if one_in(3)
+            && let Some(deposed) = cluster.leader_among(&self.roles.laggards)
+        {
+            cluster.try_transfer(deposed, self.roles.copy).await;
+        }
+
+        cluster.set_writing(true);
+        sleep_millis(4_000..7_000).await;
+        cluster.set_writing(false);
+    }
+
+    async fn with_running_witness(&mut self) {
+        if one_in(2) {
+            self.cut.heal();
+            sleep_millis(0..2_000).await;
+        }
+        self.start_copy().await;
+
+        sleep_millis(0..pick(&[1, 3_000])).await;
+        self.cut.heal();
+        self.tempt().await;
+    }
+
+    async fn with_starting_witness(&mut self) {
+        let (cluster, witness) = (self.cluster, self.witness());
+        cluster.kill(&[witness]);
+        cluster.begin_start(witness).await;
+        self.cut.heal();
+        sleep_millis(500..1_500).await;
+
+        self.start_copy().await;
+        let opening = async {
+            sleep_millis(500..2_200).await;
+            cluster.start(&[witness]).await;
+        };
+        join(opening, self.tempt()).await;
+    }
+
+    async fn with_paused_witness(&mut self) {
+        let (cluster, witness) = (self.cluster, self.witness());
+        cluster.begin_start(self.roles.copy).await;
+        self.await_link(self.roles.copy, witness).await;
+
+        self.cut.heal();
+        let opening = async {
+            self.start_copy().await;
+
+            // The question is lost with its connection, and must be asked again.
+            if one_in(3) {
+                sleep_millis(1_000..1_300).await;
+                net::reset_connections(cluster.machine(witness), 100);
+            }
+            self.tempt().await;
+        };
+        join(cluster.pause(witness, 1_700..2_200), opening).await;
+    }
+
+    async fn with_distant_witness(&mut self) {
+        let (cluster, witness) = (self.cluster, self.witness());
+        cluster.begin_start(self.roles.copy).await;
+        self.await_link(self.roles.copy, witness).await;
+
+        let distance = Duration::from_millis(draw(900..1_700));
+        let mut delay = cluster.delay(witness, self.roles.copy, distance);
+        let mut no_detour = cluster.cut(&[witness], &self.roles.laggards);
+        self.cut.heal();
+
+        self.start_copy().await;
+        self.tempt().await;
+
+        delay.heal();
+        no_detour.heal();
+    }
+
+    async fn with_late_witness(&mut self) {
+        let (cluster, roles, witness) = (self.cluster, self.roles, self.witness());
+        cluster.kill(&[witness]);
+        self.start_copy().await;
+
+        // The calls of a deposed leader must not end the questions. No leader comes of this meeting, since the copy's
+        // log is ahead of the laggards' and it is muted.
+        if roles.age == CopyAge::AfterCut && !one_in(4) {
+            let mut muted_copy = cluster.mute(&[roles.copy]);
+            self.cut.heal();
+            sleep_millis(1_000..3_000).await;
+
+            self.cut = cluster.isolate(&roles.laggards);
+            muted_copy.heal();
+        }
+        sleep_millis(0..3_000).await;
+
+        // A round of questions that began before the witness was back need not reach it, so such a round ends first.
+        cluster.start(&[witness]).await;
+        self.await_link(roles.copy, witness).await;
+        sleep_millis(5_500..6_500).await;
+
+        // If the laggards do not call, only the copy's own candidacies make it ask.
+        let mut muted_laggards = NetworkFault::default();
+        if roles.age != CopyAge::Learner && one_in(2) {
+            muted_laggards = cluster.mute(&roles.laggards);
+        }
+        self.cut.heal();
+        self.tempt().await;
+        muted_laggards.heal();
+    }
+
+    async fn with_intermediary(&mut self) {
+        let (cluster, roles) = (self.cluster, self.roles);
+        self.hide_witnesses_from_copy();
+        self.cut.heal();
+        for laggard in &roles.laggards {
+            self.await_link(*laggard, self.witness()).await;
+        }
+
+        if roles.age == CopyAge::Learner {
+            self.start_copy_without_network().await;
+        } else {
+            self.start_copy().await;
+        }
+        self.tempt().await;
+
+        cluster.kill(&[roles.copy]);
+        cluster.set_known_nodes(roles.copy, cluster.nodes());
+        self.start_copy().await;
+    }
+
+    /// The copy is called by a candidate before its own link to that node is up.
+    async fn start_copy_without_network(&self) {
+        let mut muted = self.cluster.mute(&[self.roles.copy]);
+        let mut isolated = self.cluster.isolate(&[self.roles.copy]);
+        self.start_copy().await;
+        sleep_millis(2_000..4_000).await;
+
+        isolated.heal();
+        sleep_millis(500..1_300).await;
+        muted.heal();
+    }
+
+    async fn with_bystander(&mut self) {
+        let bystander = self.roles.voters().len() as u64 + 1;
+        self.cluster.start(&[bystander]).await;
+        sleep_millis(2_500..3_000).await;
+
+        self.cluster.kill(&[self.witness()]);
+        self.cut.heal();
+        self.start_copy().await;
+        self.tempt().await;
+    }
+
+    async fn with_dying_leader(&mut self) {
+        let (cluster, roles, leader) = (self.cluster, self.roles, self.witness());
+        self.hide_witnesses_from_copy();
+        self.start_copy().await;
+        let has_noticed = freeze_leader_at_conflict().await;
+        cluster.ensure(has_noticed, || {
+            "the leader does not notice that a follower has lost entries".into()
+        });
+
+        let notices = cluster.peers(leader).map(|peers| peers.notices());
+        cluster.ensure(notices.is_some_and(|notices| !notices.is_empty()), || {
+            "the leader does not tell operators that a follower has lost entries".into()
+        });
+
+        cluster.kill(&[leader]);
+        self.cut.heal();
+        self.tempt().await;
+
+        cluster.kill(&[roles.copy]);
+        cluster.set_known_nodes(roles.copy, cluster.nodes());
+        cluster.start(&[leader]).await;
+        sleep_millis(100..200).await;
+    }
+}
