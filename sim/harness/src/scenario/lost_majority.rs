@@ -3,6 +3,7 @@
 //!
 //! Its shards end at different times: it has been behind in each of them, by some entries or by none.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,18 +12,19 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
 use mainstay_base::{Prng, sometimes};
 use mainstay_consensus::offline;
-use mainstay_node::{RecoveryError, SurvivingReplicas, Survivor};
+use mainstay_node::{RecoveryError, SurvivingReplicas, Survivor, range_of};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_shard::{Reconciliation, Shard};
+use mainstay_shard::{Reconciliation, SPLITS_MAX, Shard};
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, trace};
-use mainstay_storage::{LogOp, LogStore, Scratch, StateBatch, StateStore};
+use mainstay_storage::{LogOp, LogStore, MemoryState, Scratch, StateBatch, StateStore};
 
 use super::backup::Copy;
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::oracle::Remembered;
+use crate::oracle::reconciled::{self, Surviving, relations};
 use crate::shape::Shape;
 use crate::worker::plan::{End, Plan, Step};
 use crate::workload::operation::{Action, Manner, Operation};
@@ -137,6 +139,7 @@ pub async fn lose(world: &World, shape: &Shape) -> Option<(Copy, Remembered)> {
 fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let (log, stored) = node.disk.open();
     fall_behind(&*log, &stored);
+    let surviving = surviving(&*log, &*stored);
     let view = stored.export().expect("the state can be read");
     let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
     let survivor = Survivor {
@@ -154,11 +157,15 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
         remains => remains.expect("the survivor has every group"),
     };
     assert_eq!(remains.alive(&[node.id()]), 0, "no group has a majority");
+    let table = reconciled::table_of(&remains, shape.shards);
+    reconciled::check_groups(&surviving, &remains, &table);
+
     let kept = received(&remains, &*state);
     let mut remembered = Remembered::by(&remains);
     let reconciliation = match shape.mutant {
         Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
-        _ => remains.reconcile().expect("the state can be read"),
+        // The workflows that clients delete have neither parents nor children.
+        _ => relations::reconcile_and_check(&surviving, &mut remains, &table, &BTreeSet::new()),
     };
     if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
         state.write(kept).expect("memory can be written");
@@ -173,30 +180,65 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
         "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \
          messages: {messages} }}"
     ));
-    let group = |(group, applied)| BackupGroup { group, applied };
-    let point = BackupPoint {
-        cluster_id: "lost".into(),
-        taken_ns: remains
-            .replicas
-            .iter()
-            .map(|replica| replica.end_ns)
-            .max()
-            .unwrap_or_default(),
-        groups: (0..)
-            .zip(remains.groups.iter().map(|ended| ended.applied))
-            .map(group)
-            .collect(),
-        ..BackupPoint::default()
-    };
     remembered.orphans = reconciliation.orphans;
-    Some((
-        Copy {
-            point,
-            state,
-            promised: Arc::default(),
+    Some((copy_of(&remains), remembered))
+}
+
+/// What the survivor has of each group: its rows, and the rest of its log. A replica that is set aside has no rows.
+fn surviving(log: &dyn LogStore, stored: &dyn StateStore) -> Surviving {
+    let view = stored.export().expect("the state can be read");
+    let state: Arc<dyn StateStore> = Arc::new(Scratch::over(view));
+    let has_log = |group: &u32| log.bounds(*group).is_ok_and(|bounds| bounds.last.is_some());
+
+    let mut surviving = Surviving::default();
+    for group in (0..=SPLITS_MAX).filter(has_log) {
+        let shard = Shard::new(group, Arc::clone(&state));
+        if offline::set_aside(group, &range_of(&shard)) != Ok(None) {
+            continue;
+        }
+
+        let mut entries = Vec::new();
+        let position = shard.applied().expect("the state can be read");
+        let read = offline::replay(log, group, position, &mut |read, position| {
+            entries.extend(read.into_iter().map(|entry| (entry, position.clone())));
+            Ok(())
+        });
+        read.expect("the log can be read");
+        surviving.add(group, Arc::clone(&state), &entries);
+    }
+    surviving
+}
+
+/// The backup that `mainstay cluster recover` writes.
+pub(crate) fn copy_of(remains: &SurvivingReplicas) -> Copy {
+    let mut rows = StateBatch::new();
+    let mut groups = Vec::new();
+    for (group, recovered) in (0..).zip(&remains.groups) {
+        let (store, from, to, _) = recovered.shard.range();
+        let read = store.scan(&from, &to, &mut |key, value| {
+            rows.put(key, value.to_vec());
+            true
+        });
+        read.expect("memory can be read");
+
+        let applied = recovered.applied;
+        groups.push(BackupGroup { group, applied });
+    }
+
+    let state = MemoryState::default();
+    state.write(rows).expect("memory can be written");
+
+    let ends = remains.replicas.iter().map(|replica| replica.end_ns);
+    Copy {
+        point: BackupPoint {
+            cluster_id: "lost".into(),
+            taken_ns: ends.max().unwrap_or_default(),
+            groups,
+            ..BackupPoint::default()
         },
-        remembered,
-    ))
+        state: Arc::new(state),
+        promised: Arc::default(),
+    }
 }
 
 /// Whether the source of a split had begun to delete rows in the `stored` state, and the target is not complete even in the

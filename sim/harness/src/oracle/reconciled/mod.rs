@@ -1,1 +1,263 @@
 //! After a quorum loss the shards fit each other, and have all that the survivors had.
+//!
+//! This file checks the rows and the splits. [`relations`] checks what workflows and schedules know of each other.
+
+pub(crate) mod relations;
+pub(crate) mod workflows;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstay_api::record::SplitRecord;
+use mainstay_base::SLOT_COUNT;
+use mainstay_consensus::{Entry, offline};
+use mainstay_node::SurvivingReplicas;
+use mainstay_shard::{METADATA_GROUP, Placement, ServedSlots, Shard, confirmed_by, dropped_for};
+use mainstay_sim_runtime::marks;
+use mainstay_storage::StateStore;
+
+use crate::violation::{Invariant, ensure};
+
+/// The first byte of the keys of entities, behind the number of their shard.
+const ENTITY_SPACE: u8 = 1;
+
+/// What the survivors have of each group: the rows to which its best log leads, if no split deletes any.
+#[derive(Default)]
+pub(crate) struct Surviving {
+    groups: BTreeMap<u32, Shard>,
+}
+
+impl Surviving {
+    /// Adds a group. Its `state` has the rows before the `entries`, each of which comes with the position after it.
+    pub(crate) fn add(
+        &mut self,
+        group: u32,
+        state: Arc<dyn StateStore>,
+        entries: &[(Entry, Bytes)],
+    ) {
+        let commands: Vec<(u64, Bytes)> = entries
+            .iter()
+            .filter_map(|(entry, _)| Some((entry.index, entry.data.clone()?)))
+            .filter(|(_, command)| dropped_for(command).is_none())
+            .collect();
+        let discarded = commands
+            .iter()
+            .flat_map(|(_, command)| confirmed_by(command));
+        let shard = Shard::new(group, state).discarding(discarded.collect());
+
+        if let Some((_, position)) = entries.last() {
+            marks::unobserved(|| shard.apply(&commands, position.clone()))
+                .expect("a surviving log can be applied");
+        }
+        self.groups.insert(group, shard);
+    }
+
+    /// None if no survivor has a usable replica of the group.
+    pub(crate) fn group(&self, group: u32) -> Option<&Shard> {
+        self.groups.get(&group)
+    }
+
+    /// Whether this new shard has all rows of its split, and so may have served them.
+    pub(crate) fn has_arrived(&self, target: u32) -> bool {
+        self.group(target)
+            .is_some_and(|shard| slots_of(shard).has_arrived())
+    }
+
+    /// The group that has the latest rows of a slot: the last one to which a split has handed it over.
+    fn holder_of(&self, slot: u16, table: &Placement) -> u32 {
+        let has_taken_slot = |split: &&SplitRecord| {
+            (split.from..split.to).contains(&slot.into()) && self.has_arrived(split.target)
+        };
+        let last_split = table.splits().iter().rfind(has_taken_slot);
+        let first_holder = 1 + u32::from(slot) * table.first_shards() / u32::from(SLOT_COUNT);
+
+        last_split.map_or(first_holder, |split| split.target)
+    }
+
+    /// All that happened in a slot before this time has survived.
+    fn complete_until_ns(&self, slot: u16, table: &Placement) -> i64 {
+        let end_ns = |group| self.group(group).map_or(0, time_of);
+        end_ns(self.holder_of(slot, table)).min(end_ns(table.group_of(slot)))
+    }
+}
+
+fn must(holds: bool, detail: impl FnOnce() -> String) {
+    ensure(holds, Invariant::ShardsAreReconciled, detail);
+}
+
+pub(crate) fn slots_of(shard: &Shard) -> ServedSlots {
+    shard.serving().expect("memory can be read")
+}
+
+fn time_of(shard: &Shard) -> i64 {
+    shard.now().expect("memory can be read")
+}
+
+fn applied_index(shard: &Shard) -> u64 {
+    let position = shard.applied().and_then(offline::applied);
+    position.expect("memory can be read").index.unwrap_or(0)
+}
+
+/// The table of slots with which the recovered cluster starts.
+pub(crate) fn table_of(remains: &SurvivingReplicas, first_shards: u32) -> Placement {
+    let splits = remains.groups[METADATA_GROUP as usize].shard.splits();
+    Placement::of(first_shards, &splits.expect("memory can be read"))
+}
+
+/// Checks the groups before their workflows are reconciled: each slot has one shard, with exactly the latest rows that
+/// have survived, and each split can go on.
+///
+/// # Panics
+/// If that is not so.
+pub(crate) fn check_groups(surviving: &Surviving, remains: &SurvivingReplicas, table: &Placement) {
+    must(remains.groups.len() == table.shards() as usize + 1, || {
+        format!(
+            "{} groups are recovered for {:?}",
+            remains.groups.len(),
+            table.splits()
+        )
+    });
+
+    for (group, shard) in &surviving.groups {
+        let recovered = remains.groups.get(*group as usize).map(|it| it.applied);
+        must(recovered == Some(applied_index(shard)), || {
+            format!(
+                "the best log of group {group} ends at {}, and is recovered up to {recovered:?}",
+                applied_index(shard)
+            )
+        });
+    }
+
+    for split in table.splits() {
+        check_split(surviving, remains, table, split);
+    }
+    for (group, recovered) in remains.groups.iter().enumerate() {
+        let next_target = table.shards() + 1;
+        let slots = slots_of(&recovered.shard);
+        let knows_next_split = slots.has_undone(next_target) || slots.has_left_to(next_target);
+        must(!knows_next_split, || {
+            format!("group {group} would refuse the next split: {slots:?}")
+        });
+    }
+
+    for slots in undivided_ranges(table) {
+        check_rows(surviving, remains, table, slots);
+    }
+}
+
+/// The ranges of slots that no split has cut.
+fn undivided_ranges(table: &Placement) -> Vec<Range<u32>> {
+    let of_shards = table.ranges().into_iter().map(|it| [it.from, it.to]);
+    let of_splits = table.splits().iter().map(|it| [it.from, it.to]);
+    let bounds: BTreeSet<u32> = of_shards.chain(of_splits).flatten().collect();
+
+    let ends = bounds.iter().skip(1);
+    bounds
+        .iter()
+        .zip(ends)
+        .map(|(from, to)| *from..*to)
+        .collect()
+}
+
+fn check_rows(
+    surviving: &Surviving,
+    remains: &SurvivingReplicas,
+    table: &Placement,
+    slots: Range<u32>,
+) {
+    let slot = slots.start as u16;
+    let (holder, group) = (surviving.holder_of(slot, table), table.group_of(slot));
+    let recovered = &remains.groups[group as usize].shard;
+    must(slots_of(recovered).serves(slot), || {
+        format!("shard {group} does not serve its slots {slots:?}")
+    });
+
+    let latest = surviving.group(holder).expect("a holder has survived");
+    let mut next = Some(Vec::new());
+    while let Some(position) = next {
+        let compare = || latest.differences(recovered, (slots.start, slots.end), &position);
+        let found = marks::unobserved(compare).expect("memory can be read");
+
+        // The comparison also names the tasks, timers and list rows of the shard's other slots.
+        let mut rows = found.rows.iter();
+        let wrong = rows.find(|row| row.value.is_some() || row.key[0] == ENTITY_SPACE);
+        must(wrong.is_none(), || {
+            format!("shard {group} differs from what has survived in shard {holder}: {wrong:?}")
+        });
+        next = found.next;
+    }
+}
+
+/// The table and the two shards of a split are in the same phase.
+fn check_split(
+    surviving: &Surviving,
+    remains: &SurvivingReplicas,
+    table: &Placement,
+    split: &SplitRecord,
+) {
+    let source = slots_of(&remains.groups[split.source as usize].shard);
+    let target = slots_of(&remains.groups[split.target as usize].shard);
+    let require = |holds: bool, problem: &str| {
+        must(holds, || {
+            format!("{problem}: {split:?}, with the source {source:?} and the target {target:?}")
+        });
+    };
+
+    let is_published = split.is_published();
+    require(
+        source.has_left_to(split.target) == is_published && target.has_arrived() == is_published,
+        "slots have two shards or none",
+    );
+    require(
+        target.is_retired() == split.is_aborted(),
+        "the target and the table disagree about an abort",
+    );
+
+    // The recovered cluster takes up only the last split, and never returns to one that is over.
+    require(
+        split.is_over() || split.target == table.shards(),
+        "two splits are under way",
+    );
+    let has_dropped = source.has_dropped(split.target) || target.has_dropped(split.target);
+    require(
+        !split.is_over() || has_dropped,
+        "spare rows would stay for ever",
+    );
+
+    if is_published || split.is_aborted() {
+        require(
+            !split.is_abortable,
+            "a split that is decided can be aborted",
+        );
+    } else {
+        // The source goes on changing its rows, so no copy would ever have the digest of an earlier commit.
+        require(split.verified_digest.is_none(), "the split would hang");
+    }
+
+    let was_filled = is_published && !surviving.has_arrived(split.target);
+    let mut named = remains.copied_again.iter();
+    require(
+        named.any(|it| it.target == split.target) == was_filled,
+        "the operator is misinformed about the loss of a new shard's work",
+    );
+    if was_filled {
+        check_filled_target(remains, split);
+    }
+}
+
+/// Time, sequences and the feature level do not go back for the rows that a recovery has moved.
+fn check_filled_target(remains: &SurvivingReplicas, split: &SplitRecord) {
+    let source = &remains.groups[split.source as usize];
+    let target = &remains.groups[split.target as usize].shard;
+    let level_of = |shard: &Shard| shard.level().expect("memory can be read");
+
+    let last_used = slots_of(&source.shard).sequence_base() + source.applied;
+    let continues_source = slots_of(target).sequence_base() >= last_used
+        && time_of(target) >= time_of(&source.shard)
+        && level_of(target) >= level_of(&source.shard);
+    must(continues_source, || {
+        format!("the time, sequences or level of the target go back in {split:?}")
+    });
+}

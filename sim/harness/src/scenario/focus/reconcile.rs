@@ -1,17 +1,99 @@
 //! Scenario `reconcile`. Shards that a quorum loss has left at different points.
+//!
+//! `swarm` checks the same contract in each run that loses its majority (`scenario::lost_majority`).
 
 use std::time::Duration;
 
 use mainstay_base::Prng;
+use mainstay_sim_runtime::Crash;
 
-use crate::shape::{Focus, Shape};
+use crate::fault::{Fault, Kind};
+use crate::shape::{Focus, Purges, Shape};
+use crate::worker::Habits;
+use crate::workload::operation::{Action, Manner, Operation};
+use crate::workload::tenants::Tenant;
 
-pub(in crate::scenario) fn draw_shape(_prng: &mut Prng, seed: u64) -> Shape {
-    Shape {
+const NODES: usize = 3;
+/// Faults and tenants begin within this time from the first workflows on.
+const SPAN: Duration = Duration::from_secs(2);
+/// An index that is beyond the alternatives of any knob.
+const PRODUCTION_VALUE: usize = 100;
+
+pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    let mut shape = Shape {
         seed,
         sole_focus: Some(Focus::Reconcile),
+        shards: 2 + prng.below(2) as u32,
+        latency: Duration::from_millis([2, 5, 30][prng.below(3) as usize]),
+        knobs: (prng.next_u64(), [0, 0, 20][prng.below(3) as usize]),
+        habits: Habits {
+            pollers: 2,
+            ..Habits::default()
+        },
+        // The survivors are cut out of whole logs.
+        purges: Some(Purges {
+            every: Duration::from_secs(30),
+            keep: 1 << 30,
+            hold: 0,
+        }),
         ..Shape::default()
     }
+    .on(prng, NODES);
+
+    // A log may end amid the deletion of moved rows only if that takes several entries.
+    shape.chosen_knobs.extend([
+        (
+            "split: rows dropped by an entry".into(),
+            prng.below(3) as usize,
+        ),
+        (
+            "split: time before moved rows are dropped".into(),
+            PRODUCTION_VALUE,
+        ),
+    ]);
+
+    // A leader that is cut off or dies leaves a log whose end was never committed.
+    if prng.below(2) == 0 {
+        let node = prng.below(NODES as u64) as usize;
+        let kind = match prng.below(4) {
+            0 => Kind::Crash(Crash::Process),
+            _ => Kind::cutting_off(node),
+        };
+        shape.faults.push(Fault {
+            node,
+            kind,
+            lasts: Duration::from_secs(3),
+            ..Fault::crash(prng, SPAN)
+        });
+    }
+
+    // Another cluster would be no part of the recovery.
+    let nexus = Tenant::draw_nexus(prng, SPAN, false);
+    if prng.below(6) == 0 && !nexus.has_partner() {
+        shape.tenants.push(nexus);
+    }
+    shape
 }
 
-pub(super) fn join_swarm(_shape: &mut Shape, _prng: &mut Prng, _span: Duration) {}
+/// Schedules are at work when a run of `swarm` loses its majority, beside the parents and children that it has anyway.
+pub(super) fn join_swarm(shape: &mut Shape, prng: &mut Prng, _span: Duration) {
+    if !shape.loses_majority {
+        return;
+    }
+
+    for number in 0..prng.below(3) {
+        shape.operations.push(Operation {
+            label: format!("late-{number}"),
+            client: prng.below(shape.clients as u64) as usize,
+            at: shape.healed_at() + Duration::from_millis(prng.below(3_000)),
+            workflow: 0,
+            action: Action::Schedule {
+                interval: 1,
+                count: 2 + prng.below(6),
+                pause: None,
+            },
+            manner: Manner::Insist,
+        });
+    }
+    shape.operations.sort_by_key(|operation| operation.at);
+}

@@ -1,0 +1,493 @@
+//! What parents, children and schedules know of each other after a reconciliation.
+//!
+//! Nothing waits in vain: whatever a workflow or a schedule waits for is running, or a message about it is in an outbox,
+//! or the operator is told that it is gone. And no repair does harm: it neither repeats work that is known to be done,
+//! nor stops a workflow that should go on.
+
+use std::collections::BTreeSet;
+
+use mainstay_api::record::{
+    ChildRecord, EntityMessage, RunningAction, ScheduleRecord, ScheduleStop, entity_message::Body,
+};
+use mainstay_api::temporal::enums::v1::{
+    ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
+};
+use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+use mainstay_engine::{RESETTER, last_sequence_of_entry};
+use mainstay_node::SurvivingReplicas;
+use mainstay_shard::{Placement, Reconciliation, RecoveredShard, Shard};
+
+use super::workflows::{RunRows, Workflows};
+use super::{Surviving, must, slots_of};
+
+const SECOND_NS: i64 = 1_000_000_000;
+/// A recovery allows for clocks that are five minutes apart. Beyond that it must tell a deletion from a loss.
+const DELETION_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
+
+/// Reconciles the workflows of `remains`, and checks the result. `deleted`: the workflows that clients tried to delete.
+///
+/// # Panics
+/// If something would wait for ever, or a repair does harm.
+pub(crate) fn reconcile_and_check(
+    surviving: &Surviving,
+    remains: &mut SurvivingReplicas,
+    table: &Placement,
+    deleted: &BTreeSet<String>,
+) -> Reconciliation {
+    // These share their stores with the groups, and so see the repairs.
+    let shards: Vec<Shard> = (0..)
+        .zip(&remains.groups)
+        .map(|(group, recovered)| Shard::new(group, recovered.shard.range().0))
+        .collect();
+    let before = Workflows::read(shards.iter().collect(), table);
+    let used_before: Vec<u64> = remains.groups.iter().map(last_used_index).collect();
+
+    let reported = remains.reconcile().expect("memory can be read");
+
+    let check = Check {
+        surviving,
+        table,
+        deleted,
+        before,
+        after: Workflows::read(shards.iter().collect(), table),
+        reported: &reported,
+    };
+    check.sequences(&used_before, &remains.groups);
+    check.all_relations();
+    reported
+}
+
+/// The highest log index from which a shard has made sequences.
+fn last_used_index(recovered: &RecoveredShard) -> u64 {
+    slots_of(&recovered.shard).sequence_base() + recovered.applied
+}
+
+struct Check<'a> {
+    surviving: &'a Surviving,
+    table: &'a Placement,
+    deleted: &'a BTreeSet<String>,
+    before: Workflows<'a>,
+    after: Workflows<'a>,
+    reported: &'a Reconciliation,
+}
+
+impl Check<'_> {
+    /// The messages that the reconciliation has put into outboxes.
+    fn repairs(&self) -> impl Iterator<Item = &EntityMessage> {
+        let messages = self.after.messages.iter();
+        messages
+            .filter(|(id, _)| !self.before.messages.contains_key(id))
+            .map(|(_, message)| message)
+    }
+
+    /// A receiver takes two messages with one sequence for the same, and would drop the second.
+    fn sequences(&self, used_before: &[u64], groups: &[RecoveredShard]) {
+        let sequences_per_entry = last_sequence_of_entry(0) + 1;
+
+        for message in self.repairs() {
+            let group = self.table.group_of(message.source_slot as u16) as usize;
+            let fresh = used_before[group] + 1..=last_used_index(&groups[group]);
+            must(
+                fresh.contains(&(message.sequence / sequences_per_entry)),
+                || format!("an entry outside of {fresh:?} may use the sequence of {message:?}"),
+            );
+        }
+        for (id, message) in &self.before.messages {
+            must(self.after.messages.get(id) == Some(message), || {
+                format!("a repair has replaced {message:?}")
+            });
+        }
+    }
+
+    fn all_relations(&self) {
+        for run in self.after.runs.values() {
+            for child in &run.children {
+                if run.is_open() {
+                    self.awaited_child(run, child);
+                } else {
+                    self.child_of_closed_run(run, child);
+                }
+            }
+
+            let is_current = self.after.current.get(&run.workflow_id) == Some(&run.record.run_id);
+            if run.record.is_child && is_current {
+                self.orphan_mark(run);
+                self.release(run);
+            }
+        }
+
+        for schedule in &self.after.schedules {
+            if schedule.close_ns == 0 {
+                self.actions(schedule);
+            }
+        }
+
+        let mut started = BTreeSet::new();
+        for message in self.repairs() {
+            self.harmless(message);
+
+            let is_start = matches!(
+                message.body,
+                Some(Body::StartChild(_) | Body::StartScheduled(_))
+            );
+            must(!is_start || started.insert(&message.workflow_id), || {
+                format!("{} is started again twice", message.workflow_id)
+            });
+        }
+        let named = BTreeSet::from_iter(&self.reported.started_again);
+        must(started == named, || {
+            format!("{started:?} begin again, and the operator is told of {named:?}")
+        });
+        for workflow_id in &self.reported.missing {
+            let is_beyond_repair =
+                self.deleted.contains(workflow_id) || self.is_old_action(workflow_id);
+            must(is_beyond_repair, || {
+                format!("{workflow_id} is reported as missing, and was never deleted")
+            });
+        }
+    }
+
+    fn describe(&self, parent: &RunRows, child: &ChildRecord) -> String {
+        let of_parent = self.after.describe(&parent.workflow_id);
+        let of_child = self.after.describe(&child.workflow_id);
+        format!("{child:?}; {of_parent}; {of_child}")
+    }
+
+    /// Whether a schedule waits for this workflow, and no longer has the recent action by which it could start it again.
+    fn is_old_action(&self, workflow_id: &str) -> bool {
+        self.after.schedules.iter().any(|schedule| {
+            let mut running = schedule.running.iter();
+            let action = running.find(|action| action.workflow_id == workflow_id);
+
+            action.is_some_and(|action| {
+                self.after.chain(&action.run_id).is_empty()
+                    && schedule
+                        .recent
+                        .iter()
+                        .all(|recent| recent.number != action.number)
+            })
+        })
+    }
+
+    fn is_reported_missing(&self, workflow_id: &String) -> bool {
+        self.reported.missing.contains(workflow_id)
+    }
+
+    /// Whether the surviving log of a workflow goes on so long after this time that it must have what happened then.
+    fn has_survived_since(&self, workflow_id: &str, ns: i64) -> bool {
+        let slot = self.after.slot_of(workflow_id);
+        ns + DELETION_IS_CERTAIN_NS < self.surviving.complete_until_ns(slot, self.table)
+    }
+
+    fn is_started_again(&self, workflow_id: &str, run_id: &str) -> bool {
+        self.after.has_message_to(workflow_id, |body| match body {
+            Body::StartChild(start) => start.run_id == run_id,
+            Body::StartScheduled(start) => start.run_id == run_id,
+            _ => false,
+        })
+    }
+
+    /// An open parent will hear of the end of each child whose start it has recorded.
+    fn awaited_child(&self, parent: &RunRows, child: &ChildRecord) {
+        if child.run_id.is_empty() {
+            return;
+        }
+
+        let is_running = self
+            .after
+            .chain(&child.run_id)
+            .iter()
+            .any(|run| run.is_open());
+        let is_its_end = |body: &Body| matches!(body, Body::ChildClosed(end) if end.first_run_id == child.run_id);
+        let will_hear = is_running
+            || self.after.has_message_from(&child.workflow_id, is_its_end)
+            || self.is_started_again(&child.workflow_id, &child.run_id);
+
+        must(
+            will_hear || self.is_reported_missing(&child.workflow_id),
+            || {
+                format!(
+                    "a parent would wait for ever: {}",
+                    self.describe(parent, child)
+                )
+            },
+        );
+    }
+
+    /// A child ends with its parent or outlives it, as its policy says.
+    fn child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
+        if child.run_id.is_empty() || child.closed.is_some() || self.is_handed_on(parent, child) {
+            return;
+        }
+        let chain = self.after.chain(&child.run_id);
+
+        if self.outlives(parent, child) {
+            let is_accounted_for = !chain.is_empty()
+                || self.deleted.contains(&child.workflow_id)
+                || self.is_started_again(&child.workflow_id, &child.run_id);
+            return must(is_accounted_for, || {
+                format!(
+                    "{child:?} should outlive {}, and is lost",
+                    parent.workflow_id
+                )
+            });
+        }
+
+        // As in Temporal, the end of a run does nothing to the children that it has inherited by a reset.
+        let is_inherited = chain
+            .iter()
+            .any(|run| run.details.parent_run_id != parent.record.run_id);
+        let is_close = |body: &Body| matches!(body, Body::CloseChild(_));
+        let will_stop = is_inherited
+            || has_stopped(&chain, child.policy() == Policy::RequestCancel)
+            || self.after.has_message_to(&child.workflow_id, is_close);
+        must(will_stop, || {
+            format!(
+                "a child would go on after its parent: {}",
+                self.describe(parent, child)
+            )
+        });
+    }
+
+    /// Whether a child goes on although this run has closed. A reset leaves alone those whose start is recorded.
+    fn outlives(&self, parent: &RunRows, child: &ChildRecord) -> bool {
+        let last_event = || self.after.event(parent, parent.record.next_event_id - 1);
+        let is_ended_by_reset = || {
+            matches!(
+                last_event().and_then(|event| event.attributes),
+                Some(Event::WorkflowExecutionTerminatedEventAttributes(end)) if end.identity == RESETTER
+            )
+        };
+        child.policy() == Policy::Abandon || (!child.run_id.is_empty() && is_ended_by_reset())
+    }
+
+    /// Whether the run that a reset has made of this one has the same child.
+    fn is_handed_on(&self, parent: &RunRows, child: &ChildRecord) -> bool {
+        let heir = self.after.runs.get(&parent.details.reset_run_id);
+        let mut inherited = heir.iter().flat_map(|heir| &heir.children);
+        !child.run_id.is_empty() && inherited.any(|same| same.run_id == child.run_id)
+    }
+
+    /// The row that the parent has of a child.
+    fn row_in_parent(&self, child: &RunRows) -> Option<&ChildRecord> {
+        let parent = self.after.runs.get(&child.details.parent_run_id)?;
+        parent.children.iter().find(|row| {
+            row.initiated_event_id == child.details.parent_initiated_event_id
+                && row.workflow_id == child.workflow_id
+        })
+    }
+
+    /// A child is an orphan exactly if its parent has forgotten that it asked for it. Without the mark the parent would
+    /// start it a second time, or fail to. With a wrong one, an operator would end it.
+    fn orphan_mark(&self, child: &RunRows) {
+        let details = &child.details;
+        let asks_for_it = |parent: &RunRows| {
+            let event = self.after.event(parent, details.parent_initiated_event_id);
+            matches!(
+                event.and_then(|event| event.attributes),
+                Some(Event::StartChildWorkflowExecutionInitiatedEventAttributes(initiated))
+                    if initiated.workflow_id == child.workflow_id
+            )
+        };
+        let is_known = self.row_in_parent(child).is_some()
+            || self
+                .after
+                .runs
+                .get(&details.parent_run_id)
+                .is_some_and(asks_for_it);
+
+        let first_run = self.after.runs.get(&details.first_execution_run_id);
+        let is_old = first_run.is_some_and(|first| {
+            self.has_survived_since(&details.parent_workflow_id, first.record.start_ns)
+        });
+        let may_be_deleted = self.deleted.contains(&details.parent_workflow_id)
+            || self.deleted.contains(&child.workflow_id);
+
+        let is_right = match details.is_orphan {
+            true => !is_known && !is_old,
+            false => is_known || may_be_deleted,
+        };
+        let is_reported = self.reported.orphans.contains(&child.workflow_id);
+        must(is_right && is_reported == details.is_orphan, || {
+            format!(
+                "{} is known to its parent: {is_known}, marked as an orphan: {}, reported as one: {is_reported}",
+                child.workflow_id, details.is_orphan
+            )
+        });
+    }
+
+    /// A child gets its first workflow task once its parent has recorded the start or has closed, and not before.
+    fn release(&self, child: &RunRows) {
+        if child.record.awaits_parent {
+            let will_be_told = self.after.has_message_to(&child.workflow_id, |body| {
+                matches!(
+                    body,
+                    Body::StartChild(_)
+                        | Body::WithdrawStart(_)
+                        | Body::ReleaseChild(_)
+                        | Body::CloseChild(_)
+                )
+            });
+            return must(
+                will_be_told || child.details.is_orphan || !child.is_open(),
+                || format!("{} would wait for ever for its parent", child.workflow_id),
+            );
+        }
+
+        let earlier = self.before.runs.get(&child.record.run_id);
+        if earlier.is_some_and(|earlier| earlier.record.awaits_parent) {
+            let parent = self.after.runs.get(&child.details.parent_run_id);
+            let is_unrecorded = self
+                .row_in_parent(child)
+                .is_some_and(|row| row.run_id.is_empty());
+            let is_early =
+                child.details.is_orphan || (is_unrecorded && parent.is_some_and(RunRows::is_open));
+            must(!is_early, || {
+                format!("{} begins before its parent knows it", child.workflow_id)
+            });
+        }
+    }
+
+    /// The workflows that a schedule takes for running do run.
+    fn actions(&self, schedule: &ScheduleRecord) {
+        for action in &schedule.running {
+            self.awaited_action(schedule, action);
+        }
+
+        let started = schedule.recent.iter();
+        for action in started.filter(|action| action.status() == Status::Running) {
+            let is_accounted_for = !self.after.chain(&action.run_id).is_empty()
+                || self.deleted.contains(&action.workflow_id)
+                || self.is_started_again(&action.workflow_id, &action.run_id);
+            must(is_accounted_for, || {
+                format!("{action:?} of {} is lost", schedule.schedule_id)
+            });
+        }
+    }
+
+    /// A schedule will hear of the end of a workflow that it waits for, and has stopped it if its overlap policy says so.
+    fn awaited_action(&self, schedule: &ScheduleRecord, action: &RunningAction) {
+        let workflow_id = &action.workflow_id;
+        let chain = self.after.chain(&action.run_id);
+        let is_running = chain.iter().any(|run| run.is_open());
+        let is_restarted_and_tracked = self.after.has_message_to(workflow_id, |body| {
+            matches!(body, Body::StartScheduled(start) if start.run_id == action.run_id && start.by.is_some())
+        });
+
+        let is_end = |body: &Body| matches!(body, Body::ScheduledClosed(_));
+        let will_hear = is_running
+            || is_restarted_and_tracked
+            || self.after.has_message_from(workflow_id, is_end);
+        must(will_hear || self.is_reported_missing(workflow_id), || {
+            format!(
+                "{} would wait for ever for {action:?}",
+                schedule.schedule_id
+            )
+        });
+
+        let goes_on =
+            is_restarted_and_tracked || !has_stopped(&chain, action.stop() == ScheduleStop::Cancel);
+        if goes_on && action.stop() != ScheduleStop::Unspecified {
+            let is_stop = |body: &Body| matches!(body, Body::StopScheduled(_));
+            must(self.after.has_message_to(workflow_id, is_stop), || {
+                format!(
+                    "{action:?} would not make way for the next action of {}",
+                    schedule.schedule_id
+                )
+            });
+        }
+    }
+
+    /// Checks a message that the reconciliation has sent.
+    fn harmless(&self, message: &EntityMessage) {
+        let is_harmless = match &message.body {
+            Some(Body::StartChild(_)) => self.may_start_child(message),
+            Some(Body::CloseChild(_)) => self.may_close_child(message),
+            Some(Body::StartScheduled(start)) => self.may_start_action(message, start.number),
+            // The others repeat what their sender's rows say, and their receiver ignores what it knows.
+            _ => true,
+        };
+        must(is_harmless, || format!("a repair sends {message:?}"));
+    }
+
+    /// The run that has sent a message to a child, and its row of that child.
+    fn sender_of(&self, message: &EntityMessage) -> Option<(&RunRows, &ChildRecord)> {
+        let parent = self.after.runs.get(&message.source_run_id)?;
+        let mut children = parent.children.iter();
+        let child = children.find(|it| it.initiated_event_id == message.initiated_event_id)?;
+        Some((parent, child))
+    }
+
+    /// The runs of a child, also of one whose start its parent has not recorded.
+    fn chain_of(&self, parent: &RunRows, child: &ChildRecord) -> Vec<&RunRows> {
+        if !child.run_id.is_empty() {
+            return self.after.chain(&child.run_id);
+        }
+
+        let is_its_run = |run: &&RunRows| {
+            run.workflow_id == child.workflow_id
+                && run.details.parent_run_id == parent.record.run_id
+        };
+        self.after.runs.values().filter(is_its_run).collect()
+    }
+
+    /// A child begins again only if it is lost, and its work is still wanted.
+    fn may_start_child(&self, message: &EntityMessage) -> bool {
+        let Some((parent, child)) = self.sender_of(message) else {
+            return false;
+        };
+
+        let started = self.after.event(parent, child.started_event_id);
+        let was_deleted = started
+            .and_then(|event| event.event_time)
+            .is_some_and(|time| {
+                self.has_survived_since(&child.workflow_id, (time.seconds + 1) * SECOND_NS)
+            });
+        let is_lost = self.chain_of(parent, child).is_empty() && !was_deleted;
+
+        // The first start of an open parent's child is still in its outbox until the answer is recorded.
+        let is_wanted = match parent.is_open() {
+            true => !child.run_id.is_empty(),
+            false => self.outlives(parent, child) && child.closed.is_none(),
+        };
+        is_lost && is_wanted
+    }
+
+    /// A child is stopped only by a parent whose end does that, and not once more after a client has revived it.
+    fn may_close_child(&self, message: &EntityMessage) -> bool {
+        let Some((parent, child)) = self.sender_of(message) else {
+            return false;
+        };
+
+        let is_revival =
+            |run: &&RunRows| run.is_reset() && run.record.start_ns > parent.record.close_ns;
+        let was_revived = self.chain_of(parent, child).iter().any(is_revival);
+
+        !parent.is_open()
+            && !self.outlives(parent, child)
+            && !self.is_handed_on(parent, child)
+            && !was_revived
+    }
+
+    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end.
+    fn may_start_action(&self, message: &EntityMessage, number: i64) -> bool {
+        let mut schedules = self.after.schedules.iter();
+        let schedule = schedules.find(|it| it.run_id == message.source_run_id && it.close_ns == 0);
+        let action = schedule.and_then(|it| it.recent.iter().find(|it| it.number == number));
+
+        action.is_some_and(|action| {
+            action.status() == Status::Running
+                && action.workflow_id == message.workflow_id
+                && self.after.chain(&action.run_id).is_empty()
+                && !self.has_survived_since(&action.workflow_id, action.actual_ns)
+        })
+    }
+}
+
+/// Whether an order to stop has nothing left to do in a chain. A workflow may ignore a cancel request, and a reset may
+/// revive one that has stopped.
+fn has_stopped(chain: &[&RunRows], is_cancel_request: bool) -> bool {
+    let may_have_got_it =
+        |run: &&RunRows| run.is_reset() || (is_cancel_request && run.record.cancel_requested);
+    chain.iter().all(|run| !run.is_open()) || chain.iter().any(may_have_got_it)
+}
