@@ -20,7 +20,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, call, insist};
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::fence::contract::{Contract, Promise};
 use crate::world::fence::operate;
-use crate::world::fence::straggler::Straggler;
+use crate::world::fence::straggler::{Missed, Straggler};
 use crate::world::{World, membership};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -47,7 +47,7 @@ impl Lease {
         let mut straggler = None;
         if draw(0..2) == 0 {
             membership::await_full_voters(world, 0).await;
-            straggler = Straggler::begin(world).await;
+            straggler = Straggler::begin(world, Missed::Lease).await;
         }
         if !operate(world, "the lease", |it| configure(it, lease_s)).await {
             if let Some(straggler) = straggler {
@@ -77,7 +77,6 @@ impl Lease {
 
     /// Lets the lease expire, and then gives a node that knows nothing of it the chance to lead shards and to take commands.
     async fn check_straggler(&self, world: &World, mut straggler: Straggler<'_>) {
-        straggler.rejoin().await;
         cut_off_primary(world);
         SimRuntime::sleep(self.duration + SLACK).await;
 
@@ -131,12 +130,6 @@ async fn configure(operator: Client, lease_s: u64) -> bool {
         }
         SimRuntime::sleep(LOOK_EVERY).await;
     };
-
-    // A straggler's apply hangs after this entry, which changes nothing.
-    let unchanged = PutArchiveRequest {
-        archive: Some(record.clone()),
-    };
-    let _put = insist!(operator.admin, CALL_TIMEOUT, put_archive, unchanged);
 
     let request = PutArchiveRequest {
         archive: Some(ArchiveRecord { lease_s, ..record }),

@@ -1,35 +1,47 @@
 //! A node that misses a change of the metadata group, such as the beginning of a lease, and then gets to lead shards.
-//!
-//! Its replicas of the shards keep up or catch up, and only that of the metadata group stays behind.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use mainstay_api::admin::PutArchiveRequest;
+use mainstay_api::record::ArchiveRecord;
 use mainstay_base::mark::Fact;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::METADATA_GROUP;
 use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{Crash, SimRuntime, delays, draw, trace};
 
+use super::operate;
+use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::oracle::contracts;
+use crate::world::bucket::ADDRESS;
 use crate::world::{World, membership};
 
 /// Longer than any run.
 const FOR_EVER: Duration = Duration::from_secs(24 * 3_600);
-/// A node that cannot read the metadata group serves so long after its start.
-const SERVES_AFTER: Duration = Duration::from_secs(23);
-/// Time for the others to elect leaders.
-const ELECTION: Duration = Duration::from_millis(2_500);
+/// A node whose replica of the metadata group hangs has handed its shards over after this time.
+const HANDS_OVER_WITHIN: Duration = Duration::from_secs(5);
+/// Time for elections, and for their winner to take commands.
+const CONTEND_FOR: Duration = Duration::from_secs(4);
+
+/// What it is to miss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Missed {
+    /// The beginning of a lease.
+    Lease,
+    /// A fence. That is not complete while a shard's leader misses it, so the node hands its shards over first.
+    Fence,
+}
 
 /// Why it misses the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// It is down, and starts again without a link to the metadata group's leader.
+    /// It is down. When it is back, its replicas catch up while leaders are elected.
     Down,
-    /// It is cut off from the other nodes, and then only from that leader.
+    /// The same, but it runs and is cut off from the other nodes.
     CutOff,
-    /// Its replica of the metadata group hangs in apply, from the next entry on.
+    /// Its replica of the metadata group hangs in apply. Those of the shards keep up.
     HungApply,
 }
 
@@ -41,115 +53,83 @@ pub struct Straggler<'a> {
     pub node: usize,
     /// The metadata group's leader when the fault began.
     leader: usize,
-    /// A third node, with which the straggler can elect itself.
+    /// The third node.
     partner: usize,
     /// The links that are cut now.
     cuts: Vec<RuleId>,
-    /// Whether the next entry of the metadata group is still to hang its apply.
-    will_hang: Rc<Cell<bool>>,
 }
 
 impl<'a> Straggler<'a> {
-    /// None unless the cluster has three members that all run, and a leader of its metadata group.
-    pub async fn begin(world: &'a World) -> Option<Self> {
+    /// None unless the cluster has three members that all run, of which the first leads the metadata group. Operators call that one.
+    pub async fn begin(world: &'a World, missed: Missed) -> Option<Self> {
         let members = world.members();
-        if members.len() != 3 || !members.iter().all(|node| world.nodes[*node].is_up()) {
+        let [leader, mut partner, mut node] = members[..] else {
+            return None;
+        };
+        let are_up = members.iter().all(|node| world.nodes[*node].is_up());
+        if !are_up || !leads_metadata(world, leader).await {
             return None;
         }
 
-        // Operators call the first member, and would stay with it.
-        let leader = metadata_leader(world).await?;
-        let node = *members[1..].iter().rfind(|node| **node != leader)?;
-        let partner = *members.iter().find(|it| ![node, leader].contains(it))?;
-        let causes = [
-            Cause::Down,
-            Cause::CutOff,
-            Cause::CutOff,
-            Cause::HungApply,
-            Cause::HungApply,
-        ];
+        if draw(0..2) == 0 {
+            std::mem::swap(&mut partner, &mut node);
+        }
+        let cause = match draw(0..6) {
+            0 => Cause::Down,
+            1 => Cause::CutOff,
+            _ => Cause::HungApply,
+        };
+        trace::event(format!("node {node} straggles: {cause:?}"));
+
         let mut straggler = Self {
             world,
-            cause: causes[draw(0..causes.len() as u64) as usize],
+            cause,
             node,
             leader,
             partner,
             cuts: Vec::new(),
-            will_hang: Rc::default(),
         };
-        trace::event(format!("node {node} straggles: {:?}", straggler.cause));
-
-        match straggler.cause {
+        match cause {
             Cause::Down => world.nodes[node].crash(Crash::Process),
-            Cause::CutOff => straggler.cut(node, &[leader, partner]),
-            Cause::HungApply => straggler.hang_next_apply(),
+            Cause::CutOff => straggler.cut_off(node),
+            Cause::HungApply => {
+                hang_metadata_apply(world, node).await;
+                if missed == Missed::Fence {
+                    SimRuntime::sleep(HANDS_OVER_WITHIN).await;
+                }
+
+                // It will stand for election only if the others cannot do without it, so its logs must get ahead of its partner's.
+                straggler.cut_off(partner);
+            }
         }
         Some(straggler)
     }
 
-    /// The change is made. The node takes part in the shards again.
-    pub async fn rejoin(&mut self) {
-        if self.cause == Cause::HungApply {
-            // It stands for election only if the others cannot do without it, so its logs must get ahead of its partner's.
-            self.cut(self.partner, &[self.node, self.leader]);
-            return;
-        }
-
-        self.cut(self.node, &[self.leader]);
-        if self.cause == Cause::Down {
-            self.world.restart(self.node).await;
-            SimRuntime::sleep(SERVES_AFTER).await;
-        }
-    }
-
-    /// Brings about elections that the node can win.
+    /// The node takes part in elections, and the former leader does not.
     pub async fn contend(&mut self) {
-        if self.cause == Cause::HungApply {
-            self.cut(self.leader, &[self.node, self.partner]);
-            return SimRuntime::sleep(2 * ELECTION).await;
-        }
-
-        for _ in 0..2 {
-            let partner = &self.world.nodes[self.partner];
-            partner.pause();
-            SimRuntime::sleep(Duration::from_millis(draw(500..2_000))).await;
-            partner.resume();
-            SimRuntime::sleep(ELECTION).await;
-        }
+        self.cut_off(self.leader);
+        self.world.restart(self.node).await;
+        SimRuntime::sleep(CONTEND_FOR).await;
     }
 
-    /// Lets the node catch up.
+    /// Lets all nodes catch up.
     pub async fn end(mut self) {
         self.heal();
-        self.will_hang.set(false);
         if self.cause == Cause::HungApply {
             self.world.nodes[self.node].crash(Crash::Process);
         }
         self.world.restart(self.node).await;
     }
 
-    fn hang_next_apply(&self) {
-        self.will_hang.set(true);
-        let will_hang = Rc::clone(&self.will_hang);
-        let straggler = self.node;
-
-        contracts::listen(move |node, fact| {
-            let is_metadata =
-                matches!(fact, Fact::Applied { group, .. } if group == METADATA_GROUP);
-            if node == straggler && is_metadata && will_hang.replace(false) {
-                delays::hang_running_task(trace::now() + FOR_EVER);
-            }
-        });
-    }
-
-    /// From now on these links, and no others, are cut.
-    fn cut(&mut self, node: usize, others: &[usize]) {
+    /// From now on this node, and no other, is cut off from its peers.
+    fn cut_off(&mut self, node: usize) {
         self.heal();
-        trace::event(format!("node {node} is cut off from {others:?}"));
+        trace::event(format!("node {node} is cut off from its peers"));
 
         let machine = |node: usize| self.world.nodes[node].handle.id();
-        for other in others {
-            for (from, to) in [(node, *other), (*other, node)] {
+        let peers = [self.node, self.leader, self.partner].into_iter();
+        for peer in peers.filter(|peer| *peer != node) {
+            for (from, to) in [(node, peer), (peer, node)] {
                 let rule = Rule::link(machine(from), machine(to), Effect::Drop);
                 self.cuts.push(net::add_rule(rule));
             }
@@ -161,13 +141,44 @@ impl<'a> Straggler<'a> {
     }
 }
 
-async fn metadata_leader(world: &World) -> Option<usize> {
-    let status = membership::status(world).await?;
-    let leader = status.nodes.iter().find(|node| {
-        let mut groups = node.groups.iter();
-        groups.any(|group| group.group == METADATA_GROUP && group.leads)
-    })?;
+/// Hangs the task that applies a node's replica of the metadata group, until the node is restarted.
+async fn hang_metadata_apply(world: &World, straggler: usize) {
+    let is_armed = Rc::new(Cell::new(true));
+    let shared = Rc::clone(&is_armed);
+    contracts::listen(move |node, fact| {
+        let is_metadata = matches!(fact, Fact::Applied { group, .. } if group == METADATA_GROUP);
+        if node == straggler && is_metadata && shared.replace(false) {
+            delays::hang_running_task(trace::now() + FOR_EVER);
+        }
+    });
 
-    let id = leader.member.as_ref()?.node_id;
-    world.nodes.iter().position(|node| node.id() == id)
+    // The task hangs after its next entry. This one changes an archive that never was, and so nothing.
+    let request = PutArchiveRequest {
+        archive: Some(ArchiveRecord {
+            address: ADDRESS.into(),
+            begun_ns: 1,
+            ..ArchiveRecord::default()
+        }),
+    };
+    let put = |operator: Client| async move {
+        // The second is committed and not applied, by which the node notices the hang.
+        for _ in 0..2 {
+            let _put = insist!(operator.admin, CALL_TIMEOUT, put_archive, request.clone());
+        }
+    };
+    operate(world, "entries without effect", put).await;
+    is_armed.set(false);
+}
+
+async fn leads_metadata(world: &World, node: usize) -> bool {
+    let id = world.nodes[node].id();
+    let status = membership::status(world).await.unwrap_or_default();
+
+    let of_node = status
+        .nodes
+        .iter()
+        .filter(|status| status.member.as_ref().is_some_and(|it| it.node_id == id));
+    of_node
+        .flat_map(|status| &status.groups)
+        .any(|group| group.group == METADATA_GROUP && group.leads)
 }

@@ -13,7 +13,7 @@ use super::failover;
 use super::primary::{Primary, sleep_millis};
 use crate::violation::{Invariant, ensure};
 use crate::world::fence::contract::Promise;
-use crate::world::fence::straggler::Straggler;
+use crate::world::fence::straggler::{Missed, Straggler};
 use crate::world::standby::Site;
 
 /// The lengths of a lease, in seconds, that are just outside what a cluster accepts.
@@ -23,12 +23,10 @@ const LONGEST_LEASE_S: u64 = 3_600;
 pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     let lease_s = draw(5..8);
     let lease = Duration::from_secs(lease_s);
-    let (site, mut straggler) = begin(primary, lease_s).await;
+    let (site, straggler) = begin(primary, lease_s).await;
 
     let mut has_gap = false;
-    if let Some(straggler) = &mut straggler {
-        straggler.rejoin().await;
-    } else {
+    if straggler.is_none() {
         primary.await_work("with a lease").await;
         match draw(0..5) {
             0 => check_cannot_be_changed(primary).await,
@@ -73,7 +71,7 @@ async fn begin<'a>(primary: &Primary<'a>, lease_s: u64) -> (Site, Option<Straggl
     let straggle = async || {
         let is_drawn = primary.is_calm && draw(0..3) != 0;
         if is_drawn {
-            Straggler::begin(primary.world).await
+            Straggler::begin(primary.world, Missed::Lease).await
         } else {
             None
         }
@@ -126,13 +124,10 @@ async fn add_lease(primary: &Primary<'_>, lease_s: u64) {
         });
     }
 
-    // A straggler's apply hangs after the first of these.
-    for accepted_s in [0, lease_s] {
-        let put = primary.put_archive(with_lease(accepted_s)).await;
-        ensure(put.is_ok(), Invariant::OnePrimary, || {
-            format!("a lease of {accepted_s} s is refused: {put:?}")
-        });
-    }
+    let put = primary.put_archive(with_lease(lease_s)).await;
+    ensure(put.is_ok(), Invariant::OnePrimary, || {
+        format!("a lease of {lease_s} s is refused: {put:?}")
+    });
     primary.await_archived_lease(lease_s).await;
 }
 

@@ -18,7 +18,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist}
 use crate::scenario::standby;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::fence::contract::Promise;
-use crate::world::fence::straggler::Straggler;
+use crate::world::fence::straggler::{Missed, Straggler};
 use crate::world::fence::{self, operate};
 use crate::world::standby::Site;
 
@@ -90,7 +90,7 @@ async fn raise(primary: &Primary<'_>) {
     let misses_fence = primary.is_calm && draw(0..4) == 0;
     let mut straggler = None;
     if misses_fence {
-        straggler = Straggler::begin(primary.world).await;
+        straggler = Straggler::begin(primary.world, Missed::Fence).await;
     } else if primary.is_calm && draw(0..2) == 0 {
         check_drain(primary).await;
     }
@@ -101,7 +101,6 @@ async fn raise(primary: &Primary<'_>) {
         .expect(Promise::Stopped("behind its fence"));
 
     if let Some(mut straggler) = straggler {
-        straggler.rejoin().await;
         straggler.contend().await;
         straggler.end().await;
     }
