@@ -171,6 +171,17 @@ async fn drill_inside_a_restore_point(bucket: &Bucket, site: &Site) -> Option<Dr
     drill(&site).await
 }
 
+/// A promoted standby has the rows of a fresh restore to its restore point.
+pub async fn check_equals_restore(bucket: &Bucket, site: &Site, promotion: &Promotion) {
+    let archive = Archive::of(Arc::new(bucket.unexpired()), site.archive.cluster(), key());
+    let drill = Drill {
+        site: site.copy(),
+        promotion: promotion.clone(),
+        kills: 1,
+    };
+    compare(&archive, drill).await;
+}
+
 async fn compare(
     archive: &Archive,
     Drill {

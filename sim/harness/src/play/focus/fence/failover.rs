@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use mainstay_backup::archive::Archive;
 use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
+use super::losses::{self, Loss};
 use super::primary::{Primary, sleep_millis};
 use super::second_primary;
 use crate::conventions::key;
@@ -29,7 +29,10 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         2 => check_replica(primary, &site).await,
         _ => {}
     }
-    let has_gap = draw(0..4) == 0 && lose_part(primary, &site).await;
+    let mut loss = Loss::None;
+    if draw(0..4) == 0 {
+        loss = losses::cause(primary).await;
+    }
 
     // Amid faults some node may be up, or start without its peers.
     let is_down = primary.is_calm && draw(0..2) == 0;
@@ -37,7 +40,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         primary.crash_all();
     }
     let promotion = primary.promote(&site, PromotionMode::AcceptLoss).await;
-    check_loss_is_reported(&promotion, has_gap);
+    losses::check_is_reported(&promotion, loss);
 
     if is_down {
         restart_beside_successor(primary).await;
@@ -47,35 +50,6 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         primary.contract.expect(stopped);
     }
     (site, promotion)
-}
-
-/// What a failover tells the operator, who decides by it whether to look for lost work and to stop the old primary.
-pub(super) fn check_loss_is_reported(promotion: &Promotion, has_gap: bool) {
-    let has_warnings = !promotion.warnings.is_empty();
-    let is_true = !promotion.is_lossless
-        && promotion.is_closed
-        && !promotion.is_replica
-        && has_warnings == has_gap;
-    ensure(is_true, Invariant::OnePrimary, || {
-        format!("a failover (with a gap: {has_gap}) reports {promotion:?}")
-    });
-}
-
-/// The bucket loses or damages a part of the log that the standby has not downloaded. Returns whether there was one.
-pub(super) async fn lose_part(primary: &Primary<'_>, site: &Site) -> bool {
-    let downloaded = primary.bucket.log_names().len();
-    sleep_millis(5_000).await;
-
-    // The last two parts tell whether the store is a replica.
-    let names = primary.bucket.log_names();
-    if names.len() < downloaded + 3 {
-        return false;
-    }
-    let content = (draw(0..2) == 0).then(|| Bytes::from_static(b"damaged"));
-    primary.bucket.damage(&names[downloaded], content);
-
-    primary.check_planned_is_refused(site, "behind a gap").await;
-    true
 }
 
 /// Without a lease the primary does not depend on the bucket, not even at its start.

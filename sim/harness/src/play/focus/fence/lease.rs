@@ -9,7 +9,7 @@ use mainstay_backup::standby::{Promotion, PromotionMode};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
-use super::failover;
+use super::losses::{self, Loss};
 use super::primary::{Primary, sleep_millis};
 use crate::violation::{Invariant, ensure};
 use crate::world::fence::contract::Promise;
@@ -25,7 +25,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     let lease = Duration::from_secs(lease_s);
     let (site, straggler) = begin(primary, lease_s).await;
 
-    let mut has_gap = false;
+    let mut loss = Loss::None;
     if straggler.is_none() {
         primary.await_work("with a lease").await;
         match draw(0..5) {
@@ -33,7 +33,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
             1 => check_one_node_suffices(primary, lease).await,
             2 => check_resumes_with_bucket(primary, lease).await,
             3 => check_ends_with_backup(primary, lease_s).await,
-            _ => has_gap = failover::lose_part(primary, &site).await,
+            _ => loss = losses::cause(primary).await,
         }
     }
 
@@ -51,7 +51,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     primary.contract.expect(Promise::Stopped(
         "after a promotion that has waited for its lease",
     ));
-    failover::check_loss_is_reported(&promotion, has_gap);
+    losses::check_is_reported(&promotion, loss);
 
     if let Some(mut straggler) = straggler {
         straggler.contend().await;

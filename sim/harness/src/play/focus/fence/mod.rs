@@ -4,6 +4,8 @@
 
 mod failover;
 mod lease;
+mod losses;
+mod overtaken;
 mod primary;
 mod second_primary;
 mod switchover;
@@ -12,13 +14,17 @@ mod traffic;
 use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
+use mainstay_backup::standby::Promotion;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::fault::recent;
 use crate::ledger::Ledger;
 use crate::play::{self, Report};
+use crate::scenario::standby;
 use crate::shape::Shape;
+use crate::violation::{Invariant, ensure};
 use crate::world::World;
+use crate::world::standby::Site;
 use primary::Primary;
 
 pub(super) async fn alone(shape: &Shape) -> Report {
@@ -37,6 +43,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         trace::event(format!("promoted: {promotion:?}"));
 
         primary.check_is_superseded(&site, &promotion).await;
+        check_successor(&primary, shape, &site, &promotion).await;
         second_primary::check(&primary, &site, &promotion).await;
         if draw(0..3) == 0 {
             primary.release_beside_successor().await;
@@ -51,6 +58,17 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         tries: primary.traffic.writes().len(),
         ..Report::default()
     }
+}
+
+/// The new cluster is founded as the old one was, and has the rows of a fresh restore, without the old one's fence.
+async fn check_successor(primary: &Primary<'_>, shape: &Shape, site: &Site, promotion: &Promotion) {
+    let founding = (promotion.level, promotion.shards, promotion.replicas);
+    let expected = (shape.level, shape.shards, shape.replicas);
+    ensure(founding == expected, Invariant::StandbyFollows, || {
+        format!("its level, shards and replicas are {founding:?}, and not {expected:?}")
+    });
+
+    standby::check_equals_restore(&primary.bucket, site, promotion).await;
 }
 
 pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}

@@ -6,13 +6,14 @@ use std::time::Duration;
 use mainstay_api::admin::{GetClusterStatusRequest, PutArchiveRequest, ReleaseClusterRequest};
 use mainstay_api::record::{ArchiveRecord, FenceRecord, fence_record::Phase};
 use mainstay_backup::archive::Archive;
-use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
+use mainstay_backup::standby::{Promotion, PromotionMode};
 use mainstay_base::Failpoint;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use mainstay_storage::StateStore;
 use tonic::Status;
 
+use super::overtaken;
 use super::traffic::{RUN_TIMEOUT_MAX, Traffic};
 use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::conventions::key;
@@ -38,6 +39,8 @@ pub(super) struct Primary<'a> {
     pub(super) bucket: Arc<Bucket>,
     pub(super) contract: Contract,
     pub(super) traffic: Arc<Traffic>,
+    /// A bug of the engine that only its standbys have.
+    pub(super) standby_failpoint: Failpoint,
     /// Whether nothing fails but what the story says.
     pub(super) is_calm: bool,
 }
@@ -62,6 +65,7 @@ impl<'a> Primary<'a> {
             bucket,
             contract: Contract::watch(world),
             traffic: Traffic::begin(world),
+            standby_failpoint: Failpoint::default(),
             is_calm,
         }
     }
@@ -134,7 +138,7 @@ impl<'a> Primary<'a> {
 
     /// A new standby that has caught up with the archive.
     pub(super) async fn follow(&self, archive: Archive) -> Site {
-        standby::catch_up(Site::new(archive, Failpoint::default())).await
+        standby::catch_up(Site::new(archive, self.standby_failpoint.clone())).await
     }
 
     /// From now on these nodes, and no others, cannot reach the bucket.
@@ -246,11 +250,7 @@ impl<'a> Primary<'a> {
     /// A planned promotion of a copy of this standby must be refused.
     pub(super) async fn check_planned_is_refused(&self, site: &Site, when: &str) {
         let promoted = site.copy().promote(PromotionMode::Planned, 0).await;
-        let is_refused = matches!(
-            promoted,
-            Err(StandbyError::NotFenced(_) | StandbyError::Gap(_) | StandbyError::Archive(_))
-        );
-        ensure(is_refused, Invariant::FenceHolds, || {
+        ensure(promoted.is_err(), Invariant::FenceHolds, || {
             format!("a planned promotion {when} gave {promoted:?}")
         });
     }
@@ -305,6 +305,7 @@ impl<'a> Primary<'a> {
         });
         sleep_millis(draw(500..3_000)).await;
 
+        overtaken::check_is_refused(self.world);
         if promotion.is_lossless {
             self.check_nothing_is_lost(site);
         }

@@ -12,6 +12,8 @@ use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
 use mainstay_sim_runtime::{draw, trace};
 use tonic::Status;
 
+use super::losses::{self, Loss};
+use super::overtaken;
 use super::primary::{Primary, sleep_millis};
 use super::traffic::start_request;
 use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
@@ -41,9 +43,10 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         .check_planned_is_refused(&site, "beside a primary that works")
         .await;
 
-    match draw(0..4) {
+    match draw(0..6) {
         0 => cancel_during_drain(primary).await,
-        1 => site = cancel_behind_fence(primary, site).await,
+        1 | 2 => site = cancel_behind_fence(primary, site).await,
+        3 => return promote_despite_loss(primary, site).await,
         _ => {}
     }
 
@@ -63,6 +66,21 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
             return checked(site, promotion);
         }
     }
+}
+
+/// The archive is complete, but the standby cannot get all of it.
+async fn promote_despite_loss(primary: &Primary<'_>, site: Site) -> (Site, Promotion) {
+    let loss = losses::cause(primary).await;
+    raise(primary).await;
+    if loss == Loss::None {
+        let promotion = primary.promote(&site, PromotionMode::Planned).await;
+        return checked(site, promotion);
+    }
+
+    primary.check_planned_is_refused(&site, "with a loss").await;
+    let promotion = primary.promote(&site, PromotionMode::AcceptLoss).await;
+    losses::check_is_reported(&promotion, loss);
+    (site, promotion)
 }
 
 fn checked(site: Site, promotion: Promotion) -> (Site, Promotion) {
@@ -105,6 +123,7 @@ async fn raise(primary: &Primary<'_>) {
         straggler.end().await;
     }
     check_backup_stays(primary).await;
+    overtaken::check_is_refused(primary.world);
 }
 
 /// A worker that has a task when the fence begins can report it until the drain ends, and soon after that the archive has everything.
