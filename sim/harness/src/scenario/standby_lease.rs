@@ -20,7 +20,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, call, insist};
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::fence::contract::{Contract, Promise};
 use crate::world::fence::operate;
-use crate::world::fence::straggler::{Missed, Straggler};
+use crate::world::fence::straggler::Straggler;
 use crate::world::{World, membership};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -47,7 +47,7 @@ impl Lease {
         let mut straggler = None;
         if draw(0..2) == 0 {
             membership::await_full_voters(world, 0).await;
-            straggler = Straggler::begin(world, Missed::Lease).await;
+            straggler = Straggler::begin(world).await;
         }
         if !operate(world, "the lease", |it| configure(it, lease_s)).await {
             if let Some(straggler) = straggler {

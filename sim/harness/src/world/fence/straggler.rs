@@ -25,15 +25,6 @@ const HANDS_OVER_WITHIN: Duration = Duration::from_secs(5);
 /// Time for elections, and for their winner to take commands.
 const CONTEND_FOR: Duration = Duration::from_secs(4);
 
-/// What it is to miss.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missed {
-    /// The beginning of a lease.
-    Lease,
-    /// A fence. That is not complete while a shard's leader misses it, so the node hands its shards over first.
-    Fence,
-}
-
 /// Why it misses the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
@@ -61,7 +52,7 @@ pub struct Straggler<'a> {
 
 impl<'a> Straggler<'a> {
     /// None unless the cluster has three members that all run, of which the first leads the metadata group. Operators call that one.
-    pub async fn begin(world: &'a World, missed: Missed) -> Option<Self> {
+    pub async fn begin(world: &'a World) -> Option<Self> {
         let members = world.members();
         let [leader, mut partner, mut node] = members[..] else {
             return None;
@@ -94,7 +85,7 @@ impl<'a> Straggler<'a> {
             Cause::CutOff => straggler.cut_off(node),
             Cause::HungApply => {
                 hang_metadata_apply(world, node).await;
-                if missed == Missed::Fence {
+                if draw(0..3) == 0 {
                     SimRuntime::sleep(HANDS_OVER_WITHIN).await;
                 }
 

@@ -13,7 +13,7 @@ use super::losses::{self, Loss};
 use super::primary::{Primary, sleep_millis};
 use crate::violation::{Invariant, ensure};
 use crate::world::fence::contract::Promise;
-use crate::world::fence::straggler::{Missed, Straggler};
+use crate::world::fence::straggler::Straggler;
 use crate::world::standby::Site;
 
 /// The lengths of a lease, in seconds, that are just outside what a cluster accepts.
@@ -71,7 +71,7 @@ async fn begin<'a>(primary: &Primary<'a>, lease_s: u64) -> (Site, Option<Straggl
     let straggle = async || {
         let is_drawn = primary.is_calm && draw(0..3) != 0;
         if is_drawn {
-            Straggler::begin(primary.world, Missed::Lease).await
+            Straggler::begin(primary.world).await
         } else {
             None
         }

@@ -1,15 +1,17 @@
 //! The story of a planned switchover. It may be cancelled at each of its phases first, and the last cancellation may race with two
 //! promotions.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::{Either, join3, select};
 use mainstay_api::admin::{FenceClusterRequest, PutArchiveRequest, ReleaseClusterRequest};
 use mainstay_api::record::ArchiveRecord;
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
-use mainstay_sim_runtime::{draw, trace};
+use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::Status;
 
 use super::losses::{self, Loss};
@@ -20,7 +22,7 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist}
 use crate::scenario::standby;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::fence::contract::Promise;
-use crate::world::fence::straggler::{Missed, Straggler};
+use crate::world::fence::straggler::Straggler;
 use crate::world::fence::{self, operate};
 use crate::world::standby::Site;
 
@@ -28,6 +30,8 @@ use crate::world::standby::Site;
 const DRAIN_MAX_MS: u64 = 3_600_000;
 /// In a calm cluster, the archive has everything so long after the drain.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(5);
+/// Long enough for a fence that does not wait for the straggler.
+const STRAGGLES_FOR: Duration = Duration::from_secs(7);
 
 pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     // No standby could take over, and the fence could not be lifted.
@@ -105,15 +109,23 @@ async fn release(primary: &Primary<'_>, request: ReleaseClusterRequest) -> bool 
 
 /// Fences the cluster, and returns when the archive has everything.
 async fn raise(primary: &Primary<'_>) {
-    let misses_fence = primary.is_calm && draw(0..4) == 0;
+    let misses_fence = primary.is_calm && draw(0..3) == 0;
     let mut straggler = None;
     if misses_fence {
-        straggler = Straggler::begin(primary.world, Missed::Fence).await;
+        straggler = Straggler::begin(primary.world).await;
     } else if primary.is_calm && draw(0..2) == 0 {
         check_drain(primary).await;
     }
 
-    operate(primary.world, "the fence", fence::raise).await;
+    // The fence is not complete while a straggler leads a shard.
+    let mut raising = pin!(operate(primary.world, "the fence", fence::raise));
+    let patience = pin!(SimRuntime::sleep(STRAGGLES_FOR));
+    if let Either::Right(_) = select(&mut raising, patience).await {
+        if let Some(straggler) = straggler.take() {
+            straggler.end().await;
+        }
+        raising.await;
+    }
     primary
         .contract
         .expect(Promise::Stopped("behind its fence"));
