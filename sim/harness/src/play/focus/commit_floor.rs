@@ -21,7 +21,7 @@ use crate::world::bare_group::{
     BareCluster, NetworkFault, draw_config, one_in, pick, shuffled_nodes, sleep_millis,
 };
 use informants::{Comeback, Informant};
-use old_copy::{CopyAge, Roles};
+use old_copy::Roles;
 
 /// A round of questions takes at most 5 s, and an election and a commit take a few more.
 const ELECTED_WITHIN: Duration = Duration::from_secs(12);
@@ -43,13 +43,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 /// Safety: while one node can tell the copy of its commits, no acknowledged entry is lost.
 async fn return_of_old_copy(voters: u64) {
     let informant = Informant::draw();
-    let age = pick(&[
-        CopyAge::Empty,
-        CopyAge::Learner,
-        CopyAge::BeforeCut,
-        CopyAge::AfterCut,
-    ]);
-    let roles = Roles::draw(voters, age);
+    let roles = Roles::draw(voters, informant.draw_age());
 
     let machines = voters + u64::from(informant == Informant::Bystander);
     let cluster = &BareCluster::new(

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
 use mainstay_base::sync::lock;
-use mainstay_consensus::{Entry, Machine, StateRange};
+use mainstay_consensus::{Entry, Machine, StateRange, applied_index};
 use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use super::doubt::{Damage, Doubt};
@@ -36,6 +36,11 @@ impl Rows {
             to: vec![SPACE + 1],
             mark: POSITION_KEY.into(),
         }
+    }
+
+    /// The index of the last entry that the rows contain.
+    pub fn applied(&self) -> Option<u64> {
+        applied_index(self.0.get(&POSITION_KEY).ok()??).ok()?
     }
 
     /// The numbers of the commands that have a row.

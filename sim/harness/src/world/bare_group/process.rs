@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use futures_util::future::join;
+use futures_util::future::join3;
 use mainstay_base::sync::lock;
-use mainstay_consensus::{Config, Peers, offline};
+use mainstay_consensus::{Config, Leadership, Peers, offline};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::bare_replica::{self, BareGroup};
 use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, draw, trace};
@@ -21,6 +21,8 @@ use super::record::Record;
 use super::{GROUP, PORT, sleep_millis};
 
 const INSPECT_EVERY: Duration = Duration::from_millis(50);
+/// A change of leadership may be seen so often before its announcement arrives.
+const UNANNOUNCED_INSPECTIONS_MAX: u32 = 2;
 /// A client gives up on a proposal after this time. The command may still be committed.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -82,13 +84,52 @@ pub async fn run(host: Arc<Host>) {
     lock(&host.process).group = Some(group.clone());
     trace::event(format!("node {} has opened its replica", host.id));
 
-    let inspecting = async {
-        loop {
-            host.doubt.inspect(&group);
-            SimRuntime::sleep(INSPECT_EVERY).await;
+    let announced = Mutex::new(Leadership::default());
+    join3(
+        follow_leadership(&host, &group, &announced),
+        keep_inspecting(&host, &group, &announced),
+        keep_writing(&host, &group),
+    )
+    .await;
+}
+
+/// Waits for changes of the replica's leadership as a node does, which begins and ends its leader's work by them.
+async fn follow_leadership(host: &Host, group: &BareGroup, announced: &Mutex<Leadership>) {
+    let mut leadership = Leadership::default();
+
+    loop {
+        leadership = group.leadership_after(leadership).await;
+        *lock(announced) = leadership;
+
+        let applied = Rows(host.disk.stored_state()).applied();
+        let is_behind = applied < host.record.committed_before(leadership.term);
+        if leadership.leading && is_behind {
+            host.record.note_breach(format!(
+                "node {} serves as the leader without the entries of earlier terms",
+                host.id
+            ));
         }
-    };
-    join(inspecting, keep_writing(&host, &group)).await;
+    }
+}
+
+async fn keep_inspecting(host: &Host, group: &BareGroup, announced: &Mutex<Leadership>) {
+    let mut unannounced_inspections = 0;
+
+    loop {
+        host.doubt.inspect(group);
+
+        if group.leadership().leading == lock(announced).leading {
+            unannounced_inspections = 0;
+        } else {
+            unannounced_inspections += 1;
+        }
+        if unannounced_inspections > UNANNOUNCED_INSPECTIONS_MAX {
+            let breach = format!("node {} is not told whether it leads", host.id);
+            host.record.note_breach(breach);
+        }
+
+        SimRuntime::sleep(INSPECT_EVERY).await;
+    }
 }
 
 /// A process that follows another at once finds its socket not closed yet.

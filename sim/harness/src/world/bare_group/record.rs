@@ -102,6 +102,15 @@ impl Record {
         state.applied.get(&node).copied().unwrap_or_default()
     }
 
+    /// The index of the last entry that was committed before a term. None if the log may have forked.
+    pub fn committed_before(&self, term: u64) -> Option<u64> {
+        let state = lock(&self.state);
+        let mut latest_first = state.entries.iter().rev();
+        let (index, _) = latest_first.find(|(_, entry)| entry.term < term)?;
+
+        (!state.allows_fork).then_some(*index)
+    }
+
     /// From now on committed entries may be replaced, since the run goes beyond what the group promises to bear.
     pub fn allow_fork(&self) {
         lock(&self.state).allows_fork = true;

@@ -24,8 +24,12 @@ pub enum Informant {
     Distant,
     /// A witness that is down when the copy starts, and comes back before the laggards.
     Late,
+    /// The same, after a deposed leader has called the copy.
+    LateAfterDeposedLeader,
     /// A laggard that passes the question on, since the copy does not know the address of any witness.
     Intermediary,
+    /// The same, and that laggard calls as a candidate before the copy can reach it.
+    Candidate,
     /// A node that is no member, and has only heard of the commits when it started.
     Bystander,
     /// The leader, by an append. It dies before it has sent the entries.
@@ -37,17 +41,31 @@ impl Informant {
         pick(&[
             Self::Running,
             Self::Starting,
-            Self::Starting,
             Self::Paused,
             Self::Distant,
             Self::Late,
-            Self::Late,
-            Self::Late,
+            Self::LateAfterDeposedLeader,
             Self::Intermediary,
-            Self::Intermediary,
+            Self::Candidate,
             Self::Bystander,
             Self::Leader,
         ])
+    }
+
+    /// Draws a copy for which the floor promises that this informant is heard.
+    pub fn draw_age(self) -> CopyAge {
+        match self {
+            // Only a copy with a later vote does not follow the deposed leader.
+            Self::LateAfterDeposedLeader => CopyAge::AfterCut,
+            // A voter could stand for election itself, just as its link comes up.
+            Self::Candidate => CopyAge::Learner,
+            _ => pick(&[
+                CopyAge::Empty,
+                CopyAge::Learner,
+                CopyAge::BeforeCut,
+                CopyAge::AfterCut,
+            ]),
+        }
     }
 }
 
@@ -76,8 +94,12 @@ impl Comeback<'_> {
             Informant::Starting => self.with_starting_witness().await,
             Informant::Paused => self.with_paused_witness().await,
             Informant::Distant => self.with_distant_witness().await,
-            Informant::Late => self.with_late_witness().await,
-            Informant::Intermediary => self.with_intermediary().await,
+            Informant::Late | Informant::LateAfterDeposedLeader => {
+                self.with_late_witness(informant).await
+            }
+            Informant::Intermediary | Informant::Candidate => {
+                self.with_intermediary(informant).await
+            }
             Informant::Bystander => self.with_bystander().await,
             Informant::Leader => self.with_dying_leader().await,
         }
@@ -191,14 +213,14 @@ impl Comeback<'_> {
         no_detour.heal();
     }
 
-    async fn with_late_witness(&mut self) {
+    async fn with_late_witness(&mut self, informant: Informant) {
         let (cluster, roles, witness) = (self.cluster, self.roles, self.witness());
         cluster.kill(&[witness]);
         self.start_copy().await;
 
         // The calls of a deposed leader must not end the questions. No leader comes of this meeting, since the copy's
         // log is ahead of the laggards' and it is muted.
-        if roles.age == CopyAge::AfterCut && !one_in(4) {
+        if informant == Informant::LateAfterDeposedLeader {
             let mut muted_copy = cluster.mute(&[roles.copy]);
             self.cut.heal();
             sleep_millis(1_000..3_000).await;
@@ -223,7 +245,7 @@ impl Comeback<'_> {
         muted_laggards.heal();
     }
 
-    async fn with_intermediary(&mut self) {
+    async fn with_intermediary(&mut self, informant: Informant) {
         let (cluster, roles) = (self.cluster, self.roles);
         self.hide_witnesses_from_copy();
         self.cut.heal();
@@ -231,7 +253,7 @@ impl Comeback<'_> {
             self.await_link(*laggard, self.witness()).await;
         }
 
-        if roles.age == CopyAge::Learner {
+        if informant == Informant::Candidate {
             self.start_copy_without_network().await;
         } else {
             self.start_copy().await;
@@ -251,7 +273,7 @@ impl Comeback<'_> {
         sleep_millis(2_000..4_000).await;
 
         isolated.heal();
-        sleep_millis(500..1_300).await;
+        sleep_millis(1_000..1_800).await;
         muted.heal();
     }
 

@@ -61,6 +61,9 @@ pub async fn play(voters: u64) {
             round.play().await;
         }
 
+        if one_in(2) {
+            check_rebuilds_last(cluster, &nodes).await;
+        }
         for node in &nodes {
             cluster.ensure(!cluster.has_stopped(*node), || {
                 format!("node {node} has stopped, though it could be rebuilt")
@@ -68,6 +71,29 @@ pub async fn play(voters: u64) {
         }
     };
     cluster.judge(scenario).await;
+}
+
+/// A rebuilt replica is sound after a restart too. Otherwise a restart of all nodes could leave none to rebuild from.
+async fn check_rebuilds_last(cluster: &BareCluster, nodes: &[u64]) {
+    for node in nodes {
+        cluster
+            .rows(*node)
+            .0
+            .flush()
+            .expect("the rows are writable");
+        cluster.doubt(*node).take_blame();
+    }
+    cluster.kill(nodes);
+    cluster.start(nodes).await;
+    cluster
+        .check_nothing_is_lost(nodes, &cluster.record.acknowledged())
+        .await;
+
+    for node in nodes {
+        cluster.ensure(!cluster.doubt(*node).take_blame(), || {
+            format!("node {node} was sound, and has started in quarantine")
+        });
+    }
 }
 
 impl Round<'_> {
