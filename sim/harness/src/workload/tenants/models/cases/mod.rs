@@ -116,7 +116,7 @@ impl Topic {
     pub(crate) async fn play_alone(self, addresses: Vec<SocketAddr>) {
         let namespace = Namespace::new(self.namespace(), addresses);
         namespace.register().await;
-        let connections = [(); 3].map(|()| namespace.reconnected());
+        let connections = connect(&namespace);
         let whole_run = Episode::new(&connections, 0);
 
         for scope in [
@@ -161,6 +161,10 @@ impl Topic {
                     // All first calls at one instant would be a burst that the server may shed.
                     SimRuntime::sleep(Duration::from_millis(draw(0..1_000))).await;
 
+                    // A server closes a connection after some minutes, which a long row of cases would outlast.
+                    let own = (at_once == 1).then(|| connect(&connections[0]));
+                    let connections = own.as_deref().unwrap_or(connections);
+
                     let mut episode = Episode::new(connections, 2 * number + u32::from(variant));
                     episode.invariant = self.invariant();
                     let trial = Trial::begin(episode, case.name, variant);
@@ -179,6 +183,11 @@ impl Topic {
         }
         outcome
     }
+}
+
+/// Three connections, each to any node.
+fn connect(namespace: &Namespace) -> Vec<Namespace> {
+    (0..3).map(|_| namespace.reconnected()).collect()
 }
 
 /// So many different ones, in a random order.

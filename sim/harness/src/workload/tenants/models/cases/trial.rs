@@ -114,6 +114,14 @@ impl<'a> Trial<'a> {
         ))
     }
 
+    /// Checks that a task of this kind waits in the trial's queue if it must, and otherwise none.
+    pub(super) async fn expect_queued(&self, kind: &str, is_due: bool) -> Option<()> {
+        if is_due {
+            return self.take(kind).await.map(drop);
+        }
+        self.expect_presence(&self.poll(kind).await?, "/task_token", false)
+    }
+
     /// A call that must be accepted.
     pub(super) async fn call(&self, method: &str, request: Value) -> Option<Value> {
         match self.attempt(method, request).await? {
@@ -198,6 +206,18 @@ impl<'a> Trial<'a> {
             &json!({"execution": self.execution()}),
         )
         .await
+    }
+
+    /// A poll of the trial's queue by a worker of a build. The deployment has the trial's id.
+    pub(super) fn poll_of_build(&self, build: &str) -> Value {
+        let options = json!({"deployment_name": self.id, "build_id": build, "worker_versioning_mode": "WORKER_VERSIONING_MODE_VERSIONED"});
+        json!({"task_queue": self.named(), "deployment_options": options, "identity": build})
+    }
+
+    /// The options that pin a workflow to such a build.
+    pub(super) fn pinned_to(&self, build: &str) -> Value {
+        let version = json!({"deployment_name": self.id, "build_id": build});
+        json!({"versioning_override": {"pinned": {"behavior": "PINNED_OVERRIDE_BEHAVIOR_PINNED", "version": version}}})
     }
 
     /// What starts a batch job on that workflow. `kind` names the operation's field.

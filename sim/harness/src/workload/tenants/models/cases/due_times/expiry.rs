@@ -28,7 +28,7 @@ pub(super) async fn end_rule(trial: &Trial<'_>, by_expiry: bool) -> Option<()> {
         .await?;
 
     let first = Activity::schedule(trial, Home::Workflow, json!({})).await?;
-    trial.expect_presence(&trial.poll("Activity").await?, "/task_token", false)?;
+    trial.expect_queued("Activity", false).await?;
     trial.expect(&first.describe().await, &json!({"paused": true}))?;
 
     if by_expiry {
@@ -72,11 +72,9 @@ pub(super) async fn move_lost_worker_timeout(trial: &Trial<'_>, is_earlier: bool
         )
         .await?;
     let poll = json!({"task_queue": trial.named(), "worker_instance_key": trial.id});
-    trial.expect_presence(
-        &trial.call("PollActivityTaskQueue", poll).await?,
-        "/task_token",
-        true,
-    )?;
+    trial
+        .expect_task_for("Activity", poll, Moment::now())
+        .await?;
     let silent_from = began.until_now().with_jitter(LOST_WORKER_LOOKS);
     linger().await;
 

@@ -1,8 +1,10 @@
-//! Every call and command that moves a due time. A case makes one such change and then only waits.
+//! The calls and commands that move a due time. A case makes one such change and then only waits.
 //!
 //! The effect must come at the new time, and not at the old one. A further call could set the timer again and hide a mistake, so a
 //! case only reads, or has one poll that waits. Unless its function says otherwise, a case's variant is whether the time moves to
 //! an earlier one.
+//!
+//! The model `successors` has the backoffs of retries and cron runs. The retries of callbacks have no case.
 
 mod activities;
 mod expiry;
@@ -22,6 +24,7 @@ use queues::Limit;
 pub(super) const CASES: &[Case] = &[
     case!(Entities, "schedule: another time", schedules::update_time),
     case!(Entities, "schedule: another start time", schedules::update_start_time),
+    case!(Entities, "schedule: its jitter is removed", schedules::remove_jitter),
     case!(Entities, "schedule: deleted and created again", schedules::create_again),
     case!(Entities, "schedule: paused and unpaused", schedules::pause_and_unpause),
     case!(Entities, "schedule: a time passes in a pause", schedules::pass_time_in_pause),
@@ -77,6 +80,7 @@ pub(super) const CASES: &[Case] = &[
     case!(Entities, "task queue: its concurrency is raised or removed", queues::relax, Limit::Concurrency),
     case!(Entities, "task queue: its rate is lowered", queues::lower_rate),
     case!(Entities, "task queue: stopped and resumed", queues::stop_and_resume),
+    case!(Entities, "task queue: routed to another version", queues::route_to_version),
 
     case!(Entities, "workflow rule: expires or is deleted", expiry::end_rule),
     case!(Namespace, "lost worker timeout", expiry::move_lost_worker_timeout),

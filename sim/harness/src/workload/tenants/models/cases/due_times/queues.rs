@@ -61,9 +61,11 @@ async fn add_tasks(trial: &Trial<'_>, count: usize) -> Option<()> {
     Some(())
 }
 
-/// Makes a change after some seconds, while one poll waits. The task must come then, and not before.
+/// Makes a change after some seconds, while this poll of a kind waits. The task must come then, and not before.
 async fn expect_task_after(
     trial: &Trial<'_>,
+    kind: &str,
+    poll: Value,
     change: impl Future<Output = Option<Value>>,
 ) -> Option<()> {
     let due = Moment::now() + soon();
@@ -71,9 +73,22 @@ async fn expect_task_after(
         due.pass().await;
         change.await
     };
-    both(trial.expect_task("Activity", due), changing)
+    both(trial.expect_task_for(kind, poll, due), changing)
         .await
         .map(drop)
+}
+
+async fn expect_activity_after(
+    trial: &Trial<'_>,
+    change: impl Future<Output = Option<Value>>,
+) -> Option<()> {
+    expect_task_after(
+        trial,
+        "Activity",
+        json!({"task_queue": trial.named()}),
+        change,
+    )
+    .await
 }
 
 pub(super) async fn relax(trial: &Trial<'_>, is_removed: bool, limit: Limit) -> Option<()> {
@@ -82,7 +97,7 @@ pub(super) async fn relax(trial: &Trial<'_>, is_removed: bool, limit: Limit) -> 
     trial.take("Activity").await?;
 
     let relaxed = if is_removed { None } else { Some(false) };
-    expect_task_after(trial, limit.set(trial, relaxed)).await
+    expect_activity_after(trial, limit.set(trial, relaxed)).await
 }
 
 /// After the first task at the lower rate, the next one waits for a whole interval.
@@ -123,5 +138,25 @@ pub(super) async fn stop_and_resume(trial: &Trial<'_>, by_pause: bool) -> Option
     add_tasks(trial, 1).await?;
     set_stopped(true).await?;
 
-    expect_task_after(trial, set_stopped(false)).await
+    expect_activity_after(trial, set_stopped(false)).await
+}
+
+/// A task that waits goes to the worker of a version once that is current, or once its workflow is pinned to it.
+pub(super) async fn route_to_version(trial: &Trial<'_>, by_pinning: bool) -> Option<()> {
+    trial.start(&trial.id).await?;
+
+    let routing = async {
+        if by_pinning {
+            let request = json!({"workflow_execution_options": trial.pinned_to("build"), "update_mask": "versioningOverride"});
+            trial
+                .call_workflow("UpdateWorkflowExecutionOptions", request)
+                .await
+        } else {
+            let request = json!({"deployment_name": trial.id, "build_id": "build"});
+            trial
+                .call("SetWorkerDeploymentCurrentVersion", request)
+                .await
+        }
+    };
+    expect_task_after(trial, "Workflow", trial.poll_of_build("build"), routing).await
 }

@@ -104,6 +104,25 @@ pub(super) async fn update_start_time(trial: &Trial<'_>, is_earlier: bool) -> Op
         .map(drop)
 }
 
+/// An action that would wait for a long jitter comes at its time once that is removed, or at once if its time has passed.
+pub(super) async fn remove_jitter(trial: &Trial<'_>, has_time_passed: bool) -> Option<()> {
+    let time = WallTime::after(soon());
+    let exact = acting_at(trial, &[time]);
+    let mut jittered = exact.clone();
+    jittered["spec"]["jitter"] = format!("{PERIOD_SECONDS}s").into();
+    create(trial, &jittered).await?;
+    time.moment.require_ahead()?;
+
+    if has_time_passed {
+        time.moment.pass().await;
+        let updated = Moment::of(update(trial, &exact)).await?;
+        trial.expect_sight(&has_started(trial, 1), updated).await
+    } else {
+        update(trial, &exact).await?;
+        expect_moved(trial, time, time).await
+    }
+}
+
 pub(super) async fn create_again(trial: &Trial<'_>, is_earlier: bool) -> Option<()> {
     let [old, new] = draw_times(is_earlier);
     create(trial, &acting_at(trial, &[old])).await?;

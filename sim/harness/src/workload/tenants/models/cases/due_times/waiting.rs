@@ -182,38 +182,40 @@ impl Trial<'_> {
         }
     }
 
-    /// One poll of the trial's queue of this kind, which waits at least until then. Its response has no token if no task came.
-    pub(super) async fn poll_until(&self, kind: &str, end: Moment) -> Option<Value> {
-        let deadline = end.latest.saturating_sub(trace::now()) + POLL_MARGIN;
-        let method = format!("Poll{kind}TaskQueue");
-        match self
-            .attempt_within(&method, json!({"task_queue": self.named()}), deadline)
-            .await?
-        {
-            Ok(response) => Some(response),
-            Err(status) => self.refused(&method, &status),
-        }
+    /// Checks that a task of this kind comes in the trial's queue at its due time, and returns it.
+    pub(super) async fn expect_task(&self, kind: &str, due: Moment) -> Option<Value> {
+        self.expect_task_for(kind, json!({"task_queue": self.named()}), due)
+            .await
     }
 
-    /// Checks that a task of this kind comes at its due time, and returns it.
-    pub(super) async fn expect_task(&self, kind: &str, due: Moment) -> Option<Value> {
-        let end = due + LATENESS_MAX;
-        while trace::now() < end.latest {
-            let task = self.poll_until(kind, end).await?;
+    /// The same for any poll. It waits for the whole time, since a new one would make the queue look at its tasks again.
+    pub(super) async fn expect_task_for(
+        &self,
+        kind: &str,
+        poll: Value,
+        due: Moment,
+    ) -> Option<Value> {
+        let method = format!("Poll{kind}TaskQueue");
+        let end = due.latest + LATENESS_MAX;
+
+        while trace::now() < end {
+            let deadline = end - trace::now() + POLL_MARGIN;
+            let answer = self.attempt_within(&method, poll.clone(), deadline).await?;
+            let task = answer.unwrap_or_else(|status| self.refused(&method, &status));
             if task["task_token"].is_null() {
                 continue;
             }
 
             let now = trace::now();
-            if now + TOLERANCE < due.earliest || now > end.latest {
+            if now + TOLERANCE < due.earliest || now > end {
                 return self.fail(&format!(
-                    "a {kind} task is due at {due:?}, and comes at {now:?}"
+                    "the {kind} task is due at {due:?}, and comes at {now:?}"
                 ));
             }
             return Some(task);
         }
         self.fail(&format!(
-            "a {kind} task is due at {due:?}, and does not come"
+            "the {kind} task is due at {due:?}, and does not come"
         ))
     }
 }

@@ -92,9 +92,7 @@ async fn describe(trial: &Trial<'_>) -> Value {
 
 /// A worker of a build polls the trial's queue of this kind once.
 pub(super) async fn poll_as(trial: &Trial<'_>, build: &str, kind: &str) -> Option<Value> {
-    let options = json!({"deployment_name": trial.id, "build_id": build, "worker_versioning_mode": "WORKER_VERSIONING_MODE_VERSIONED"});
-    let poll =
-        json!({"task_queue": trial.named(), "deployment_options": options, "identity": build});
+    let poll = trial.poll_of_build(build);
     let method = format!("Poll{kind}TaskQueue");
     let answer = trial
         .attempt_within(&method, poll, FIRST_POLL_DEADLINE)
@@ -321,8 +319,7 @@ pub(super) async fn pin(trial: &Trial<'_>, takes_its_tasks: bool) -> Option<()> 
         },
     )
     .await?;
-    let pinned = json!({"behavior": "PINNED_OVERRIDE_BEHAVIOR_PINNED", "version": version(trial, "old")["deployment_version"]});
-    let options = json!({"versioning_override": {"pinned": pinned}});
+    let options = trial.pinned_to("old");
 
     let (method, request) = if one_in(2) {
         ("StartWorkflowExecution", trial.start_request(options))

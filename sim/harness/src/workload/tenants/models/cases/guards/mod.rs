@@ -131,7 +131,8 @@ pub(super) const BOOLEANS: &[Case] = &[
 /// The variant says whether the request must be accepted. The refused twin differs from it in one thing.
 ///
 /// These are the refusals that depend on a state or on a name. The bounds of single fields are tried from both sides by the
-/// scenario `invalid-fields`, and those of commands by the model `commands`.
+/// scenario `invalid-fields`, and those of commands by the model `commands`. To move a replica and to promote or replace a
+/// member need a spare node: the tenant `invalid-operations` has their refusals, and the faults of `swarm` their accepted twins.
 #[rustfmt::skip]
 pub(super) const REFUSALS: &[Case] = &[
     case!(Entities, "the id of an open workflow", identifiers::start_beside_open, Entity::Workflow),

@@ -98,11 +98,7 @@ pub(super) async fn pause_queue(trial: &Trial<'_>, is_paused: bool) -> Option<()
     }
     Activity::schedule(trial, Home::Standalone, json!({})).await?;
 
-    if is_paused {
-        trial.expect_presence(&trial.poll("Activity").await?, "/task_token", false)
-    } else {
-        trial.take("Activity").await.map(drop)
-    }
+    trial.expect_queued("Activity", !is_paused).await
 }
 
 pub(super) async fn limit_rate(trial: &Trial<'_>, is_of_activities: bool) -> Option<()> {

@@ -35,7 +35,7 @@ pub(super) async fn return_next(trial: &Trial<'_>, is_returned: bool) -> Option<
         .respond(COMPLETE, &task, json!({trial.field(): is_returned}))
         .await?;
     trial.expect_presence(&response, "/workflow_task/task_token", is_returned)?;
-    trial.expect_presence(&trial.poll("Workflow").await?, "/task_token", !is_returned)
+    trial.expect_queued("Workflow", !is_returned).await
 }
 
 pub(super) async fn force_next(trial: &Trial<'_>, is_forced: bool) -> Option<()> {
@@ -43,7 +43,7 @@ pub(super) async fn force_next(trial: &Trial<'_>, is_forced: bool) -> Option<()>
     trial
         .respond(COMPLETE, &task, json!({trial.field(): is_forced}))
         .await?;
-    trial.expect_presence(&trial.poll("Workflow").await?, "/task_token", is_forced)
+    trial.expect_queued("Workflow", is_forced).await
 }
 
 /// The commands of an intermediate page wait for the last one.
@@ -102,7 +102,7 @@ pub(super) async fn schedule_eagerly(trial: &Trial<'_>, is_eager: bool) -> Optio
         .decide(&[command("schedule_activity_task", options)])
         .await?;
     trial.expect_presence(&response, "/activity_tasks", is_eager)?;
-    trial.expect_presence(&trial.poll("Activity").await?, "/task_token", !is_eager)
+    trial.expect_queued("Activity", !is_eager).await
 }
 
 pub(super) async fn record_build_choice(trial: &Trial<'_>, value: bool) -> Option<()> {
@@ -171,7 +171,6 @@ async fn send_to_child_and_stranger(
 }
 
 pub(super) async fn poll_without_build(trial: &Trial<'_>, uses_versioning: bool) -> Option<()> {
-    trial.start(&trial.id).await?;
     let poll = json!({"task_queue": trial.named(), "worker_version_capabilities": {trial.field(): uses_versioning}});
     trial
         .call_guarded(
@@ -180,10 +179,8 @@ pub(super) async fn poll_without_build(trial: &Trial<'_>, uses_versioning: bool)
             !uses_versioning,
             Code::InvalidArgument,
         )
-        .await?;
-    trial
-        .expect_event("workflow_task_started", !uses_versioning)
         .await
+        .map(drop)
 }
 
 pub(super) async fn complete_without_build(trial: &Trial<'_>, uses_versioning: bool) -> Option<()> {

@@ -22,7 +22,7 @@ pub(super) fn attachments(trial: &Trial<'_>) -> Value {
 pub(super) async fn start_eagerly(trial: &Trial<'_>, is_eager: bool) -> Option<()> {
     let started = trial.start_with(json!({trial.field(): is_eager})).await?;
     trial.expect_presence(&started, "/eager_workflow_task", is_eager)?;
-    trial.expect_presence(&trial.poll("Workflow").await?, "/task_token", !is_eager)
+    trial.expect_queued("Workflow", !is_eager).await
 }
 
 pub(super) async fn attach(trial: &Trial<'_>, value: bool) -> Option<()> {
@@ -78,11 +78,7 @@ async fn expect_skip(trial: &Trial<'_>, skips: bool) -> Option<()> {
     );
     trial.decide(&[timer]).await?;
 
-    if skips {
-        trial.take("Workflow").await?;
-    } else {
-        trial.expect_presence(&trial.poll("Workflow").await?, "/task_token", false)?;
-    }
+    trial.expect_queued("Workflow", skips).await?;
     trial.expect_event("timer_fired", skips).await
 }
 
@@ -139,7 +135,7 @@ pub(super) async fn fork(trial: &Trial<'_>, is_paused: bool) -> Option<()> {
         &trial.describe_workflow().await,
         &trial.workflow_has_status(status).pattern,
     )?;
-    trial.expect_presence(&trial.poll("Workflow").await?, "/task_token", !is_paused)
+    trial.expect_queued("Workflow", !is_paused).await
 }
 
 /// The first task of one build is in an earlier run, and that of another in the current one.
