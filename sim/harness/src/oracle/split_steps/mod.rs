@@ -92,7 +92,7 @@ struct Committed {
     published_at: BTreeMap<u32, Duration>,
     /// When the slots of each split were frozen, at the earliest. By target.
     frozen_at: BTreeMap<u32, Duration>,
-    /// What each replica of a source had when it applied the freeze. By target, until that serves.
+    /// What each replica of a source had when it applied the freeze. By target, until those rows are deleted.
     frozen: BTreeMap<u32, Vec<Snapshot>>,
     /// The targets that serve.
     arrived: BTreeSet<u32>,
@@ -144,16 +144,25 @@ impl Committed {
         self.note_read(group, index);
         self.check_steps()?;
 
-        if !has_just_arrived {
-            return Ok(Checked::Steps);
+        for left in slots.left.iter().filter(|left| left.dropped) {
+            let frozen = self.frozen.remove(&left.target);
+
+            // A retired shard has deleted its incomplete copy.
+            let Some(frozen) = frozen.filter(|_| !slots.is_retired) else {
+                continue;
+            };
+            rows::check_remainder(&frozen, &shard, group).map_err(|offence| {
+                format!("shard {group} has deleted moved rows, and {offence}")
+            })?;
         }
-        let frozen = self.frozen.remove(&group).unwrap_or_default();
 
         // If an entry was missed, the new shard may have begun to work since.
-        if missed_since.is_some() || frozen.is_empty() {
+        let is_untouched = has_just_arrived && missed_since.is_none();
+        let frozen = self.frozen.get(&group).filter(|frozen| !frozen.is_empty());
+        let Some(frozen) = frozen.filter(|_| is_untouched) else {
             return Ok(Checked::Steps);
-        }
-        rows::check_copy(&frozen, &shard, group, &slots)
+        };
+        rows::check_copy(frozen, &shard, group, &slots)
             .map_err(|offence| format!("shard {group} begins to serve, and {offence}"))?;
         Ok(Checked::Copy)
     }

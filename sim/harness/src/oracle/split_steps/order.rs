@@ -54,6 +54,14 @@ pub(super) fn check_shards(
     let serves = has_arrived(target);
 
     let offences = [
+        (
+            split.is_aborted() && (split.verified_digest.is_some() || split.is_abortable),
+            "the split is aborted, and is or can be committed",
+        ),
+        (
+            split.is_aborted() && split.abort.is_none(),
+            "the split is aborted, and does not say why",
+        ),
         (serves && !is_frozen, "two shards serve the same slots"),
         (
             serves && !is_committed,

@@ -147,9 +147,7 @@ pub(super) fn check_copy(
         return Err(difference(&first.contents.owned, &copy.owned));
     }
 
-    // A replica may apply later entries together with the freeze. The copy need not have what those have written.
-    let earliest = frozen.iter().min_by_key(|snapshot| snapshot.sequence_index);
-    let Some(source) = earliest.filter(|snapshot| snapshot.is_confirmed) else {
+    let Some(source) = earliest(frozen) else {
         return Ok(());
     };
     if slots.sequence_base < source.sequence_index {
@@ -162,6 +160,25 @@ pub(super) fn check_copy(
         return Err("its time is before that of its source".into());
     }
     check_shared(&source.contents, &copy)
+}
+
+/// A source that has deleted the moved rows still has those that belong to no slot.
+pub(super) fn check_remainder(
+    frozen: &[Snapshot],
+    source: &Shard,
+    group: u32,
+) -> Result<(), String> {
+    let remainder = Contents::read(source, group, 0..SLOT_COUNT.into());
+    match (earliest(frozen), remainder) {
+        (Some(earlier), Ok(remainder)) => check_shared(&earlier.contents, &remainder),
+        _ => Ok(()),
+    }
+}
+
+/// A replica may apply later entries together with the freeze. The copy need not have what those have written.
+fn earliest(frozen: &[Snapshot]) -> Option<&Snapshot> {
+    let earliest = frozen.iter().min_by_key(|snapshot| snapshot.sequence_index);
+    earliest.filter(|snapshot| snapshot.is_confirmed)
 }
 
 fn difference(frozen: &Rows, copy: &Rows) -> String {
@@ -177,35 +194,35 @@ fn difference(frozen: &Rows, copy: &Rows) -> String {
     Vec::from_iter(described).join("; ")
 }
 
-/// The copy can still recognise each repeated command and message, and knows the namespaces of its workflows.
-fn check_shared(source: &Contents, copy: &Contents) -> Result<(), String> {
-    let listed = copy.owned.range(vec![LIST]..vec![LIST + 1]);
+/// A shard can still recognise each command and message that the source has applied, and knows the namespaces of its workflows.
+fn check_shared(source: &Contents, later: &Contents) -> Result<(), String> {
+    let listed = later.owned.range(vec![LIST]..vec![LIST + 1]);
     let used_namespaces: BTreeSet<String> = listed
         .filter_map(|(_, row)| Some(VisibilityRecord::decode(row.clone()).ok()?.namespace_id))
         .collect();
 
     for (key, value) in &source.shared {
-        let copied = copy.shared.get(key);
+        let kept_row = later.shared.get(key);
         let is_kept = match *key.as_slice() {
             [NAMESPACE, ..] => {
                 let namespace = |row: &Bytes| NamespaceRecord::decode(row.clone()).ok();
                 let old = namespace(value).unwrap_or_default();
                 let is_as_new = |new: NamespaceRecord| new.revision >= old.revision;
                 !used_namespaces.contains(&old.id)
-                    || copied.and_then(namespace).is_some_and(is_as_new)
+                    || kept_row.and_then(namespace).is_some_and(is_as_new)
             }
             [MESSAGE_OUTCOME, high, low, ref sequence @ ..] => {
-                let mark = copy.shared.get(&vec![LOW_WATER_MARK, high, low]);
-                copied.is_some() || mark.is_some_and(|mark| number(mark) > number(sequence))
+                let mark = later.shared.get(&vec![LOW_WATER_MARK, high, low]);
+                kept_row.is_some() || mark.is_some_and(|mark| number(mark) > number(sequence))
             }
-            [LOW_WATER_MARK, ..] => copied.is_some_and(|mark| number(mark) >= number(value)),
+            [LOW_WATER_MARK, ..] => kept_row.is_some_and(|mark| number(mark) >= number(value)),
             // The id of a command begins with its time.
-            _ => copied.is_some() || (number(&key[1..]) as i64) < copy.now_ns - KEPT_NS,
+            _ => kept_row.is_some() || (number(&key[1..]) as i64) < later.now_ns - KEPT_NS,
         };
 
         if !is_kept {
             let key = key.escape_ascii();
-            return Err(format!("row {key} was {value:?} and is {copied:?}"));
+            return Err(format!("row {key} was {value:?} and is {kept_row:?}"));
         }
     }
     Ok(())

@@ -1,8 +1,6 @@
 //! Splits that meet a bug of the engine: a workflow that is set aside, or a discard that has no verdict yet.
 
-use std::cell::Cell;
 use std::ops::Range;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join3;
@@ -15,17 +13,17 @@ use super::await_task;
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::fault::{Fault, Kind, recent};
+use crate::oracle::replicas_agree;
 use crate::shape::Shape;
 use crate::workload::tenants::split_work::Victim;
 use crate::world::{World, engine_bug, membership, splits};
 
 /// The victim's timer is due after so long, and then fails.
-const RUN_TIMEOUT: Duration = Duration::from_millis(500);
+const RUN_TIMEOUT: Duration = Duration::from_secs(2);
 const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Followers have applied the victim's signal by then, also after an election.
 const BUG_LASTS: Duration = Duration::from_secs(5);
-const BEFORE_APPLY: &str = "apply: about to apply committed entries";
 
 /// Has a workflow in the moving slots set aside. Its mark is a row that the split must move.
 pub(super) async fn set_aside(shape: &Shape, world: &World, moving: Range<u32>) -> Victim {
@@ -34,15 +32,27 @@ pub(super) async fn set_aside(shape: &Shape, world: &World, moving: Range<u32>) 
 
     let _bug = recent::begin("engine-bug");
     engine_panic::record(victim.number);
-    world.config.failpoint.set(Some(workflow_id(victim.number)));
+    world.nodes.iter().for_each(SimNode::change_engine);
+    switch_bug(world, Some(&workflow_id(victim.number))).await;
+
+    // Under delays the timer may have fired before the bug began.
     let deadline = trace::now() + SET_ASIDE_TIMEOUT;
     while trace::now() < deadline && !is_any_set_aside(world).await {
         SimRuntime::sleep(LOOK_EVERY).await;
     }
 
-    world.config.failpoint.set(None);
-    world.nodes.iter().for_each(SimNode::change_engine);
+    trace::event(format!(
+        "the victim is set aside: {}",
+        trace::now() < deadline
+    ));
+    switch_bug(world, None).await;
     victim
+}
+
+/// Waits until all replicas are at the same entries, so that none is quarantined for applying one with another engine.
+async fn switch_bug(world: &World, workflow_id: Option<&str>) {
+    replicas_agree::check(&Vec::from_iter(&world.nodes), world.groups()).await;
+    engine_bug::set_everywhere(world, workflow_id);
 }
 
 async fn is_any_set_aside(world: &World) -> bool {
@@ -77,18 +87,11 @@ pub(super) fn discard_at_followers<'a>(
         let _bug = recent::begin("engine-bug");
         engine_panic::record(victim.number);
 
-        // All nodes share the failpoint, so it is set for each batch.
-        let is_fixed = Rc::new(Cell::new(false));
-        let (failpoint, id) = (world.config.failpoint.clone(), workflow_id(victim.number));
-        let has_fix = Rc::clone(&is_fixed);
-        marks::break_at(BEFORE_APPLY, move |machine| {
-            let fails = machine != leader && !has_fix.get();
-            failpoint.set(fails.then(|| id.clone()));
-            has_fix.get()
-        });
-
         let is_leader = |node: &SimNode| node.handle.id() == leader;
         let node = world.nodes.iter().position(is_leader).unwrap_or_default();
+        engine_bug::set_everywhere(world, Some(&workflow_id(victim.number)));
+        world.failpoints[node].set(None);
+
         let fault = |kind| Fault {
             at: trace::now(),
             lasts: Duration::from_millis(draw(1_000..5_000)),
@@ -107,7 +110,7 @@ pub(super) fn discard_at_followers<'a>(
         };
         let (signal, ..) = join3(signalling, hiding, SimRuntime::sleep(BUG_LASTS)).await;
 
-        is_fixed.set(true);
+        engine_bug::set_everywhere(world, None);
         signal.expect("the client lives")
     }
 }

@@ -6,19 +6,26 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use mainstay_api::record::SplitRecord;
 use mainstay_api::record::split_record::Phase;
+use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
 use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
 use tokio::sync::Semaphore;
 
 use super::troubles::Trouble;
+use crate::client::CALL_TIMEOUT;
+use crate::fault::recent;
 use crate::play::wrong_rows;
-use crate::shape::WrongRow;
+use crate::shape::{Shape, WrongRow};
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::split_work::{SplitWork, Turns};
 use crate::world::{World, splits};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Without a fault, the small shards of the scenario are published or have undone an abort within this time.
+const DECIDED_TIMEOUT: Duration = Duration::from_secs(12);
+/// The same until the moved rows are deleted, which begins after 15 seconds.
+const OVER_TIMEOUT: Duration = Duration::from_secs(27);
 /// The turns of work at the request, and at most at each later step.
 const FIRST_TURNS: u64 = 12;
 const TURNS_OF_STEP: u64 = 8;
@@ -34,6 +41,9 @@ pub(super) struct Episode<'a> {
     pub(super) world: &'a World,
     pub(super) turns: Turns,
     source: u32,
+    /// Whether nothing but the troubles can hold the split up: no delays, and no usual work.
+    is_timed: bool,
+    level: u32,
     /// How many splits there were before.
     earlier_splits: usize,
     /// The split as it was last seen. No node tells while all are down.
@@ -44,11 +54,13 @@ pub(super) struct Episode<'a> {
 }
 
 impl<'a> Episode<'a> {
-    pub(super) fn new(world: &'a World, source: u32) -> Self {
+    pub(super) fn new(shape: &Shape, world: &'a World, source: u32) -> Self {
         Self {
             world,
             turns: Turns::new(),
             source,
+            is_timed: shape.sole_focus.is_some() && shape.delays.is_none(),
+            level: shape.level,
             earlier_splits: splits::known_splits(world).len(),
             last_seen: RefCell::default(),
             end: Semaphore::new(0),
@@ -99,15 +111,47 @@ impl<'a> Episode<'a> {
             wrong_rows::split_with(self.world, wrong_row, self.source).await;
         }
 
+        let began = trace::now();
         loop {
-            match self.known_split() {
+            let split = self.known_split();
+            self.check_progress(began, split.as_ref());
+            match split {
                 Some(split) if split.is_over() => return split,
                 Some(_) => {}
                 // It is refused while a replica moves.
-                None => self.ask_for_split().await,
+                None => self.ask_for_split(wrong_row.is_none()).await,
             }
             SimRuntime::sleep(LOOK_EVERY).await;
         }
+    }
+
+    fn check_progress(&self, began: Duration, split: Option<&SplitRecord>) {
+        let is_published = split.is_some_and(SplitRecord::is_published);
+        let timeout = if is_published {
+            OVER_TIMEOUT
+        } else {
+            DECIDED_TIMEOUT
+        };
+        let is_late = trace::now() > began + timeout && self.is_calm_since(trace::now() - timeout);
+
+        ensure(!is_late, Invariant::EverythingCompletes, || {
+            format!("after {timeout:?} without a fault, the split is {split:?}")
+        });
+    }
+
+    /// Whether nothing has held the split up since then.
+    pub(super) fn is_calm_since(&self, time: Duration) -> bool {
+        self.is_timed && !recent::any_since(time, |fault| fault != "boot")
+    }
+
+    /// The leader has stood still in the freeze for longer than its timeout. The other replicas must not have waited for it.
+    pub(super) fn check_freeze_has_ended(&self) {
+        let split = self.known_split();
+        ensure(
+            split.as_ref().is_none_or(|split| !split.is_abortable),
+            Invariant::EverythingCompletes,
+            || format!("a freeze has not timed out: {split:?}"),
+        );
     }
 
     fn known_split(&self) -> Option<SplitRecord> {
@@ -118,16 +162,34 @@ impl<'a> Episode<'a> {
         self.last_seen.borrow().clone()
     }
 
-    /// Now and then another operator asks at the same moment, for any of the first shards.
-    async fn ask_for_split(&self) {
+    /// Now and then a rival asks at the same moment, for any of the first shards.
+    async fn ask_for_split(&self, may_have_rival: bool) {
+        let asked_at = trace::now();
         let mut shards = vec![self.source];
-        if draw(0..4) == 0 {
+        if may_have_rival && draw(0..4) == 0 {
             shards.push(1 + draw(0..self.world.shards.into()) as u32);
         }
 
         let ask = |shard: &u32| splits::split(self.world, *shard);
         let responses = join_all(shards.iter().map(ask)).await;
-        let decided = responses.into_iter().flatten().map(Response::Decided);
+        let decided = Vec::from_iter(responses.into_iter().flatten());
+
+        // Amid faults, the response that told of the split may have been lost.
+        let is_unannounced = decided.is_empty() && self.known_split().is_some();
+        ensure(
+            !is_unannounced || !self.is_calm_since(asked_at.saturating_sub(CALL_TIMEOUT)),
+            Invariant::SlotsHaveOneShard,
+            || "a split was refused, and has begun".into(),
+        );
+
+        // Nothing but an abort ends a freeze that cannot go on. A run may have begun below the level that it has now.
+        let has_aborts = self.level >= features::ABORTABLE_SPLITS;
+        ensure(
+            !has_aborts || decided.iter().all(|split| split.is_abortable),
+            Invariant::SlotsHaveOneShard,
+            || format!("a new split cannot be aborted: {decided:?}"),
+        );
+        let decided = decided.into_iter().map(Response::Decided);
         self.responses.borrow_mut().extend(decided);
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use mainstay_api::admin::GetClusterStatusResponse;
+use mainstay_api::admin::{GetClusterStatusResponse, alarm};
 use mainstay_api::record::SplitRecord;
 use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
@@ -32,6 +32,8 @@ use troubles::{Harm, Trouble};
 
 /// The knob that lets a few long keys be more than a split can track.
 const TRACKED_BYTES: &str = "split: bytes of changed keys";
+/// The knob that shortens the timeout of a freeze to five seconds.
+const FREEZE_TIMEOUT: &str = "split: timeout of the freeze";
 
 /// What a run has, beside the work and what its shape says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,9 +59,13 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     world.await_founding().await;
     membership::await_full_voters(world, 0).await;
 
-    let faults = split_amid_work(shape, world, draw_plot(shape)).await;
+    let plot = draw_plot(shape);
+    let faults = split_amid_work(shape, world, plot).await;
     if shape.wrong_row.is_none() {
         check_rows(world, &booted.ledger);
+    }
+    if shape.wrong_row.is_none() && matches!(plot, Plot::Splits(_)) {
+        check_no_alarm(world).await;
     }
     engine_bug::check_no_other(world);
     Report {
@@ -155,21 +161,31 @@ async fn play_splits(
 ) -> Played {
     let mut trouble_count = 0;
     loop {
-        let troubles = draw_troubles(shape, world);
+        // A split that has timed out gets another try, which nothing disturbs.
+        let is_retry = count == 0;
+        let troubles = if is_retry {
+            Vec::new()
+        } else {
+            draw_troubles(shape, world)
+        };
+        count = count.saturating_sub(1);
         trouble_count += troubles.len();
-        let episode = Episode::new(world, source);
+
+        // The troubles of an earlier split may have ended at this very moment.
+        let began = trace::now() + Duration::from_nanos(1);
+        let episode = Episode::new(shape, world, source);
         let split;
         (work, split) = in_time(shape, episode.play(work, &troubles, shape.wrong_row)).await;
 
-        let is_calm = trouble_count == 0 && shape.delays.is_none() && shape.sole_focus.is_some();
+        let has_timed_out = split.abort.as_ref().is_some_and(|abort| !abort.by_operator);
         ensure(
-            !is_calm || shape.wrong_row.is_some() || split.is_published(),
-            Invariant::SlotsHaveOneShard,
-            || format!("a split was aborted in a calm cluster: {split:?}"),
+            !has_timed_out || !episode.is_calm_since(began),
+            Invariant::EverythingCompletes,
+            || format!("a split has timed out in a calm cluster: {split:?}"),
         );
 
-        count -= 1;
-        if count == 0 {
+        let deserves_retry = has_timed_out && !is_retry && shape.wrong_row.is_none();
+        if count == 0 && !deserves_retry {
             return Played {
                 work,
                 last_split: split,
@@ -194,7 +210,7 @@ async fn play_with_discard(
     let victim = await_task(shape, world, starting).await;
 
     let discarding = engine_bugs::discard_at_followers(world, &victim);
-    let episode = Episode::new(world, source);
+    let episode = Episode::new(shape, world, source);
     let playing = join(episode.play(work, &[], None), discarding);
     let ((work, last_split), is_acknowledged) = in_time(shape, playing).await;
 
@@ -219,10 +235,10 @@ async fn play_with_uncopyable_row(
 ) -> Played {
     let _damage = recent::begin("damage");
     wrong_rows::plant_uncopyable_row(world, source, moving);
-    let episode = Episode::new(world, source);
+    let episode = Episode::new(shape, world, source);
     let (work, last_split) = in_time(shape, episode.play(work, &[], None)).await;
 
-    // The second operator may have had another shard split.
+    // A rival operator may have had another shard split.
     if last_split.source == source && last_split.is_published() {
         let can_abort = shape.level >= features::ABORTABLE_SPLITS;
         let has_alarm = in_time(shape, has_alarm(world, last_split.target)).await;
@@ -262,6 +278,12 @@ fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
             troubles.push(Trouble::outage_of_follower())
         }
         _ => {}
+    }
+
+    let times_out_soon = shape.chosen_knobs.contains_key(FREEZE_TIMEOUT);
+    let has_timely_followers = world.nodes.len() > 2 && shape.delays.is_none();
+    if times_out_soon && has_timely_followers && troubles.is_empty() && draw(0..8) == 0 {
+        return vec![Trouble::long_freeze()];
     }
 
     let count = troubles::pick(&[0, 1, 1, 2, 2, 3, 4]);
@@ -312,6 +334,16 @@ async fn check_replicas(shape: &Shape, world: &World, last_split: &SplitRecord) 
     membership::await_full_voters(world, 0).await;
     let nodes = Vec::from_iter(world.nodes.iter().filter(|node| node.is_up()));
     replicas_agree::check(&nodes, world.groups()).await;
+}
+
+/// An alarm of divergence makes an operator look for lost data, so a sound split raises none.
+async fn check_no_alarm(world: &World) {
+    let status = membership::status(world).await.unwrap_or_default();
+    let mut alarms = status.nodes.iter().flat_map(|node| &node.alarms);
+    let alarm = alarms.find(|alarm| alarm.kind() == alarm::Kind::Divergence);
+    ensure(alarm.is_none(), Invariant::SplitsKeepRows, || {
+        format!("no replica was wrong, and there is {alarm:?}")
+    });
 }
 
 /// A shard that has no slots cannot be split, and has no split to abort.

@@ -49,6 +49,8 @@ pub(super) enum Harm {
     /// What the node sends from this very moment on is held back for so long. So what it proposes next arrives after the
     /// entries of the next leader.
     LateProposal(Duration),
+    /// The stall outlasts the timeout of the freeze, which must have passed after so long.
+    LongFreeze(Duration),
 }
 
 /// The moment of a trouble.
@@ -153,6 +155,19 @@ impl Trouble {
         }
     }
 
+    /// The leader's task stands still during the freeze, for longer than the short timeout of its knob.
+    pub(super) fn long_freeze() -> Self {
+        let stall = Duration::from_secs(8);
+        Self {
+            trigger: Trigger::Mark(splits::FROZEN),
+            passes: 0,
+            stall,
+            delay: Duration::ZERO,
+            victim_offset: 0,
+            harm: Harm::LongFreeze(stall),
+        }
+    }
+
     /// An abort that races with a leader which has not heard of it: with its freeze, its commit or its hand-over.
     fn abort_behind_leader() -> Self {
         Self {
@@ -163,7 +178,7 @@ impl Trouble {
                 splits::AFTER_COMMIT,
             ])),
             passes: 0,
-            stall: draw_time(4_096),
+            stall: pick(&[Duration::ZERO, draw_time(32), draw_time(4_096)]),
             delay: Duration::ZERO,
             victim_offset: 0,
             harm: Harm::Abort,
@@ -345,6 +360,10 @@ impl Harm {
                 world.restart(node).await;
             }
             Self::Abort => episode.abort().await,
+            Self::LongFreeze(timeout) => {
+                SimRuntime::sleep(timeout).await;
+                episode.check_freeze_has_ended();
+            }
             Self::LateProposal(lasts) => {
                 let _impairment = world.timeline.begin(Scope::Node(node));
                 SimRuntime::sleep(lasts).await;
