@@ -95,13 +95,8 @@ async fn restart_without_minority(voters: u64) {
             cluster.begin_start(*node).await;
         }
 
-        let restarted_at = trace::now();
         cluster.start(majority).await;
-        cluster.commit(majority).await;
-        let took = trace::now() - restarted_at;
-        cluster.ensure(took < ELECTED_WITHIN, || {
-            format!("a restarted majority needed {took:?} for its first commit")
-        });
+        check_elected_in_time(&cluster, majority).await;
 
         black_hole.heal();
         cluster.start(minority).await;
@@ -110,6 +105,17 @@ async fn restart_without_minority(voters: u64) {
             .await;
     };
     cluster.judge(scenario).await;
+}
+
+/// These nodes have just been started, and have all that was committed.
+async fn check_elected_in_time(cluster: &BareCluster, majority: &[u64]) {
+    let started_at = trace::now();
+    cluster.commit(majority).await;
+
+    let took = trace::now() - started_at;
+    cluster.ensure(took < ELECTED_WITHIN, || {
+        format!("a restarted majority needed {took:?} for its first commit")
+    });
 }
 
 pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {

@@ -15,6 +15,7 @@ use mainstay_sim_runtime::{draw, trace};
 use crate::ledger::Ledger;
 use crate::play::Report;
 use crate::shape::Shape;
+use crate::violation::{Invariant, ensure};
 use crate::world::World;
 use crate::world::bare_group::Doubt;
 
@@ -32,8 +33,12 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 /// Quarantines a replica of a bare group for the wrong row that it has.
 fn convict(node: u64, group: &BareGroup, doubt: &Doubt) {
     trace::event(format!("node {node} is quarantined"));
-    group.quarantine("it has a row that no entry wrote");
+    let will_be_rebuilt = group.quarantine("it has a row that no entry wrote");
     doubt.convict();
+
+    ensure(will_be_rebuilt, Invariant::QuarantineHolds, || {
+        format!("node {node} would stop, though its group has other members")
+    });
 }
 
 pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}

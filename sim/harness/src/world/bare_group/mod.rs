@@ -20,6 +20,7 @@ use futures_util::future::{Either, select};
 use mainstay_base::sync::lock;
 use mainstay_consensus::{Config, LogLimits, Peers, offline};
 use mainstay_runtime::AsyncRuntime;
+use mainstay_sim_node::USUAL_DISK;
 use mainstay_sim_node::bare_replica::BareGroup;
 use mainstay_sim_runtime::{
     Attach, Crash, Disk, FATAL, Handle, NodeId, SimRuntime, draw, fatals, set_disk_delay, trace,
@@ -38,6 +39,7 @@ const PORT: u16 = 7234;
 
 /// Without faults, whatever a scenario waits for happens within this time.
 const PATIENCE: Duration = Duration::from_secs(40);
+const SLOW_DISK: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(150);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// A call into a process is given up after this time, since the process may be paused.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -150,6 +152,7 @@ impl BareCluster {
             let slowest = Duration::from_millis(draw(3..30));
             set_disk_delay(machine.id(), Duration::from_millis(1)..slowest);
         }
+        process::watch_installs(machine.id(), Arc::clone(&host));
         self.hosts.insert(id, (machine.id(), host));
     }
 
@@ -276,6 +279,14 @@ impl BareCluster {
         Handle::current().resume(self.machine(node));
     }
 
+    /// Makes the disk of a node slow for a drawn number of milliseconds.
+    pub async fn slow_down_disk(&self, node: u64, millis: Range<u64>) {
+        trace::event(format!("node {node} has a slow disk"));
+        set_disk_delay(self.machine(node), SLOW_DISK);
+        sleep_millis(millis).await;
+        set_disk_delay(self.machine(node), USUAL_DISK);
+    }
+
     /// Whether a node has ever stopped itself.
     pub fn has_stopped(&self, node: u64) -> bool {
         fatals()
@@ -332,14 +343,34 @@ impl BareCluster {
         let propose = async |leader| {
             let record = Arc::clone(&self.record);
             let proposing = |group| async move { process::propose(&group, &record).await };
-            self.call(leader, proposing).await?
+            let index = self.call(leader, proposing).await??;
+
+            self.check_is_durable(leader, index);
+            Some(index)
         };
 
         self.insist("a command is acknowledged", nodes, propose)
             .await
     }
 
-    /// The same, and waits until all of these nodes have applied it.
+    /// An entry that was acknowledged just now is on the disks of a majority. Nodes that are down may have it.
+    fn check_is_durable(&self, leader: u64, index: u64) {
+        let Some(voters) = self.group(leader).map(|group| group.members().target) else {
+            return;
+        };
+        let may_have_it = |node: &&u64| {
+            let is_purged = stored_log(self.disk(**node)).purged >= Some(index);
+            let group = self.group(**node);
+            is_purged || group.is_none_or(|group| group.is_in_durable_log(index))
+        };
+
+        let holders = Vec::from_iter(voters.iter().filter(may_have_it));
+        self.ensure(2 * holders.len() > voters.len(), || {
+            format!("entry {index} was acknowledged, and is durable only on {holders:?}")
+        });
+    }
+
+    /// Has a command acknowledged, and waits until all of these nodes have applied it.
     pub async fn commit_everywhere(&self, nodes: &[u64]) -> u64 {
         let index = self.commit(nodes).await;
 
@@ -413,7 +444,7 @@ impl BareCluster {
         let is_sound = |node: &u64| {
             let is_in_use = self
                 .group(*node)
-                .is_some_and(|group| group.quarantined().is_none());
+                .is_some_and(|group| group.installs().is_some());
             is_in_use && !self.doubt(*node).is_wrong()
         };
 

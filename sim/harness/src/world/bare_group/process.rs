@@ -13,12 +13,12 @@ use mainstay_base::sync::lock;
 use mainstay_consensus::{Config, Leadership, Peers, offline};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::bare_replica::{self, BareGroup};
-use mainstay_sim_runtime::{Disk, Listener, SimRuntime, close_sockets, draw, trace};
+use mainstay_sim_runtime::{Disk, Listener, NodeId, SimRuntime, close_sockets, draw, marks, trace};
 
 use super::doubt::Doubt;
 use super::machine::{ChainMachine, Rows};
 use super::record::Record;
-use super::{GROUP, PORT, sleep_millis};
+use super::{GROUP, PORT, sleep_millis, stored_log};
 
 const INSPECT_EVERY: Duration = Duration::from_millis(50);
 /// A change of leadership may be seen so often before its announcement arrives.
@@ -130,6 +130,31 @@ async fn keep_inspecting(host: &Host, group: &BareGroup, announced: &Mutex<Leade
 
         SimRuntime::sleep(INSPECT_EVERY).await;
     }
+}
+
+/// Inspects a node's replica in the middle of each install, which is too short for the regular inspections.
+pub fn watch_installs(machine: NodeId, host: Arc<Host>) {
+    marks::break_at("snapshot: install about to finish", move |installing| {
+        let group = lock(&host.process).group.clone();
+        let Some(group) = group.filter(|_| installing == machine) else {
+            return false;
+        };
+
+        if group.installs().is_some() {
+            let breach = format!("node {} serves rows while they are replaced", host.id);
+            host.record.note_breach(breach);
+        }
+
+        // The new rows are durable now. A replica whose rows are ahead of its log does not start after a power loss.
+        let applied = Rows(host.disk.stored_state()).applied();
+        let is_in_log = applied.is_some_and(|index| group.is_in_durable_log(index));
+        if !is_in_log && stored_log(&host.disk).purged < applied {
+            let breach = format!("node {} has installed rows ahead of its log", host.id);
+            host.record.note_breach(breach);
+        }
+
+        false
+    });
 }
 
 /// A process that follows another at once finds its socket not closed yet.

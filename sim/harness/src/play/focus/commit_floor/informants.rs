@@ -26,6 +26,8 @@ pub enum Informant {
     Late,
     /// The same, after a deposed leader has called the copy.
     LateAfterDeposedLeader,
+    /// The same, after the laggards have answered the copy that nothing more is committed.
+    LateAfterLaggards,
     /// A laggard that passes the question on, since the copy does not know the address of any witness.
     Intermediary,
     /// The same, and that laggard calls as a candidate before the copy can reach it.
@@ -45,6 +47,7 @@ impl Informant {
             Self::Distant,
             Self::Late,
             Self::LateAfterDeposedLeader,
+            Self::LateAfterLaggards,
             Self::Intermediary,
             Self::Candidate,
             Self::Bystander,
@@ -57,8 +60,10 @@ impl Informant {
         match self {
             // Only a copy with a later vote does not follow the deposed leader.
             Self::LateAfterDeposedLeader => CopyAge::AfterCut,
-            // A voter could stand for election itself, just as its link comes up.
-            Self::Candidate => CopyAge::Learner,
+            // A voter could stand for election itself, before any witness can be asked.
+            Self::Candidate | Self::LateAfterLaggards => CopyAge::Learner,
+            // An offer to quiesce may come while the copy waits for these.
+            Self::Starting | Self::Paused if one_in(3) => CopyAge::AtRest,
             _ => pick(&[
                 CopyAge::Empty,
                 CopyAge::Learner,
@@ -94,9 +99,9 @@ impl Comeback<'_> {
             Informant::Starting => self.with_starting_witness().await,
             Informant::Paused => self.with_paused_witness().await,
             Informant::Distant => self.with_distant_witness().await,
-            Informant::Late | Informant::LateAfterDeposedLeader => {
-                self.with_late_witness(informant).await
-            }
+            Informant::Late => self.with_late_witness().await,
+            Informant::LateAfterDeposedLeader => self.with_deposed_leader_first().await,
+            Informant::LateAfterLaggards => self.with_laggards_first().await,
             Informant::Intermediary | Informant::Candidate => {
                 self.with_intermediary(informant).await
             }
@@ -213,36 +218,64 @@ impl Comeback<'_> {
         no_detour.heal();
     }
 
-    async fn with_late_witness(&mut self, informant: Informant) {
-        let (cluster, roles, witness) = (self.cluster, self.roles, self.witness());
-        cluster.kill(&[witness]);
+    async fn with_late_witness(&mut self) {
+        self.cluster.kill(&[self.witness()]);
         self.start_copy().await;
 
-        // The calls of a deposed leader must not end the questions. No leader comes of this meeting, since the copy's
-        // log is ahead of the laggards' and it is muted.
-        if informant == Informant::LateAfterDeposedLeader {
-            let mut muted_copy = cluster.mute(&[roles.copy]);
-            self.cut.heal();
-            sleep_millis(1_000..3_000).await;
+        // By then the copy knows that all its links are down, so its rounds end at once.
+        sleep_millis(2_500..4_000).await;
+        self.bring_back_witness().await;
+        self.release_laggards().await;
+    }
 
-            self.cut = cluster.isolate(&roles.laggards);
-            muted_copy.heal();
-        }
-        sleep_millis(0..3_000).await;
+    /// No leader comes of this first meeting, since the copy is muted and its log is ahead of the laggards'.
+    async fn with_deposed_leader_first(&mut self) {
+        self.meet_without_witness(&[self.roles.copy]).await;
+    }
+
+    /// No leader comes of this first meeting, since the laggards are muted and the copy is a learner.
+    async fn with_laggards_first(&mut self) {
+        self.meet_without_witness(&self.roles.laggards).await;
+    }
+
+    async fn meet_without_witness(&mut self, muted_nodes: &[u64]) {
+        let cluster = self.cluster;
+        cluster.kill(&[self.witness()]);
+        let mut muted = cluster.mute(muted_nodes);
+        self.cut.heal();
+        self.start_copy().await;
+        sleep_millis(1_000..3_000).await;
+
+        self.cut = cluster.isolate(&self.roles.laggards);
+        muted.heal();
+        self.bring_back_witness().await;
 
         // A round of questions that began before the witness was back need not reach it, so such a round ends first.
-        cluster.start(&[witness]).await;
-        self.await_link(roles.copy, witness).await;
         sleep_millis(5_500..6_500).await;
+        self.release_laggards().await;
+    }
 
-        // If the laggards do not call, only the copy's own candidacies make it ask.
-        let mut muted_laggards = NetworkFault::default();
+    async fn bring_back_witness(&self) {
+        self.cluster.start(&[self.witness()]).await;
+        self.await_link(self.roles.copy, self.witness()).await;
+    }
+
+    /// Lets the laggards meet a copy that has not asked the witness yet, or only by its own candidacies.
+    async fn release_laggards(&mut self) {
+        let (cluster, roles) = (self.cluster, self.roles);
+
+        // A deposed leader stays in office for as long as it does not hear from a witness.
+        let mut no_detour = cluster.cut(&roles.witnesses, &roles.laggards);
+        let mut muted = NetworkFault::default();
         if roles.age != CopyAge::Learner && one_in(2) {
-            muted_laggards = cluster.mute(&roles.laggards);
+            muted = cluster.mute(&roles.laggards);
         }
+
         self.cut.heal();
         self.tempt().await;
-        muted_laggards.heal();
+
+        muted.heal();
+        no_detour.heal();
     }
 
     async fn with_intermediary(&mut self, informant: Informant) {

@@ -45,6 +45,8 @@ pub enum CopyAge {
     Learner,
     /// Before the laggards were cut off.
     BeforeCut,
+    /// The same, with flushed rows and under a laggard that leads and stays idle. The copy accepts its offers to quiesce.
+    AtRest,
     /// After that, so that its log is ahead of theirs.
     AfterCut,
 }
@@ -104,7 +106,7 @@ pub async fn forget_commits(
     cluster.start(&roles.voters()).await;
 
     // A laggard that led goes on appending, so its log may be the longest.
-    if one_in(3) {
+    if roles.age != CopyAge::AtRest && one_in(3) {
         cluster.set_writing(true);
         sleep_millis(0..1_500).await;
         cluster.set_writing(false);
@@ -139,7 +141,12 @@ async fn work_together(cluster: &BareCluster, roles: &Roles, image: &mut DiskIma
     }
 
     // A laggard that leads when it is cut off needs no election to commit with the copy.
-    let first_leader = pick(if one_in(2) { &roles.laggards } else { &voters });
+    let is_led_by_laggard = roles.age == CopyAge::AtRest || one_in(2);
+    let first_leader = pick(if is_led_by_laggard {
+        &roles.laggards
+    } else {
+        &voters
+    });
     cluster.make_leader(first_leader, &voters).await;
     for _ in 0..draw(1..4) {
         cluster.commit_everywhere(&voters).await;
@@ -149,7 +156,11 @@ async fn work_together(cluster: &BareCluster, roles: &Roles, image: &mut DiskIma
     if one_in(2) {
         sleep_millis(0..3_000).await;
     }
-    if roles.age == CopyAge::BeforeCut {
+    if roles.age == CopyAge::AtRest {
+        let flushed = cluster.rows(roles.copy).0.flush();
+        flushed.expect("the rows are writable");
+    }
+    if matches!(roles.age, CopyAge::BeforeCut | CopyAge::AtRest) {
         *image = cluster.disk(roles.copy).image();
     }
 }

@@ -34,7 +34,9 @@ async fn has_grown(cluster: &BareCluster, nodes: &[u64]) {
     }
     cluster.commit_everywhere(nodes).await;
     cluster.change_voters(nodes).await;
-    cluster.commit_everywhere(nodes).await;
+    for _ in 0..draw(1..30) {
+        cluster.commit_everywhere(nodes).await;
+    }
 
     cluster.kill(&[founder]);
     cluster.disk(founder).restore(&image);
@@ -48,7 +50,7 @@ async fn has_grown(cluster: &BareCluster, nodes: &[u64]) {
     cluster.set_writing(false);
     muted.heal();
 
-    if one_in(2) && freeze_leader_at_conflict().await {
+    if !one_in(3) && freeze_leader_at_conflict().await {
         lose_leader_after_first_call(cluster, others).await;
     }
     cluster
@@ -65,7 +67,8 @@ async fn lose_leader_after_first_call(cluster: &BareCluster, others: &[u64]) {
     cluster.start(others).await;
 }
 
-/// Another node remembers a commit that it cannot send. That must not keep the only member from leading for ever.
+/// After a plain restart the only member leads at once. For an old copy, another node remembers a commit that it cannot
+/// send. That must not keep the only member from leading for ever.
 async fn stays_alone(cluster: &BareCluster, nodes: &[u64]) {
     let (founder, bystander) = (nodes[0], nodes[1]);
     cluster.start(&[founder]).await;
@@ -80,10 +83,12 @@ async fn stays_alone(cluster: &BareCluster, nodes: &[u64]) {
     sleep_millis(1_000..2_000).await;
 
     cluster.kill(&[founder]);
-    if !one_in(3) {
-        cluster.disk(founder).restore(&image);
-        cluster.record.allow_fork();
-    }
+    cluster.start(&[founder]).await;
+    super::check_elected_in_time(cluster, &[founder]).await;
+
+    cluster.kill(&[founder]);
+    cluster.disk(founder).restore(&image);
+    cluster.record.allow_fork();
     cluster.start(&[founder]).await;
     cluster.check_nothing_is_lost(&[founder], &kept).await;
 }

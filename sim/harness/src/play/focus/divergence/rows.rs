@@ -11,7 +11,9 @@ use mainstay_sim_node::bare_replica::BareGroup;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::violation::Invariant;
-use crate::world::bare_group::{BareCluster, Damage, draw_config, one_in, pick, shuffled_nodes};
+use crate::world::bare_group::{
+    BareCluster, Damage, draw_config, one_in, pick, shuffled_nodes, sleep_millis,
+};
 
 /// Long enough to ask every replica twice, though two of them are black holes.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(8);
@@ -83,9 +85,13 @@ async fn compare_wrong_rows(cluster: &BareCluster, voters: &[u64]) {
         cluster.rows(*node).plant_wrong_row(*mistake);
     }
 
-    // Commands right behind the checkpoint must not be part of any digest.
+    // Replicas apply the commands around the checkpoint in different batches, which must not show in their digests.
     let commands = (0..pick(&[0, 1, 8])).map(|_| cluster.commit(&present));
-    let (found, _) = join(compare(cluster, &present), join_all(commands)).await;
+    let comparing = async {
+        sleep_millis(0..3).await;
+        compare(cluster, &present).await
+    };
+    let (found, _) = join(comparing, join_all(commands)).await;
 
     let expected = Comparison {
         index: found.index,

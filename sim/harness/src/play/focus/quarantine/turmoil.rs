@@ -131,7 +131,7 @@ impl Round<'_> {
         let leader = self.cluster.leader_among(self.nodes).filter(|_| one_in(3));
         let node = leader.unwrap_or_else(|| pick(self.nodes));
 
-        match draw(0..16) {
+        match draw(0..18) {
             0..5 => self.quarantine(node),
             5 => self.damage(node),
             6 => self.delete_rows(node).await,
@@ -140,6 +140,7 @@ impl Round<'_> {
             10 | 11 => self.leave_behind(node).await,
             12 => self.purge().await,
             13 => self.cluster.pause(node, 100..2_500).await,
+            14 | 15 => self.cluster.slow_down_disk(node, 1_000..4_000).await,
             _ => self.hand_over(node).await,
         }
     }
@@ -181,6 +182,9 @@ impl Round<'_> {
         trace::event(format!("node {node} becomes dormant"));
         let deleting = |group: BareGroup| async move { group.make_dormant().await };
         let _stopped = self.cluster.call(node, deleting).await;
+        if one_in(3) {
+            self.crash(node).await;
+        }
         sleep_millis(0..2_000).await;
 
         self.end_dormancy(node);
@@ -221,6 +225,12 @@ impl Round<'_> {
         sleep_millis(300..5_000).await;
         if one_in(2) {
             self.purge().await;
+        }
+
+        // The rows that it asks for then arrive before its log has caught up.
+        if one_in(3) {
+            self.quarantine(node);
+            sleep_millis(0..2_000).await;
         }
         cut.heal();
     }

@@ -137,6 +137,9 @@ impl Trio<'_> {
     /// The quarantined leader cannot hand over, since the sound replica is away. The follower must wait for that one.
     async fn follower_needs_snapshot_of_quarantined_leader(&self) {
         let mut cut = self.leave_follower_behind().await;
+        if one_in(2) {
+            self.quarantine(self.follower);
+        }
         self.cluster.kill(&[self.third]);
         self.quarantine(self.leader);
 
