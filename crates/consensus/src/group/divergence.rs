@@ -50,17 +50,15 @@ impl<R: Runtime> Divergence<R> {
         Self(Mutex::default())
     }
 
-    /// As a follower: refuses a leader that has named an entry which does not fit those that are committed here.
+    /// As a follower: refuses a leader that has named an entry which does not fit the last one `committed` here.
     pub fn check(
         &self,
         log: &GroupLog,
+        committed: Option<LogId>,
         leader: LeaderId,
         mut named: impl Iterator<Item = LogId>,
     ) -> Result<(), String> {
-        let (vote, committed) = {
-            let tail = log.tail();
-            (tail.vote(), tail.committed())
-        };
+        let vote = log.tail().vote();
         // A deposed leader may have anything. openraft refuses it.
         let is_current = vote.is_some_and(|vote| leader >= vote.leader_id);
         let Some(committed) = committed.filter(|_| is_current) else {

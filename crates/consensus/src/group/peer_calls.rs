@@ -414,18 +414,11 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
-
         let entries = append.entries.iter().map(|entry| entry.log_id);
-        let named = append.prev.into_iter().chain(append.commit).chain(entries);
-        self.check_leader(append.vote, named.clone())?;
-
-        // Until openraft has this leader's vote, it may still commit entries of the earlier leader. It would then take
-        // this append to match them without comparing, so the check is repeated once the commit position stands still.
-        if self.current_vote().leader_id < append.vote.leader_id {
-            self.take_up_vote(append.vote).await?;
-            self.check_leader(append.vote, named)?;
-        }
-
+        self.check_leader(
+            append.vote,
+            append.prev.into_iter().chain(append.commit).chain(entries),
+        )?;
         self.floor.raise(append.commit);
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.current_vote().leader_id {
@@ -485,22 +478,6 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         let answer = answer.await.map_err(said)?;
         self.appended(answer, vote, last)
-    }
-
-    /// Has openraft follow a leader, by an append that names no entry. It refuses earlier leaders when this returns.
-    async fn take_up_vote(&self, vote: Vote) -> Result<(), String> {
-        // The leader counts as heard while its vote is on the way to the disk.
-        self.timer.hear();
-
-        let announcement = AppendEntriesRequest {
-            vote,
-            prev_log_id: None,
-            entries: Vec::new(),
-            leader_commit: None,
-        };
-        self.raft.append_entries(announcement).await.map_err(said)?;
-
-        Ok(())
     }
 
     fn appended(
@@ -609,7 +586,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
         // Its commits are not those of this replica's side.
         self.divergence
-            .check(&self.log, vote.leader_id, named)
+            .check(&self.log, self.known_commit(), vote.leader_id, named)
             .inspect_err(|_| self.floor.forget())?;
         if !has_later_vote {
             self.floor.stop_asking();
@@ -633,8 +610,14 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
             self.floor.pass_on(&peers, self.group, from, question).await;
         }
-        let committed = self.log.tail().committed();
-        Ok(self.floor.answer(committed))
+        Ok(self.floor.answer(self.known_commit()))
+    }
+
+    /// The last entry that this replica knows to be committed. The log's commit position is written lazily, so after a
+    /// restart the rows may be ahead of it. openraft then takes all that they contain for committed.
+    fn known_commit(&self) -> Option<LogId> {
+        let in_openraft = self.raft.metrics().borrow_watched().local_committed;
+        self.log.tail().committed().max(in_openraft)
     }
 
     /// Whether the log here has all that other replicas have said to be committed.
