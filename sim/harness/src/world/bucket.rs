@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use mainstay_backup::archive::{ListEntry, MARK, Store, StoreError};
 use mainstay_base::sync::lock;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, draw_span, trace};
+use mainstay_sim_runtime::{NodeId, SimRuntime, draw, draw_span, marks, trace};
 
 use crate::mutants::Mutant;
 
@@ -39,8 +39,21 @@ pub struct Bucket {
     found_open: Mutex<Vec<Duration>>,
     /// The longest time that the answer to such a request is on its way.
     answer_delay_max: Mutex<Duration>,
+    /// What the primary's machines see of it, and the machine of the standby, which always sees all. None: it is always mounted.
+    mount: Mutex<Option<(Mount, NodeId)>>,
     /// With [`Mutant::CompleteBeforeObjects`]: sizes of parts of copies that are taken to be there, and are not.
     phantom_sizes: Option<Mutex<BTreeMap<String, u64>>>,
+}
+
+/// The state of a network share. In the place of one that is not mounted there is an empty directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mount {
+    /// It goes away just before the next request for the object `closed`.
+    AboutToGo,
+    Gone,
+    /// It is back just after the next such request.
+    AboutToReturn,
+    Mounted,
 }
 
 /// What becomes of a call.
@@ -119,6 +132,45 @@ impl Bucket {
         let found_open = lock(&self.found_open);
         let count = found_open.partition_point(|at| *at <= until);
         found_open[..count].last().copied()
+    }
+
+    /// From now on all machines but the caller's see it as a network share in this state.
+    pub fn set_mount(&self, mount: Mount) {
+        *lock(&self.mount) = Some((mount, marks::machine()));
+    }
+
+    /// How the caller's machine sees it.
+    fn mount(&self) -> Mount {
+        let of_others = lock(&self.mount).filter(|(_, exempt)| *exempt != marks::machine());
+        of_others.map_or(Mount::Mounted, |(mount, _)| mount)
+    }
+
+    fn is_mounted(&self) -> bool {
+        matches!(self.mount(), Mount::Mounted | Mount::AboutToGo)
+    }
+
+    fn change_mount(&self, from: Mount, to: Mount) {
+        if self.mount() == from
+            && let Some((mount, _)) = &mut *lock(&self.mount)
+        {
+            *mount = to;
+        }
+    }
+
+    /// Answers the request by which a primary looks for a promotion.
+    async fn read_closed(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.change_mount(Mount::AboutToGo, Mount::Gone);
+        let content = self.look(|objects| objects.get(name).cloned()).await?;
+        if content.is_none() && self.is_mounted() {
+            lock(&self.found_open).push(trace::now());
+        }
+        self.change_mount(Mount::AboutToReturn, Mount::Mounted);
+
+        let delay_max = *lock(&self.answer_delay_max);
+        if content.is_none() && !delay_max.is_zero() {
+            SimRuntime::sleep(draw_span(&(Duration::ZERO..delay_max))).await;
+        }
+        Ok(content)
     }
 
     /// The names of the parts of the log, in order.
@@ -203,6 +255,7 @@ impl Bucket {
     ) -> Result<T, StoreError> {
         match self.outcome().await {
             Outcome::Fails | Outcome::AnswerIsLost => Err(away()),
+            Outcome::Works | Outcome::Lies if !self.is_mounted() => Ok(at(&BTreeMap::new())),
             Outcome::Works | Outcome::Lies => Ok(at(&self.objects())),
         }
     }
@@ -223,6 +276,10 @@ impl Store for Bucket {
         content: Bytes,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
+            if !self.is_mounted() {
+                return Err(away());
+            }
+
             // A late write matters only if it arrives just before another writer's.
             let earlier = lock(&self.in_flight).insert(name.into(), content.clone());
             if let Some(earlier) = earlier.filter(|earlier| *earlier != content && draw(0..4) != 0)
@@ -250,18 +307,10 @@ impl Store for Bucket {
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
-        Box::pin(async move {
-            let content = self.look(|objects| objects.get(name).cloned()).await?;
-
-            if content.is_none() && name.ends_with("/closed") {
-                lock(&self.found_open).push(trace::now());
-                let delay_max = *lock(&self.answer_delay_max);
-                if !delay_max.is_zero() {
-                    SimRuntime::sleep(draw_span(&(Duration::ZERO..delay_max))).await;
-                }
-            }
-            Ok(content)
-        })
+        if name.ends_with("/closed") {
+            return Box::pin(self.read_closed(name));
+        }
+        Box::pin(self.look(|objects| objects.get(name).cloned()))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {

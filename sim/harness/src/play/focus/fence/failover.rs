@@ -18,9 +18,14 @@ use crate::world::standby::Site;
 
 /// A calm primary looks at the bucket every two seconds. This also covers two slow answers.
 const NOTICES_WITHIN: Duration = Duration::from_millis(4_500);
+/// Longer than the story takes.
+const RARE_RESTORE_POINTS_S: u64 = 120;
 
 pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
-    let archive = primary.start_backup(0).await;
+    // An upload would find the closing part too, and so hide a primary that does not look for it.
+    let has_loss = draw(0..4) == 0;
+    let every_s = if has_loss { 2 } else { RARE_RESTORE_POINTS_S };
+    let archive = primary.start_backup_every(every_s, 0).await;
     let site = primary.follow(archive).await;
 
     match draw(0..4) {
@@ -30,7 +35,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         _ => {}
     }
     let mut loss = Loss::None;
-    if draw(0..4) == 0 {
+    if has_loss {
         loss = losses::cause(primary).await;
     }
 

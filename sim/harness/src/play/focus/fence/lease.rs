@@ -12,6 +12,7 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use super::losses::{self, Loss};
 use super::primary::{Primary, sleep_millis};
 use crate::violation::{Invariant, ensure};
+use crate::world::bucket::Mount;
 use crate::world::fence::contract::Promise;
 use crate::world::fence::straggler::Straggler;
 use crate::world::standby::Site;
@@ -28,19 +29,26 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     let mut loss = Loss::None;
     if straggler.is_none() {
         primary.await_work("with a lease").await;
-        match draw(0..5) {
-            0 => check_cannot_be_changed(primary).await,
-            1 => check_one_node_suffices(primary, lease).await,
-            2 => check_resumes_with_bucket(primary, lease).await,
-            3 => check_ends_with_backup(primary, lease_s).await,
+        check_cannot_be_changed(primary).await;
+        match draw(0..4) {
+            _ if primary.is_calm && primary.world.nodes.len() > 1 && draw(0..3) != 0 => {
+                check_one_node_suffices(primary, lease).await
+            }
+            0 => check_resumes_with_bucket(primary, lease).await,
+            1 | 2 => check_ends_with_backup(primary, lease_s).await,
             _ => loss = losses::cause(primary).await,
         }
     }
 
     // The primary may renew its lease until just before the archive is closed, and may learn of that or not.
+    let is_unmounted = primary.is_calm && draw(0..2) == 0;
     let cut_off = async {
         sleep_millis(draw(0..2_000)).await;
-        primary.cut_off_all();
+        if is_unmounted {
+            primary.bucket.set_mount(Mount::AboutToGo);
+        } else {
+            primary.cut_off_all();
+        }
     };
     let promote = async {
         sleep_millis(draw(0..2_000)).await;
@@ -62,14 +70,20 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         primary.restart_all().await;
         sleep_millis(9_000).await;
     }
+
+    // The empty directory's answer must not pass for that of the share that is back.
+    if is_unmounted {
+        primary.bucket.set_mount(Mount::AboutToReturn);
+    }
     sleep_millis(1_500).await;
+    primary.bucket.set_mount(Mount::Mounted);
     (site, promotion)
 }
 
 /// Gives the primary a lease and a standby. The lease comes with a new backup, is added to a running one, or replaces a longer one.
 async fn begin<'a>(primary: &Primary<'a>, lease_s: u64) -> (Site, Option<Straggler<'a>>) {
     let straggle = async || {
-        let is_drawn = primary.is_calm && draw(0..3) != 0;
+        let is_drawn = primary.is_calm && draw(0..5) < 3;
         if is_drawn {
             Straggler::begin(primary.world).await
         } else {

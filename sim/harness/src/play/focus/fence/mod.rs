@@ -35,9 +35,9 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 
     let story = async {
         primary.await_work("at its start").await;
-        let (site, promotion) = match draw(0..5) {
+        let (site, promotion) = match draw(0..7) {
             0 | 1 => switchover::play(&primary).await,
-            2 => failover::play(&primary).await,
+            2 | 3 => failover::play(&primary).await,
             _ => lease::play(&primary).await,
         };
         trace::event(format!("promoted: {promotion:?}"));

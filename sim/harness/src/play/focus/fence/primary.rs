@@ -1,8 +1,10 @@
 //! The primary of a run: what its operator does with it, and the checks that all stories share.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use mainstay_api::admin::{GetClusterStatusRequest, PutArchiveRequest, ReleaseClusterRequest};
 use mainstay_api::record::{ArchiveRecord, FenceRecord, fence_record::Phase};
 use mainstay_backup::archive::Archive;
@@ -14,7 +16,7 @@ use mainstay_storage::StateStore;
 use tonic::Status;
 
 use super::overtaken;
-use super::traffic::{RUN_TIMEOUT_MAX, Traffic};
+use super::traffic::{self, RUN_TIMEOUT_MAX, Traffic};
 use crate::client::{CALL_TIMEOUT, Client, insist};
 use crate::conventions::key;
 use crate::scenario::standby;
@@ -97,9 +99,14 @@ impl<'a> Primary<'a> {
 
     /// Starts continuous backup, and returns when the archive has a restore point of it.
     pub(super) async fn start_backup(&self, lease_s: u64) -> Archive {
+        self.start_backup_every(draw(1..3), lease_s).await
+    }
+
+    /// The same with so many seconds between restore points.
+    pub(super) async fn start_backup_every(&self, every_s: u64, lease_s: u64) -> Archive {
         let record = ArchiveRecord {
             address: ADDRESS.into(),
-            every_s: 1 + draw(0..2),
+            every_s,
             lease_s,
             ..ArchiveRecord::default()
         };
@@ -116,7 +123,8 @@ impl<'a> Primary<'a> {
         while earlier_parts > 0 && self.bucket.log_names().len() < earlier_parts + 2 {
             SimRuntime::sleep(LOOK_EVERY).await;
         }
-        self.await_archived_lease(lease_s).await
+        let archived = self.await_archived_lease(lease_s);
+        self.in_time("the start of the backup", archived).await
     }
 
     /// Returns when the archive's last part names this lease, or none for 0. From then on a promotion relies on it.
@@ -234,6 +242,21 @@ impl<'a> Primary<'a> {
 
         self.traffic.set_paused(false);
         self.await_work(when).await;
+
+        let job = operate(self.world, "a batch job", traffic::run_batch_job);
+        self.in_time(&format!("a batch job {when}"), job).await;
+    }
+
+    /// Waits for a step that has no reason to take long.
+    pub(super) async fn in_time<T>(&self, what: &str, step: impl Future<Output = T>) -> T {
+        let patience = pin!(SimRuntime::sleep(2 * self.resumes_within()));
+        match select(pin!(step), patience).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => violated(
+                Invariant::EverythingCompletes,
+                format!("{what} does not end"),
+            ),
+        }
     }
 
     /// Promotes a standby whose process may be killed on the way. Nothing may stand in its way.

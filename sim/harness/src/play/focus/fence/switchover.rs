@@ -124,7 +124,7 @@ async fn raise(primary: &Primary<'_>) {
         if let Some(straggler) = straggler.take() {
             straggler.end().await;
         }
-        raising.await;
+        primary.in_time("the fence", raising).await;
     }
     primary
         .contract
@@ -172,7 +172,8 @@ async fn check_drain(primary: &Primary<'_>) {
     );
 
     let await_archive = async |operator| while !fence::status(&operator).await.1 {};
-    operate(primary.world, "the drain", await_archive).await;
+    let draining = operate(primary.world, "the drain", await_archive);
+    primary.in_time("the drain", draining).await;
     ensure(
         trace::now() < drain_end + ARCHIVED_WITHIN,
         Invariant::EverythingCompletes,

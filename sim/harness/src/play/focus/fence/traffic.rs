@@ -8,14 +8,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mainstay_api::temporal::common::v1::{Callback, WorkflowType, callback};
-use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
+use mainstay_api::temporal::workflowservice::v1::start_batch_operation_request::Operation;
+use mainstay_api::temporal::workflowservice::v1::{
+    StartBatchOperationRequest, StartWorkflowExecutionRequest,
+};
 use mainstay_base::sync::lock;
 use mainstay_nexus::address::AllowedAddress;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_node::RECEIVER;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
-use crate::client::{Client, NAMESPACE, WORKFLOW_TYPE, call, task_queue};
+use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, insist, task_queue};
 use crate::world::World;
 
 /// Long enough for a start to wait for an election.
@@ -132,6 +135,29 @@ pub(super) fn start_request(workflow_id: String) -> StartWorkflowExecutionReques
         }),
         task_queue: task_queue(),
         ..Default::default()
+    }
+}
+
+/// Has a batch job terminate a new workflow, and waits for that. Like all background work, jobs wait while their node is held.
+pub(super) async fn run_batch_job(client: Client) {
+    let id = format!("job-{}", trace::now().as_millis());
+    let start = start_request(id.clone());
+    insist!(client.stub, CALL_TIMEOUT, start_workflow_execution, start).expect("it is valid");
+
+    let filter = format!("WorkflowId = '{id}' AND ExecutionStatus = 'Running'");
+    let job = StartBatchOperationRequest {
+        namespace: NAMESPACE.into(),
+        job_id: id,
+        reason: "a check".into(),
+        visibility_query: filter.clone(),
+        operation: Some(Operation::TerminationOperation(Default::default())),
+        ..Default::default()
+    };
+
+    // A repetition is refused if the first answer was lost.
+    let _started = insist!(client.stub, CALL_TIMEOUT, start_batch_operation, job);
+    while client.count(&filter).await.expect("the filter is valid") > 0 {
+        SimRuntime::sleep(Duration::from_millis(300)).await;
     }
 }
 
