@@ -20,6 +20,10 @@ use mainstay_shard::{Placement, Reconciliation, RecoveredShard, Shard};
 use super::workflows::{RunRows, Workflows};
 use super::{Surviving, must, slots_of};
 
+/// The first byte of the keys of outcomes and low-water marks of messages, behind the number of their shard.
+const OUTCOME_SPACE: u8 = 9;
+const LOW_WATER_MARK_SPACE: u8 = 10;
+
 const SECOND_NS: i64 = 1_000_000_000;
 /// A recovery allows for clocks that are five minutes apart. Beyond that it must tell a deletion from a loss.
 const DELETION_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
@@ -53,6 +57,7 @@ pub(crate) fn reconcile_and_check(
         reported: &reported,
     };
     check.sequences(&used_before, &remains.groups);
+    check_nothing_is_remembered(&shards, table, &used_before);
     check.all_relations();
     reported
 }
@@ -60,6 +65,44 @@ pub(crate) fn reconcile_and_check(
 /// The highest log index from which a shard has made sequences.
 fn last_used_index(recovered: &RecoveredShard) -> u64 {
     slots_of(&recovered.shard).sequence_base() + recovered.applied
+}
+
+/// A sender uses the sequences behind the end of its log again, for other messages. A receiver that still had an outcome
+/// of such a sequence, or a low-water mark above it, would not execute them.
+fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &[u64]) {
+    let first_free = |slot: u16| {
+        (last_used[table.group_of(slot) as usize] + 1) * (last_sequence_of_entry(0) + 1)
+    };
+
+    for group in table.serving() {
+        let shard = &shards[group as usize];
+        let first_key = |space: u8| [&group.to_be_bytes()[..], &[space]].concat();
+        let (from, to) = (
+            first_key(OUTCOME_SPACE),
+            first_key(LOW_WATER_MARK_SPACE + 1),
+        );
+
+        let mut keys = Vec::new();
+        let read = shard.range().0.scan(&from, &to, &mut |key, _| {
+            keys.push(key[from.len()..].to_vec());
+            true
+        });
+        read.expect("memory can be read");
+
+        // A key has the sender's slot, and then the sequence if it is that of an outcome.
+        for key in keys {
+            let slot = u16::from_be_bytes([key[0], key[1]]);
+            let known_below = match key[2..].try_into() {
+                Ok(sequence) => u64::from_be_bytes(sequence) + 1,
+                Err(_) => shard
+                    .read(|rows| rows.low_water_mark(slot))
+                    .expect("memory can be read"),
+            };
+            must(known_below <= first_free(slot), || {
+                format!("shard {group} would drop the next messages of slot {slot}")
+            });
+        }
+    }
 }
 
 struct Check<'a> {
@@ -216,13 +259,16 @@ impl Check<'_> {
 
     /// A child ends with its parent or outlives it, as its policy says.
     fn child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
-        if child.run_id.is_empty() || child.closed.is_some() || self.is_handed_on(parent, child) {
+        if self.is_handed_on(parent, child) {
             return;
         }
-        let chain = self.after.chain(&child.run_id);
+        let chain = self.chain_of(parent, child);
 
         if self.outlives(parent, child) {
+            // A start that is not recorded may have been refused or taken back.
             let is_accounted_for = !chain.is_empty()
+                || child.run_id.is_empty()
+                || child.closed.is_some()
                 || self.deleted.contains(&child.workflow_id)
                 || self.is_started_again(&child.workflow_id, &child.run_id);
             return must(is_accounted_for, || {
@@ -237,7 +283,7 @@ impl Check<'_> {
         let is_inherited = chain
             .iter()
             .any(|run| run.details.parent_run_id != parent.record.run_id);
-        let is_close = |body: &Body| matches!(body, Body::CloseChild(_));
+        let is_close = |body: &Body| matches!(body, Body::CloseChild(_) | Body::WithdrawStart(_));
         let will_stop = is_inherited
             || has_stopped(&chain, child.policy() == Policy::RequestCancel)
             || self.after.has_message_to(&child.workflow_id, is_close);

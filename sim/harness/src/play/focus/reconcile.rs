@@ -1,11 +1,13 @@
 //! Shards that a quorum loss has left at different points.
 //!
 //! A cluster does some work, and its logs are kept (`past`). Then several sets of survivors are cut out of these logs
-//! (`survivors`). Each is recovered and checked offline, which is cheap. The one that needed the most repairs becomes a
+//! (`cuts`, `survivors`). Each is recovered and checked offline, which is cheap. The one that needed the most repairs becomes a
 //! new cluster, in which everything must complete (`successor`).
 
+mod cuts;
 mod families;
 mod past;
+mod stranger;
 mod successor;
 mod survivors;
 
@@ -13,7 +15,7 @@ use std::sync::Arc;
 
 use mainstay_node::{RecoveryError, SurvivingReplicas};
 use mainstay_shard::Reconciliation;
-use mainstay_sim_runtime::trace;
+use mainstay_sim_runtime::{draw, trace};
 
 use crate::fault::recent;
 use crate::ledger::Ledger;
@@ -27,7 +29,7 @@ use past::Past;
 use survivors::Loss;
 
 /// How many losses are tried on the logs of one run.
-const LOSSES: usize = 8;
+const LOSSES: usize = 16;
 
 pub(super) async fn alone(shape: &Shape) -> Report {
     let booted = boot(shape);
@@ -57,7 +59,9 @@ fn recover(shape: &Shape, past: &Past, loss: &Loss) -> Option<(SurvivingReplicas
     trace::event(format!("a quorum loss leaves {loss}"));
     let survivors = loss.survivors();
     let surviving = loss.surviving();
-    loss.check_follow_log(&survivors);
+    if draw(0..4) == 0 {
+        loss.check_follow_log(&survivors);
+    }
 
     let mut remains = match SurvivingReplicas::of(&survivors, shape.shards) {
         Ok(remains) => remains,

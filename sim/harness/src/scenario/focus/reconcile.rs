@@ -13,19 +13,22 @@ use crate::worker::Habits;
 use crate::workload::operation::{Action, Manner, Operation};
 use crate::workload::tenants::Tenant;
 
-const NODES: usize = 3;
 /// Faults and tenants begin within this time from the first workflows on.
 const SPAN: Duration = Duration::from_secs(2);
 /// An index that is beyond the alternatives of any knob.
 const PRODUCTION_VALUE: usize = 100;
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    // A single node writes the same logs as a cluster, at a third of the cost. Only a deposed leader needs others.
+    let nodes = if prng.below(4) == 0 { 3 } else { 1 };
     let mut shape = Shape {
         seed,
         sole_focus: Some(Focus::Reconcile),
         shards: 2 + prng.below(2) as u32,
-        latency: Duration::from_millis([2, 5, 30][prng.below(3) as usize]),
-        knobs: (prng.next_u64(), [0, 0, 20][prng.below(3) as usize]),
+        // Clients are fast and disks are slow, so that a call can overtake a message between shards.
+        latency: Duration::from_millis(2),
+        disks: Some(Duration::from_millis(2)..Duration::from_millis(4 + prng.below(12))),
+        knobs: (prng.next_u64(), [0, 0, 0, 20][prng.below(4) as usize]),
         habits: Habits {
             pollers: 2,
             ..Habits::default()
@@ -38,7 +41,7 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         }),
         ..Shape::default()
     }
-    .on(prng, NODES);
+    .on(prng, nodes);
 
     // A log may end amid the deletion of moved rows only if that takes several entries.
     shape.chosen_knobs.extend([
@@ -53,9 +56,9 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     ]);
 
     // A leader that is cut off or dies leaves a log whose end was never committed.
-    if prng.below(2) == 0 {
-        let node = prng.below(NODES as u64) as usize;
-        let kind = match prng.below(4) {
+    if nodes > 1 {
+        let node = prng.below(nodes as u64) as usize;
+        let kind = match prng.below(6) {
             0 => Kind::Crash(Crash::Process),
             _ => Kind::cutting_off(node),
         };
@@ -69,7 +72,7 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 
     // Another cluster would be no part of the recovery.
     let nexus = Tenant::draw_nexus(prng, SPAN, false);
-    if prng.below(6) == 0 && !nexus.has_partner() {
+    if prng.below(5) == 0 && !nexus.has_partner() {
         shape.tenants.push(nexus);
     }
     shape

@@ -28,9 +28,11 @@ use crate::worker::commands::child_id;
 use crate::worker::plan::{End, Plan, Step};
 
 /// Parents that one burst of work starts.
-const PARENTS: u64 = 6;
+const PARENTS: u64 = 5;
 /// More than a schedule keeps as its recent actions.
 const BACKFILLED: i64 = 10;
+/// How often a client looks whether a worker has completed a first task.
+const LOOKS_MAX: usize = 12;
 
 /// What clients have tried to do to workflows, by their ids.
 #[derive(Clone, Default)]
@@ -48,11 +50,12 @@ pub(super) struct Meddler {
 }
 
 impl Meddler {
-    /// Starts some parents and a schedule. Returns when it has meddled with them, which takes a few seconds.
+    /// Starts some parents and schedules. Returns when it has meddled with them, which takes a few seconds.
     pub(super) async fn burst(self, burst: u64) {
         let numbers = burst * PARENTS..(burst + 1) * PARENTS;
         let families = join_all(numbers.map(|number| self.family(number)));
-        join(families, self.schedule(format!("schedule-{burst}"))).await;
+        let schedules = ["a", "b"].map(|name| self.schedule(format!("schedule-{burst}{name}")));
+        join(families, join_all(schedules)).await;
     }
 
     async fn family(&self, number: u64) {
@@ -63,24 +66,48 @@ impl Meddler {
         };
 
         let child_id = child_id(&run_id, &Plan::id(0, 0));
+        if draw(0..3) == 0 {
+            return self.interrupt_start_of_child(&parent_id).await;
+        }
+
         pause(2_000).await;
-        match draw(0..12) {
-            0 | 1 => terminate(&self.client, &parent_id).await,
-            2..=4 => self.reset(&parent_id).await,
-            5 => self.delete(&parent_id).await,
-            6 | 7 => self.delete(&child_id).await,
-            8 => {
+        match draw(0..10) {
+            0 => terminate(&self.client, &parent_id).await,
+            1 | 2 => self.reset(&parent_id).await,
+            3 => self.delete(&parent_id).await,
+            4 | 5 => self.delete(&child_id).await,
+            6 => {
                 // The child is revived after its parent's end has stopped it.
                 terminate(&self.client, &parent_id).await;
                 pause(500).await;
                 self.reset(&child_id).await;
             }
-            9 => {
+            7 | 8 => {
                 lock(&self.meddling).reused.insert(child_id.clone());
                 terminate(&self.client, &child_id).await;
                 start(&self.client, &child_id, "t3000!c").await;
             }
             _ => {}
+        }
+    }
+
+    /// Ends a parent as soon as it has asked for its first child, mostly before it has recorded the start.
+    async fn interrupt_start_of_child(&self, parent_id: &str) {
+        let asks_for_child = |event: &HistoryEvent| {
+            event.event_type() == EventType::StartChildWorkflowExecutionInitiated
+        };
+        for _ in 0..LOOKS_MAX {
+            let events = history(&self.client, current_run(parent_id)).await;
+            if events.iter().any(asks_for_child) {
+                break;
+            }
+            SimRuntime::sleep(Duration::from_millis(2)).await;
+        }
+
+        if draw(0..2) == 0 {
+            terminate(&self.client, parent_id).await;
+        } else {
+            self.reset(parent_id).await;
         }
     }
 
@@ -137,10 +164,10 @@ impl Meddler {
         insist!(self.client.stub, CALL_TIMEOUT, create_schedule, request).expect("it is valid");
 
         SimRuntime::sleep(Duration::from_millis(draw(1_000..3_000))).await;
-        match draw(0..6) {
+        match draw(0..9) {
             0 => self.backfill(schedule_id).await,
-            1 | 2 => self.delete_last_action(schedule_id).await,
-            3 => {
+            1..=3 => self.delete_last_action(schedule_id).await,
+            4 => {
                 let request = api::DeleteScheduleRequest {
                     namespace: NAMESPACE.into(),
                     schedule_id,
@@ -275,17 +302,22 @@ fn draw_plan(number: u64) -> String {
 fn draw_child(prng: &mut Prng) -> Step {
     let mut child = Step::child(prng);
     if let Step::Child { millis, .. } = &mut child {
-        *millis = 1 + *millis / 2;
+        // A child whose time leaves this remainder continues as new.
+        *millis = if prng.below(3) == 0 {
+            6 * prng.below(80) + 1
+        } else {
+            1 + *millis / 2
+        };
     }
     child
 }
 
-/// It acts each second, a few times. Its workflows often take longer than that.
+/// It acts each second, a few times. Its workflows often take longer than that, and some ignore a cancel request.
 fn draw_schedule(schedule_id: &str) -> Schedule {
     let plan = format!(
         "t{}!{}",
-        draw(100..2_500),
-        ["c", "c", "f", "n1"][draw(0..4) as usize]
+        draw(600..2_500),
+        ["c", "c~", "f~", "n1"][draw(0..4) as usize]
     );
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: scheduled_prefix(schedule_id).trim_end_matches('-').into(),
@@ -322,7 +354,7 @@ fn draw_schedule(schedule_id: &str) -> Schedule {
         }),
         state: Some(ScheduleState {
             limited_actions: true,
-            remaining_actions: draw(3..6) as i64,
+            remaining_actions: draw(2..5) as i64,
             ..ScheduleState::default()
         }),
     }

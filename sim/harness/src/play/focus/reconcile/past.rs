@@ -14,8 +14,9 @@ use mainstay_consensus::{Entry, offline};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::{METADATA_GROUP, Shard};
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, marks, trace};
+use mainstay_sim_runtime::{Crash, Handle, SimRuntime, draw, trace};
 
+use super::cuts::Landmarks;
 use super::families::{self, Meddler, Meddling};
 use crate::client::{CALL_TIMEOUT, Client, call};
 use crate::fault::{Fault, Kind, Moment};
@@ -28,18 +29,6 @@ use crate::world::{World, splits};
 const DOWNTIME: Duration = Duration::from_secs(400);
 /// The workflow whose start fails in apply, in the runs that have a discarded entry.
 const POISONED: &str = "poisoned";
-
-/// The marks at which a split enters another phase.
-const SPLIT_STEPS: [&str; 8] = [
-    splits::BEFORE_FREEZE,
-    "split: slots frozen",
-    splits::AFTER_COMMIT,
-    "split: new shard ready but not yet published",
-    "split: drop continues in another entry",
-    "split: moved rows dropped",
-    "split: freeze ended by an abort",
-    "split: abort completed",
-];
 
 /// The whole log of one group, as one node had it.
 pub(super) struct Log {
@@ -123,8 +112,7 @@ pub(super) struct Past {
     pub(super) groups: Vec<GroupPast>,
     /// By then the cluster was founded, and all shards knew the namespace.
     pub(super) founded_at: Duration,
-    /// When a split was asked for, or entered another phase.
-    pub(super) split_steps: Vec<Duration>,
+    pub(super) landmarks: Landmarks,
     pub(super) node_ids: Vec<u64>,
     pub(super) meddling: Meddling,
 }
@@ -133,7 +121,6 @@ impl Past {
     /// Has the cluster work, and then takes its logs.
     pub(super) async fn play(shape: &Shape, world: &World) -> Self {
         let applied_at = watch_applies();
-        let split_steps = watch_splits();
         let mut story = Story {
             world,
             meddler: Meddler {
@@ -141,12 +128,11 @@ impl Past {
                 meddling: Arc::default(),
             },
             bursts: 0,
-            split_steps: Rc::clone(&split_steps),
             interrupted_logs: Vec::new(),
         };
 
         let founded_at = patiently(shape, story.tell(shape)).await;
-        if draw(0..3) == 0 {
+        if world.nodes.len() == 1 && draw(0..3) == 0 {
             story.stay_down().await;
             patiently(shape, story.burst()).await;
         }
@@ -165,11 +151,12 @@ impl Past {
                 applied_at: applied_at.remove(&group).unwrap_or_default(),
             }
         };
+        let groups: Vec<GroupPast> = (0..world.groups()).map(past_of).collect();
 
         Self {
-            groups: (0..world.groups()).map(past_of).collect(),
+            landmarks: Landmarks::of(&groups, &slots::table(&world.nodes[0].disk, world.shards)),
+            groups,
             founded_at: founded_at.expect("nothing is damaged"),
-            split_steps: split_steps.take(),
             node_ids: world.nodes.iter().map(SimNode::id).collect(),
             meddling: lock(&story.meddler.meddling).clone(),
         }
@@ -196,30 +183,11 @@ fn watch_applies() -> Rc<RefCell<ApplyTimes>> {
     times
 }
 
-fn watch_splits() -> Rc<RefCell<Vec<Duration>>> {
-    let times = Rc::<RefCell<Vec<Duration>>>::default();
-
-    for step in SPLIT_STEPS {
-        let noted = Rc::clone(&times);
-        let mut last_time = Duration::ZERO;
-        marks::break_at(step, move |_| {
-            // All replicas pass some of these marks, and some of them many times.
-            if trace::now() > last_time + Duration::from_secs(1) {
-                last_time = trace::now();
-                noted.borrow_mut().push(last_time);
-            }
-            false
-        });
-    }
-    times
-}
-
 /// What happens to the cluster: bursts of work, with the shape's faults, a long downtime or a split in each.
 struct Story<'a> {
     world: &'a World,
     meddler: Meddler,
     bursts: u64,
-    split_steps: Rc<RefCell<Vec<Duration>>>,
     /// The logs that the victims of faults had when those ended, with their groups.
     interrupted_logs: Vec<(u32, Log)>,
 }
@@ -248,7 +216,10 @@ impl Story<'_> {
             self.poison_one_start();
         }
 
-        let splits = [0, 0, 1, 2][draw(0..4) as usize];
+        let splits = match self.world.nodes.len() {
+            1 => draw(0..3),
+            _ => draw(0..6) / 5,
+        };
         if splits == 0 || !shape.faults.is_empty() {
             let faults = join_all(shape.faults.iter().map(|fault| {
                 interrupt(
@@ -283,6 +254,7 @@ impl Story<'_> {
 
     /// The group discards the entry, and a recovery must do the same although the bug is gone.
     fn poison_one_start(&self) {
+        trace::event("one start fails in apply");
         self.world.config.failpoint.set(Some(POISONED.into()));
 
         let mut stub = self.meddler.client.stub.clone();
@@ -299,7 +271,7 @@ impl Story<'_> {
     /// Splits a shard amid a burst of work. An operator may abort that.
     async fn split(&mut self, awaits_end: bool) {
         let world = self.world;
-        if draw(0..3) == 0 {
+        if draw(0..5) < 2 {
             let abort = Fault {
                 at: Duration::ZERO,
                 lasts: Duration::ZERO,
@@ -313,7 +285,6 @@ impl Story<'_> {
 
         let burst = self.burst();
         SimRuntime::sleep(Duration::from_millis(draw(500..2_000))).await;
-        self.split_steps.borrow_mut().push(trace::now());
         let serving = slots::table(&world.nodes[0].disk, world.shards).serving();
         splits::split(world, serving[draw(0..serving.len() as u64) as usize]).await;
         burst.await;
@@ -321,7 +292,6 @@ impl Story<'_> {
         while awaits_end && is_splitting(&world.nodes[0]) {
             SimRuntime::sleep(Duration::from_millis(200)).await;
         }
-        self.split_steps.borrow_mut().push(trace::now());
     }
 
     /// Lets so much time pass that a recovery can tell what was deleted before from what is lost.

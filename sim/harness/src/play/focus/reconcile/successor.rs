@@ -12,6 +12,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 
 use super::families::{self, Meddling};
 use super::past::is_splitting;
+use super::stranger;
 use crate::client::Client;
 use crate::ledger::Ledger;
 use crate::oracle::reconciled::workflows::{RunRows, Workflows};
@@ -37,6 +38,16 @@ pub(super) async fn complete(
     let ledger = Arc::new(Ledger::default());
     ledger.promises().tolerance = PATIENCE;
     let world = backup::restore(old, shape, &Source::Copy(copy), &ledger).await;
+
+    if let Some(orphan_id) = reported.orphans.first() {
+        let client = Client::new(&world.addresses(), 0, stranger::ID);
+        let asking = stranger::check_cannot_adopt(client, orphan_id.clone());
+        world
+            .clients
+            .spawn(asking)
+            .await
+            .expect("the stranger lives");
+    }
 
     let began = trace::now();
     SimRuntime::sleep(LOOK_EVERY).await;
@@ -148,7 +159,10 @@ fn check_children(workflows: &Workflows<'_>, meddling: &Meddling) {
         }
     }
 
-    let parents = workflows.runs.values().filter(|run| !run.record.is_child);
+    let parents = workflows
+        .runs
+        .values()
+        .filter(|run| !run.record.is_child && run.workflow_id != stranger::ID);
     for parent in parents {
         for event in (1..parent.record.next_event_id).filter_map(|id| workflows.event(parent, id)) {
             match event.attributes {

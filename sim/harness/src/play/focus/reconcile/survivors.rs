@@ -13,12 +13,17 @@ use mainstay_consensus::offline;
 use mainstay_node::{RecoveryError, SurvivingReplicas, Survivor, follow_log, range_of};
 use mainstay_shard::{METADATA_GROUP, Shard, confirmed_by, dropped_for};
 use mainstay_sim_runtime::{draw, marks};
-use mainstay_storage::{LogOp, LogStore, MemoryLog, MemoryState, Scratch, StateStore};
+use mainstay_storage::{LogOp, LogStore, MemoryLog, MemoryState, Scratch, StateBatch, StateStore};
 
+use super::cuts::Cut;
 use super::past::{GroupPast, Log, Past};
 use crate::oracle::reconciled::{Surviving, slots_of};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
+
+/// The flags that `consensus` stores for a replica which takes over a snapshot, and for one without rows.
+const INSTALLING_FLAG: u8 = 0;
+const DORMANT_FLAG: u8 = 3;
 
 /// One survivor's replica of a group. All numbers count entries from index 0 on.
 struct Replica {
@@ -31,8 +36,8 @@ struct Replica {
     purged: usize,
     /// Its log says that so many are committed.
     known_committed: usize,
-    /// Then its rows are wrong.
-    is_quarantined: bool,
+    /// Then it is quarantined, dormant or amid a snapshot, and its rows are wrong.
+    is_set_aside: bool,
 }
 
 impl Replica {
@@ -57,7 +62,7 @@ impl Replica {
             applied,
             purged: [0, applied, between(0, applied)][between(0, 2)],
             known_committed: [0, committed, between(0, committed)][between(0, 2)],
-            is_quarantined: false,
+            is_set_aside: false,
         })
     }
 
@@ -68,7 +73,7 @@ impl Replica {
 
     /// Whether its rows, and the entries that it knows to be committed, reach the beginning of another one's log.
     fn leads_to(&self, other: &Self) -> bool {
-        !self.is_quarantined && self.applied.max(self.known_committed) >= other.purged
+        !self.is_set_aside && self.applied.max(self.known_committed) >= other.purged
     }
 
     /// Whether its rows lack some of those that the split with this target has moved.
@@ -81,14 +86,13 @@ impl Replica {
     fn store(&self, survivor: &Survivor) {
         self.store_log(&*survivor.log);
 
-        if self.is_quarantined {
+        if self.is_set_aside {
             // It claims a position, and has none of the rows.
             let shard = Shard::new(self.group, Arc::clone(&survivor.state));
             if let Some(position) = self.position_after(self.applied) {
                 shard.apply(&[], position).expect("memory can be written");
             }
-            offline::request_rebuild(self.group, &range_of(&shard), "its rows differ")
-                .expect("memory can be written");
+            set_aside(self.group, &shard);
         } else {
             self.apply(&survivor.state, self.applied);
         }
@@ -139,6 +143,21 @@ impl Replica {
     }
 }
 
+/// Marks a replica as unusable, for any of the reasons that there are.
+fn set_aside(group: u32, shard: &Shard) {
+    let range = range_of(shard);
+    let written = match [None, Some(INSTALLING_FLAG), Some(DORMANT_FLAG)][between(0, 2)] {
+        None => offline::request_rebuild(group, &range, "its rows differ"),
+        Some(flag) => {
+            let key = [&[0xff; 4][..], &group.to_be_bytes(), &[flag], &[0; 8]].concat();
+            let mut batch = StateBatch::new();
+            batch.put(key, 1_u64.to_be_bytes().to_vec());
+            range.store.write(batch)
+        }
+    };
+    written.expect("memory can be written");
+}
+
 /// A number from `least` to `most`, both included.
 fn between(least: usize, most: usize) -> usize {
     draw(least as u64..most as u64 + 1) as usize
@@ -167,54 +186,6 @@ fn log_id_at(position: Bytes) -> Bytes {
     bounds.purge_mark.expect("the log is purged")
 }
 
-/// How far apart the logs of one loss end.
-#[derive(Clone, Copy)]
-enum Spread {
-    /// Each ends up to so long before the same time.
-    Before(Duration, Duration),
-    /// Each ends at a time of its own.
-    Anywhere,
-    /// Each ends next to any step of any split.
-    AtSplitSteps,
-}
-
-impl Spread {
-    fn draw(past: &Past) -> Self {
-        if !past.split_steps.is_empty() && draw(0..3) != 0 {
-            return Self::AtSplitSteps;
-        }
-        match draw(0..4) {
-            0 => Self::Before(busy_time(past), Duration::from_millis(100)),
-            1 => Self::Before(busy_time(past), Duration::from_secs(2)),
-            _ => Self::Anywhere,
-        }
-    }
-
-    fn draw_end(self, past: &Past) -> Duration {
-        let up_to = |most: Duration| Duration::from_micros(draw(0..most.as_micros() as u64));
-        let end = match self {
-            Self::Before(time, lag_max) => time.saturating_sub(up_to(lag_max)),
-            Self::Anywhere => busy_time(past),
-            Self::AtSplitSteps => {
-                let step = past.split_steps[between(0, past.split_steps.len() - 1)];
-                step + up_to(Duration::from_millis(40)) - Duration::from_millis(15)
-            }
-        };
-        end.max(past.founded_at)
-    }
-}
-
-/// The time of a drawn entry of a shard.
-fn busy_time(past: &Past) -> Duration {
-    let all_times = || {
-        past.groups[1..]
-            .iter()
-            .flat_map(|group| group.applied_at.values())
-    };
-    let drawn = all_times().nth(between(0, all_times().count() - 1));
-    *drawn.expect("entries were applied")
-}
-
 /// What is left after one quorum loss.
 pub(super) struct Loss {
     /// The id and the replicas of each survivor.
@@ -227,17 +198,17 @@ pub(super) struct Loss {
 impl Loss {
     /// One survivor or two, as in a cluster of three or five.
     pub(super) fn draw(shape: &Shape, past: &Past) -> Self {
-        let spread = Spread::draw(past);
-        let count = [1, 1, 2][between(0, 2)];
+        let cut = Cut::draw(&past.landmarks);
+        let count = [1, 1, 1, 2][between(0, 3)];
 
-        let draw_survivor = |id: &u64| (*id, draw_replicas(shape, past, spread));
-        let mut survivors: Vec<_> = past.node_ids[..count].iter().map(draw_survivor).collect();
+        let draw_survivor = |id| (id, draw_replicas(shape, past, cut));
+        let mut survivors: Vec<_> = (1..=count as u64).map(draw_survivor).collect();
 
         // A group mostly keeps one replica with sound rows.
         for (number, (_, replicas)) in survivors.iter_mut().enumerate() {
             let one_in = if number + 1 < count { 2 } else { 100 };
             for replica in replicas {
-                replica.is_quarantined = draw(0..one_in) == 0;
+                replica.is_set_aside = draw(0..one_in) == 0;
             }
         }
         if draw(0..2) == 0 {
@@ -296,6 +267,14 @@ impl Loss {
     pub(super) fn surviving(&self) -> Surviving {
         let mut surviving = Surviving::default();
         for replica in self.groups().filter_map(|group| self.best_usable(group)) {
+            // A new shard counts only if the metadata group knows it. Its better log is named as left out otherwise.
+            let known_splits = surviving.group(METADATA_GROUP).map_or(0, |metadata| {
+                metadata.splits().expect("memory can be read").splits.len()
+            });
+            if replica.group > self.first_shards + known_splits as u32 {
+                break;
+            }
+
             let entries = &replica.log.entries[..replica.length];
             surviving.add(replica.group, Arc::new(MemoryState::default()), entries);
         }
@@ -340,14 +319,15 @@ impl Loss {
 
     /// Checks what `mainstay cluster recover` decides by: whether a better log is left out, and who has a majority.
     pub(super) fn check_report(&self, remains: &SurvivingReplicas) {
-        let known_groups = self
-            .groups()
-            .filter(|group| (*group as usize) < remains.groups.len());
         let has_better_log = |group: &u32| {
             let best_rank = self.replicas_of(*group).map(Replica::rank).max();
             best_rank > self.best_usable(*group).map(Replica::rank)
         };
-        let left_out = Vec::from_iter(known_groups.filter(has_better_log));
+
+        // New shards that only a left-out log of the metadata group knows are left out with it.
+        let is_known =
+            |group: &u32| *group <= self.first_shards || !has_better_log(&METADATA_GROUP);
+        let left_out = Vec::from_iter(self.groups().filter(is_known).filter(has_better_log));
         let named = Vec::from_iter(remains.left_out.iter().map(|log| log.group));
         must(left_out.iter().all(|group| named.contains(group)), || {
             format!("the best logs of {left_out:?} are left out, and {named:?} are named")
@@ -359,10 +339,14 @@ impl Loss {
             )
         });
 
-        let (one, two) = (&self.node_ids[..1], &self.node_ids[..2]);
+        must(remains.replicas.len() > self.first_shards as usize, || {
+            "the voters of some groups are not reported".into()
+        });
+        let majority = self.node_ids.len() / 2 + 1;
+        let groups_alive = |count: usize| remains.alive(&self.node_ids[..count]);
         must(
-            remains.alive(one) == 0 && remains.alive(two) == remains.replicas.len(),
-            || "one of three nodes counts as a majority, or two do not".into(),
+            groups_alive(majority - 1) == 0 && groups_alive(majority) == remains.replicas.len(),
+            || "a minority of the nodes counts as a majority, or a majority does not".into(),
         );
     }
 
@@ -374,7 +358,7 @@ impl Loss {
 
         let stored = survivor.state.export().expect("memory can be read");
         let shard = Shard::new(replica.group, Arc::new(Scratch::over(stored)));
-        let expected = if replica.is_quarantined {
+        let expected = if replica.is_set_aside {
             digest(&shard)
         } else {
             let state: Arc<dyn StateStore> = Arc::new(MemoryState::default());
@@ -392,10 +376,10 @@ impl Loss {
 }
 
 /// The replicas of one survivor. It has those of new shards only if its metadata group has told it of their splits.
-fn draw_replicas(shape: &Shape, past: &Past, spread: Spread) -> Vec<Replica> {
-    let may_be_deposed = draw(0..2) == 0;
+fn draw_replicas(shape: &Shape, past: &Past, cut: Cut) -> Vec<Replica> {
+    let may_be_deposed = draw(0..3) != 0;
     let draw_replica = |group: u32| {
-        let end = spread.draw_end(past);
+        let end = cut.draw_end(&past.landmarks, group).max(past.founded_at);
         Replica::draw(group, &past.groups[group as usize], end, may_be_deposed)
     };
 
@@ -431,8 +415,8 @@ impl fmt::Display for Loss {
                     replica.known_committed,
                     replica.applied,
                     replica.purged,
-                    if replica.is_quarantined {
-                        ", quarantined"
+                    if replica.is_set_aside {
+                        ", set aside"
                     } else {
                         ""
                     },

@@ -1,0 +1,164 @@
+//! Where the logs of the survivors end.
+//!
+//! Ends at random times mostly leave nothing to repair. So most are drawn next to a message between shards, or to the
+//! steps of a split, with each kind of these equally likely.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{self, DeliverMessages};
+use mainstay_api::record::entity_message::Body;
+use mainstay_api::wire::decode_stored;
+use mainstay_shard::Placement;
+use mainstay_sim_runtime::draw;
+
+use super::past::GroupPast;
+
+/// The group and the time of some entries, by their kind.
+type Entries = BTreeMap<&'static str, Vec<(u32, Duration)>>;
+
+/// The entries of a cluster next to which a log may end.
+#[derive(Default)]
+pub(super) struct Landmarks {
+    /// Those that deliver a message from another shard.
+    deliveries: Entries,
+    /// Those that take a split one step further, by group.
+    split_steps: BTreeMap<u32, Entries>,
+    /// The times of all entries.
+    all: Vec<Duration>,
+}
+
+impl Landmarks {
+    pub(super) fn of(groups: &[GroupPast], table: &Placement) -> Self {
+        let mut landmarks = Self::default();
+
+        for (group, past) in (0..).zip(groups) {
+            for (entry, _) in &past.committed.entries {
+                let data = entry.data.as_deref();
+                let decoded = data.and_then(|data| decode_stored::<log::Entry>(data).ok());
+                let op = decoded.and_then(|entry| entry.command?.op);
+                let applied = past.applied_at.range(entry.index..).next();
+
+                if let (Some(op), Some((_, time))) = (op, applied) {
+                    landmarks.add(&op, group, *time, table);
+                }
+            }
+        }
+        landmarks
+    }
+
+    fn add(&mut self, op: &Op, group: u32, time: Duration, table: &Placement) {
+        self.all.push(time);
+
+        let step = match op {
+            Op::DeliverMessages(delivery) => {
+                return self.add_delivery(delivery, group, time, table);
+            }
+            Op::PutSplit(_) => "phase",
+            Op::BeginArrival(_) => "begin of the copy",
+            Op::HoldSlots(_) => "freeze",
+            Op::CommitSplit(_) => "commit",
+            Op::EndArrival(_) => "hand-over",
+            Op::AbortSplit(_) | Op::UndoSplit(_) => "abort",
+            Op::DropSlots(_) => "drop",
+            _ => return,
+        };
+        let steps = self.split_steps.entry(group).or_default();
+        steps.entry(step).or_default().push((group, time));
+    }
+
+    fn add_delivery(
+        &mut self,
+        delivery: &DeliverMessages,
+        group: u32,
+        time: Duration,
+        table: &Placement,
+    ) {
+        for message in &delivery.messages {
+            let kind = match message.body {
+                _ if table.group_of(message.source_slot as u16) == group => continue,
+                Some(Body::StartChild(_)) => "start of a child",
+                Some(Body::WithdrawStart(_)) => "withdrawal",
+                Some(Body::ReleaseChild(_)) => "release",
+                Some(Body::CloseChild(_)) => "end of a parent",
+                Some(Body::ChildClosed(_)) => "end of a child",
+                Some(Body::StartScheduled(_)) => "start of an action",
+                Some(Body::StopScheduled(_)) => "order to make way",
+                Some(Body::ScheduledClosed(_)) => "end of an action",
+                _ => continue,
+            };
+            self.deliveries.entry(kind).or_default().push((group, time));
+        }
+    }
+}
+
+/// How the logs of one loss end.
+#[derive(Clone, Copy)]
+pub(super) enum Cut {
+    /// A shard lacks a message that was delivered at this time, and the others go on beyond its acknowledgement.
+    LostEffect(u32, Duration),
+    /// A shard has a message that was delivered at this time, and the others end shortly before.
+    LostCause(u32, Duration),
+    /// Each log ends next to any step that its group has taken in a split.
+    AtSplitSteps,
+    /// Each log ends at any entry.
+    Anywhere,
+}
+
+impl Cut {
+    pub(super) fn draw(landmarks: &Landmarks) -> Self {
+        if !landmarks.split_steps.is_empty() && draw(0..5) < 3 {
+            return Self::AtSplitSteps;
+        }
+        if landmarks.deliveries.is_empty() {
+            return Self::Anywhere;
+        }
+
+        let (group, time) = pick_of_any_kind(&landmarks.deliveries);
+        match draw(0..8) {
+            0..5 => Self::LostEffect(group, time),
+            5..7 => Self::LostCause(group, time),
+            _ => Self::Anywhere,
+        }
+    }
+
+    /// A log has the entries that were applied by the returned time.
+    pub(super) fn draw_end(self, landmarks: &Landmarks, group: u32) -> Duration {
+        let millis = |range| Duration::from_millis(draw(range));
+        let just_before = |time: Duration| time - Duration::from_nanos(1);
+        let well_after = |time: Duration| match draw(0..3) {
+            0 => time + millis(5..40),
+            1 => time + millis(40..500),
+            _ => Duration::MAX,
+        };
+
+        match self {
+            Self::LostEffect(receiver, time) if group == receiver => just_before(time),
+            Self::LostCause(receiver, time) if group != receiver => {
+                time.saturating_sub(millis(10..200))
+            }
+            Self::LostEffect(_, time) | Self::LostCause(_, time) => well_after(time),
+            Self::AtSplitSteps => match landmarks.split_steps.get(&group).map(pick_of_any_kind) {
+                Some((_, time)) => pick(&[
+                    just_before(time),
+                    just_before(time),
+                    time,
+                    time,
+                    Duration::MAX,
+                ]),
+                None => pick(&landmarks.all),
+            },
+            Self::Anywhere => pick(&landmarks.all),
+        }
+    }
+}
+
+fn pick<T: Copy>(values: &[T]) -> T {
+    values[draw(0..values.len() as u64) as usize]
+}
+
+fn pick_of_any_kind(entries: &Entries) -> (u32, Duration) {
+    let kinds = Vec::from_iter(entries.values().map(Vec::as_slice));
+    pick(pick(&kinds))
+}
