@@ -62,6 +62,10 @@ pub(super) fn check_shards(
             split.is_aborted() && split.abort.is_none(),
             "the split is aborted, and does not say why",
         ),
+        (
+            serves && target.number != 0,
+            "the new shard serves, and has taken a late import",
+        ),
         (serves && !is_frozen, "two shards serve the same slots"),
         (
             serves && !is_committed,

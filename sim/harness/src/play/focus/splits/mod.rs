@@ -280,6 +280,11 @@ fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
         _ => {}
     }
 
+    // One run in ten is about nothing else, since two troubles must meet for it.
+    if shape.seed % 10 == 5 && shape.wrong_row.is_none() && world.nodes.len() > 2 {
+        return Trouble::overtaken_leader();
+    }
+
     let times_out_soon = shape.chosen_knobs.contains_key(FREEZE_TIMEOUT);
     let has_timely_followers = world.nodes.len() > 2 && shape.delays.is_none();
     if times_out_soon && has_timely_followers && troubles.is_empty() && draw(0..8) == 0 {

@@ -217,6 +217,41 @@ impl Trouble {
         }
     }
 
+    /// A leader is overtaken at the one proposal which a mistake in the new shard's guards would let through.
+    pub(super) fn overtaken_leader() -> Vec<Self> {
+        let late = Self {
+            harm: Harm::LateProposal(Duration::from_millis(draw(1_800..2_800))),
+            ..Self::late_proposal()
+        };
+
+        // Only a first import has the number that a shard expects which has ended its import, or begun another one.
+        let first_import = Self {
+            trigger: Trigger::LeaderReadsTarget,
+            passes: 1,
+            ..late
+        };
+        // The hand-over arrives when the next leader has begun its session, and before that one has ended it. Without a
+        // commit to go by, that leader freezes again in between.
+        let hand_over = Self {
+            trigger: Trigger::Mark(splits::AFTER_COMMIT),
+            passes: 0,
+            ..late
+        };
+        let slow_successor = Self {
+            trigger: Trigger::Mark(splits::FROZEN),
+            passes: 1,
+            stall: Duration::from_secs(4),
+            harm: Harm::Nothing,
+            ..late
+        };
+
+        if draw(0..2) == 0 {
+            vec![first_import]
+        } else {
+            vec![hand_over, slow_successor]
+        }
+    }
+
     /// Sets the trigger at once. The future does the harm, or ends with the split if nothing sets it off.
     pub(super) fn arm<'a>(
         self,
