@@ -151,6 +151,12 @@ async fn stop_backup(primary: &Primary<'_>) {
     ensure(stopped.is_ok(), Invariant::EverythingCompletes, || {
         format!("the backup cannot be stopped: {stopped:?}")
     });
+
+    // Amid faults the status may come from a node that is behind.
+    let left = primary.archive_record().await.filter(|_| primary.is_calm);
+    ensure(left.is_none(), Invariant::EverythingCompletes, || {
+        format!("a backup that was stopped has left {left:?}")
+    });
 }
 
 /// A standby waits for the lease that it has last seen, so that one must stay true. Other settings can be changed.
@@ -166,6 +172,18 @@ async fn check_cannot_be_changed(primary: &Primary<'_>) {
             format!("the lease of a running backup is changed to {lease_s} s")
         });
     }
+
+    // A late change of an earlier backup must not replace this one.
+    let of_earlier_backup = ArchiveRecord {
+        begun_ns: record.begun_ns - 1,
+        lease_s: 0,
+        ..record.clone()
+    };
+    let _ignored = primary.put_archive(of_earlier_backup).await;
+    let current = running_backup(primary).await;
+    ensure(current == record, Invariant::FenceHolds, || {
+        format!("the backup {record:?} has become {current:?}")
+    });
 
     let other_retention = ArchiveRecord {
         keep_s: 86_400,

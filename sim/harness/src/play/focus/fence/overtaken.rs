@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use mainstay_api::log::{Entry, command::Op};
-use mainstay_api::record::fence_record::Phase;
+use mainstay_api::log::{Command, Entry, command::Op};
+use mainstay_api::record::{FenceRecord, fence_record::Phase};
 use mainstay_engine::Error;
 use mainstay_shard::Shard;
 use mainstay_sim_runtime::{Disk, marks};
@@ -15,20 +15,36 @@ use prost::Message;
 use crate::violation::{Invariant, ensure};
 use crate::world::World;
 
-/// No replica that has the fence acknowledges a start that follows it in the log.
+/// No replica that has the fence acknowledges a start that follows it in the log, even behind a lift that has lost the race for its epoch.
 pub(super) fn check_is_refused(world: &World) {
     let disk = &world.nodes[0].disk;
     for group in 1..world.groups() {
         let shard = copy_of_replica(disk, group);
-        let phase = shard.fence().expect("memory can be read").phase();
+        let fence = shard.fence().expect("memory can be read");
+        let phase = fence.phase();
         let is_fenced = matches!(phase, Phase::Fenced | Phase::Lifting | Phase::Superseded);
         let Some((index, entry)) = repeated_start(disk, group).filter(|_| is_fenced) else {
             continue;
         };
 
-        let entries = [(index, entry.encode_to_vec().into())];
+        let lift = FenceRecord {
+            epoch: fence.epoch,
+            ..FenceRecord::default()
+        };
+        let late_lift = Entry {
+            command: Some(Command {
+                op: Some(Op::PutFence(lift)),
+                ..Command::default()
+            }),
+            ..entry.clone()
+        };
+
+        let entries = [
+            (index, late_lift.encode_to_vec().into()),
+            (index + 1, entry.encode_to_vec().into()),
+        ];
         let applied = marks::unobserved(|| shard.apply(&entries, "position".into()));
-        let reply = &applied.expect("memory can be written")[0].reply;
+        let reply = &applied.expect("memory can be written")[1].reply;
         ensure(
             matches!(reply, Err(Error::Unavailable(_))),
             Invariant::FenceHolds,
