@@ -255,7 +255,9 @@ impl Story<'_> {
     /// The group discards the entry, and a recovery must do the same although the bug is gone.
     fn poison_one_start(&self) {
         trace::event("one start fails in apply");
-        self.world.config.failpoint.set(Some(POISONED.into()));
+        for failpoint in &self.world.failpoints {
+            failpoint.set(Some(POISONED.into()));
+        }
 
         let mut stub = self.meddler.client.stub.clone();
         let request = families::start_request(POISONED, "t1!c");
