@@ -100,10 +100,14 @@ async fn follow_leadership(host: &Host, group: &BareGroup, announced: &Mutex<Lea
     loop {
         leadership = group.leadership_after(leadership).await;
         *lock(announced) = leadership;
+        if !leadership.leading {
+            continue;
+        }
+        host.record.note_leader(host.id, leadership.term);
 
         let applied = Rows(host.disk.stored_state()).applied();
         let is_behind = applied < host.record.committed_before(leadership.term);
-        if leadership.leading && is_behind {
+        if is_behind {
             host.record.note_breach(format!(
                 "node {} serves as the leader without the entries of earlier terms",
                 host.id

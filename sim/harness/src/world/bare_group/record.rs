@@ -41,6 +41,8 @@ struct State {
     acknowledged: BTreeSet<u64>,
     /// By node, the highest index that it has ever applied.
     applied: BTreeMap<u64, u64>,
+    /// By node and term, how often that node has begun to serve as the leader.
+    leaderships: BTreeMap<(u64, u64), u32>,
     allows_fork: bool,
     breach: Option<String>,
 }
@@ -109,6 +111,20 @@ impl Record {
         let (index, _) = latest_first.find(|(_, entry)| entry.term < term)?;
 
         (!state.allows_fork).then_some(*index)
+    }
+
+    pub fn note_leader(&self, node: u64, term: u64) {
+        *lock(&self.state)
+            .leaderships
+            .entry((node, term))
+            .or_default() += 1;
+    }
+
+    /// Whether a node has led again in a term that it had forgotten.
+    pub fn has_led_a_term_twice(&self, node: u64) -> bool {
+        let state = lock(&self.state);
+        let mut terms = state.leaderships.range((node, 0)..=(node, u64::MAX));
+        terms.any(|(_, times)| *times > 1)
     }
 
     /// From now on committed entries may be replaced, since the run goes beyond what the group promises to bear.

@@ -3,12 +3,9 @@
 //! When the sides meet, the witnesses must stop and keep what was lost, and the majority must go on. No replica may ever
 //! apply entries of both sides, which the [record](crate::world::bare_group::Record) would show.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
-use std::sync::Arc;
 
-use mainstay_sim_runtime::{draw, marks, trace};
+use mainstay_sim_runtime::{draw, trace};
 
 use crate::play::focus::commit_floor::old_copy::{self, CopyAge, Roles};
 use crate::violation::Invariant;
@@ -31,7 +28,6 @@ pub async fn play(voters: u64) {
 
 async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     let majority = roles.ignorant_majority();
-    let terms_of_copy = watch_terms_led(cluster, roles.copy);
 
     let last_leader = pick(&roles.informed_majority());
     let mut old_cut = old_copy::forget_commits(cluster, roles, last_leader).await;
@@ -49,8 +45,7 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
 
     // Entries of two such terms have the same ids, so only a comparison of rows can tell them apart.
-    let terms = terms_of_copy.borrow().clone();
-    if BTreeSet::from_iter(&terms).len() < terms.len() {
+    if cluster.record.has_led_a_term_twice(roles.copy) {
         return trace::event("the copy has led again in a term that it had forgotten");
     }
 
@@ -58,9 +53,10 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
         meet_briefly(cluster, roles, &mut cut).await;
     }
 
-    // A node that starts asks for commits, and may be told those of the other side.
+    // A node that starts asks for commits, and may be told those of the other side. Its rows may be ahead of the
+    // commit position in its log.
     let mut restarted = roles.voters();
-    restarted.retain(|_| one_in(4));
+    restarted.retain(|_| one_in(3));
     cluster.kill(&restarted);
     cut.heal();
     cluster.start(&restarted).await;
@@ -88,24 +84,6 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     }
 
     check_lost_writes_are_kept(cluster, roles, &acknowledged_before).await;
-}
-
-/// Collects the terms in which a node is elected.
-fn watch_terms_led(cluster: &BareCluster, node: u64) -> Rc<RefCell<Vec<u64>>> {
-    let terms = Rc::<RefCell<Vec<u64>>>::default();
-    let own_terms = Rc::clone(&terms);
-    let watched = cluster.machine(node);
-    let disk = Arc::clone(cluster.disk(node));
-
-    marks::break_at("election: became leader", move |machine| {
-        if machine == watched {
-            let term = stored_log(&disk).vote.map(|(term, _)| term);
-            own_terms.borrow_mut().extend(term);
-        }
-        false
-    });
-
-    terms
 }
 
 /// The witnesses reach one node of the majority again and again, while that one cannot reach the rest of it. The network

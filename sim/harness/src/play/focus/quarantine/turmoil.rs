@@ -159,11 +159,16 @@ impl Round<'_> {
             return;
         };
 
-        // A dormant replica has no rows that could be wrong.
-        let lacks_rows = group.quarantined().is_some() && group.fault().is_none();
-        if self.may_lose(node) && !lacks_rows {
+        if !self.may_lose(node) {
+            return;
+        }
+
+        // A row that is planted amid an install would look like one of the sender.
+        if group.installs().is_some() {
             self.cluster.rows(node).plant_wrong_row(1);
             convict(node, &group, self.cluster.doubt(node));
+        } else {
+            group.quarantine("another reason");
         }
     }
 
