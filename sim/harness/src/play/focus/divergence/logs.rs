@@ -4,7 +4,9 @@
 //! apply entries of both sides, which the [record](crate::world::bare_group::Record) would show.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 
+use futures_util::future::select;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::play::focus::commit_floor::old_copy::{self, CopyAge, Roles};
@@ -23,7 +25,20 @@ pub async fn play(voters: u64) {
         Invariant::DivergenceIsFound,
     );
 
-    cluster.judge(fork_and_meet(&cluster, &roles)).await;
+    let scenario = async {
+        let forking = pin!(fork_and_meet(&cluster, &roles));
+        select(forking, pin!(reused_term(&cluster, roles.copy))).await;
+    };
+    cluster.judge(scenario).await;
+}
+
+/// Resolves when the copy leads again in a term that it has forgotten, which ends the run. The entries of both sides
+/// then have the same ids, and only a comparison of rows can tell them apart.
+async fn reused_term(cluster: &BareCluster, copy: u64) {
+    while !cluster.record.has_led_a_term_twice(copy) {
+        sleep_millis(10..20).await;
+    }
+    trace::event("the copy has led again in a term that it had forgotten");
 }
 
 async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
@@ -43,11 +58,6 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     old_copy::change_leaders(cluster, &majority).await;
     old_copy::commit_durably(cluster, &majority).await;
     let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
-
-    // Entries of two such terms have the same ids, so only a comparison of rows can tell them apart.
-    if cluster.record.has_led_a_term_twice(roles.copy) {
-        return trace::event("the copy has led again in a term that it had forgotten");
-    }
 
     if one_in(3) {
         meet_briefly(cluster, roles, &mut cut).await;
