@@ -23,7 +23,7 @@ use crate::fault::{Fault, Kind, Moment};
 use crate::oracle::{contracts, slots};
 use crate::play::patiently;
 use crate::shape::Shape;
-use crate::world::{World, splits};
+use crate::world::{World, engine_bug, splits};
 
 /// Longer than the difference of clocks for which a recovery allows.
 const DOWNTIME: Duration = Duration::from_secs(400);
@@ -255,9 +255,7 @@ impl Story<'_> {
     /// The group discards the entry, and a recovery must do the same although the bug is gone.
     fn poison_one_start(&self) {
         trace::event("one start fails in apply");
-        for failpoint in &self.world.failpoints {
-            failpoint.set(Some(POISONED.into()));
-        }
+        engine_bug::set_everywhere(self.world, Some(POISONED));
 
         let mut stub = self.meddler.client.stub.clone();
         let request = families::start_request(POISONED, "t1!c");
