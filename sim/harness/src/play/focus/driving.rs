@@ -9,15 +9,16 @@ use mainstay_api::temporal::command::v1::{Command, StartChildWorkflowExecutionCo
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::CommandType;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::mark::Fact;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, marks, trace};
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
 
 use crate::client::WORKFLOW_TYPE;
-use crate::oracle::Run;
-use crate::violation::{Invariant, ensure};
+use crate::oracle::{Run, contracts};
+use crate::violation::{Invariant, ensure, violated};
 use crate::worker::commands;
 use crate::workload::tenants::namespace::{Namespace, back_off, named_queue, once};
 use crate::world::World;
@@ -70,6 +71,16 @@ pub(super) async fn try_commands(
     workflow_id: &str,
     commands: Vec<Command>,
 ) -> bool {
+    try_commands_slowly(namespace, workflow_id, commands, Duration::ZERO).await
+}
+
+/// The same with a worker that holds the task for some time.
+pub(super) async fn try_commands_slowly(
+    namespace: &Namespace,
+    workflow_id: &str,
+    commands: Vec<Command>,
+    think_time: Duration,
+) -> bool {
     let poll = namespace.poll_request(workflow_id);
     let task_token = match once!(namespace, stub.poll_workflow_task_queue, poll, DEADLINE) {
         Ok(task) if task.task_token.is_empty() => return false,
@@ -77,6 +88,10 @@ pub(super) async fn try_commands(
         Err(status) if namespace.may_retry("poll_workflow_task_queue", &status) => return false,
         Err(status) => namespace.refused("poll_workflow_task_queue", &status),
     };
+
+    if !think_time.is_zero() {
+        SimRuntime::sleep(think_time).await;
+    }
 
     let completion = api::RespondWorkflowTaskCompletedRequest {
         namespace: namespace.name.into(),
@@ -152,6 +167,33 @@ pub(super) async fn within(
     ensure(is_in_time, invariant, || {
         format!("after {timeout:?}: {complaint}")
     });
+}
+
+/// Ends the run when a shard has logged more entries than its little work can explain. An entry that is proposed again
+/// and again without a pause would otherwise take minutes to use up the patience of the run.
+pub(super) fn limit_entries(world: &World, entries_max: u64) {
+    let report = reporter(world, Invariant::EverythingCompletes);
+    contracts::listen(move |_, fact| {
+        if let Fact::Applied { group, index } = fact
+            && index > entries_max
+        {
+            report(format!(
+                "group {group} logs entries without end: {index} so far"
+            ));
+        }
+    });
+}
+
+/// Returns a function that ends the run with a breach. A listener cannot panic itself, since its node would take that for
+/// a bug of the engine.
+pub(super) fn reporter(world: &World, invariant: Invariant) -> impl Fn(String) + use<> {
+    let (sender, mut receiver) = mpsc::channel::<String>(1);
+    drop(world.clients.spawn(async move {
+        if let Some(breach) = receiver.recv().await {
+            violated(invariant, breach);
+        }
+    }));
+    move |breach| drop(sender.try_send(breach))
 }
 
 /// How many elections the run has had. What a leader keeps only in memory is lost with each.

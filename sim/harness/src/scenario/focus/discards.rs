@@ -13,13 +13,23 @@ use crate::worker::Habits;
 /// By then the calls of a run have ended.
 const DELAYS_UNTIL: Duration = Duration::from_secs(12);
 
+/// Longer than a removal waits for a silent voter.
+const LONG_ABSENCE: Duration = Duration::from_secs(345);
+
 fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
+    // A run with the long absence costs as much as ten others. Its seeds are fixed, so that a series can leave them out.
+    let has_long_absence = seed % 100 >= 96;
+
     // With four nodes one has no replica, and can take the place of another.
-    let nodes = pick(prng, &[1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5]);
+    let nodes = if has_long_absence {
+        4
+    } else {
+        pick(prng, &[1, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5])
+    };
     let mut shape = Shape {
         seed,
         shards: if nodes == 1 {
@@ -30,6 +40,11 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         replicas: if nodes == 5 { 5 } else { 3 },
         latency: Duration::from_millis(pick(prng, &[1, 3, 15])),
         habits: Habits::default(),
+        rest: if has_long_absence {
+            LONG_ABSENCE
+        } else {
+            Duration::ZERO
+        },
         stops_for: vec!["was removed from the cluster".into()],
         sole_focus: Some(Focus::Discards),
         ..Shape::default()
@@ -37,7 +52,7 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     .on(prng, nodes);
 
     // Where the log is purged at once, only the pin of a discard keeps what a returning replica needs.
-    let kept = pick(prng, &[0, 0, 1_000]);
+    let kept = pick(prng, &[0, 1_000]);
     shape.purges = Some(Purges {
         every: Duration::from_millis(pick(prng, &[500, 1_000, 3_000])),
         keep: kept,

@@ -13,17 +13,18 @@ use crate::worker::Habits;
 /// Faults begin within this time after the workflows have started.
 const SPAN: Duration = Duration::from_secs(5);
 /// The tasks whose races decide what a mark is computed from.
-const RACING_TASKS: [&str; 3] = [
-    "mainstay_node::leader::loader::run",
+const LOADER: &str = "mainstay_node::leader::loader::run";
+const DELIVERY_TASKS: [&str; 2] = [
     "mainstay_node::leader::outbox::drain",
     "mainstay_node::leader::outbox::run",
 ];
+const PAGE_KNOB: &str = "leader cache: page of a scan";
 /// With their small values a few messages make several batches, and several pages of a leader's load.
 const SIZE_KNOBS: [&str; 4] = [
     "outbox: messages of a batch",
     "outbox: low-water marks of a batch",
     "outbox: bytes of a batch",
-    "leader cache: page of a scan",
+    PAGE_KNOB,
 ];
 
 fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
@@ -54,13 +55,22 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     shape.faults = (0..1 + prng.below(2))
         .map(|_| draw_fault(prng, nodes))
         .collect();
-    shape.delays = match prng.below(4) {
-        0 => None,
-        1 => Some(delays::draw(prng, 2 * SPAN)),
-        _ => Some(draw_races(prng)),
-    };
+    match prng.below(5) {
+        0 | 1 => {}
+        2 => shape.delays = Some(delays::draw(prng, 2 * SPAN)),
+        3 => {
+            let task = pick(prng, &DELIVERY_TASKS);
+            shape.delays = Some(draw_late_task(prng, task));
+        }
+        _ => {
+            // With one shard, the split of the run is of the senders' shard.
+            shape.shards = 1;
+            shape.delays = Some(draw_late_task(prng, LOADER));
+            shape.chosen_knobs.insert(PAGE_KNOB.into(), 0);
+        }
+    }
 
-    if prng.below(5) == 0 {
+    if prng.below(4) == 0 {
         shape.outbox_mistakes = Some(OutboxMistakes {
             from: Duration::ZERO,
             fate: Fate::Forgotten,
@@ -103,13 +113,12 @@ fn draw_fault(prng: &mut Prng, nodes: usize) -> Fault {
     }
 }
 
-/// One or two of the racing tasks are late whenever they are woken.
-fn draw_races(prng: &mut Prng) -> Plan {
-    let longest = Duration::from_millis(pick(prng, &[20, 100, 300]));
-    let places = [(); 2].map(|()| pick(prng, &RACING_TASKS).to_owned());
+/// The tasks of one place are late whenever they are woken.
+fn draw_late_task(prng: &mut Prng, place: &str) -> Plan {
+    let longest = Duration::from_millis(pick(prng, &[100, 300]));
     Plan {
         until: 2 * SPAN,
-        slow_places: Places::Named(places.into()),
+        slow_places: Places::Named(vec![place.into()]),
         slow_task: Some(Rule {
             one_in: 1,
             shortest: longest / 10,

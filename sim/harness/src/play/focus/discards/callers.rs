@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::Reason;
 use mainstay_base::sync::lock;
 use mainstay_sim_runtime::{draw, trace};
 use tonic::{Code, Status};
@@ -25,9 +26,10 @@ use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
 use crate::workload::tenants::namespace::{Namespace, back_off, once, retry, succeed};
 
-/// The numbers of the workflows. The usual workload has lower ones.
-pub(super) const VICTIM: u64 = 1_000;
-const NEIGHBOUR: u64 = 1_001;
+/// The numbers of the workflows. The usual workload has lower ones. The neighbour comes first, since the first
+/// entity of an entry is blamed when no culprit is found.
+const NEIGHBOUR: u64 = 1_000;
+pub(super) const VICTIM: u64 = 1_001;
 const PARENT: u64 = 1_002;
 
 /// Longer than a leader waits for a verdict, so that its answer is heard.
@@ -50,6 +52,8 @@ pub(super) enum Told {
     Discarded,
     /// The workflow was closed.
     Refused,
+    /// The workflow waits for a verdict. An earlier proposal of the same command may still take effect.
+    Isolated,
     Nothing,
 }
 
@@ -187,6 +191,9 @@ impl Callers {
         let told = match &answer {
             Ok(()) => Told::Applied,
             Err(status) if engine_panic::explains(status) => Told::Discarded,
+            Err(status) if status.message().contains(Reason::DiscardPending.text()) => {
+                Told::Isolated
+            }
             Err(status) if self.namespace.may_retry(method, status) => Told::Nothing,
             Err(status) if status.code() == Code::NotFound => Told::Refused,
             Err(status) => self.namespace.refused(method, status),
@@ -315,7 +322,7 @@ impl Callers {
                 let may_be_lost = may_lose_acknowledged && target != Target::Neighbour;
                 let is_true = match call.told {
                     Told::Applied if !may_be_lost => times == 1,
-                    Told::Applied | Told::Nothing => times <= 1,
+                    Told::Applied | Told::Isolated | Told::Nothing => times <= 1,
                     Told::Discarded | Told::Refused => times == 0,
                 };
                 ensure(is_true, Invariant::VerdictsAgree, || {

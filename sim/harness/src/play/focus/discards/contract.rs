@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use mainstay_api::record::DiscardsRecord;
 use mainstay_base::mark::Fact;
 use mainstay_consensus::offline;
+use mainstay_engine::{EntityKey, Row};
 use mainstay_shard::Shard;
 use mainstay_sim_runtime::{Disk, marks};
 use mainstay_storage::StorageError;
-use tokio::sync::oneshot;
 
+use crate::engine_panic;
 use crate::oracle::contracts;
-use crate::violation::{Invariant, violated};
+use crate::play::focus::driving::reporter;
+use crate::violation::Invariant;
 use crate::world::World;
 
 /// What the replicas of all groups have done with failed entries.
@@ -29,19 +32,17 @@ struct GroupOpinions {
     unseen_through: BTreeMap<usize, u64>,
     /// The last entry of the newest verdict that was applied anywhere.
     confirmed_through: u64,
+    /// For each node: the rows that the struck workflows of each entry without a verdict had after its last batch.
+    isolated_rows: BTreeMap<usize, IsolatedRows>,
 }
 
-/// Watches a cluster until the end of the run: no verdict confirms an entry unless a majority has discarded it.
-pub(super) fn watch(world: &World) {
-    // A node would take a panic in its listener for a bug of the engine, so another task ends the run.
-    let (sender, receiver) = oneshot::channel::<String>();
-    drop(world.clients.spawn(async move {
-        if let Ok(breach) = receiver.await {
-            violated(Invariant::VerdictsAgree, breach);
-        }
-    }));
+/// By the index of the entry and the namespace.
+type IsolatedRows = BTreeMap<(u64, String), Vec<Row>>;
 
-    let mut sender = Some(sender);
+/// Watches a cluster until the end of the run: no verdict confirms an entry unless a majority has discarded it, and its
+/// workflow stays as it is until then.
+pub(super) fn watch(world: &World) {
+    let report = reporter(world, Invariant::VerdictsAgree);
     let mut opinions = Opinions {
         disks: world.disks(),
         replicas: world.config.replicas as usize,
@@ -51,11 +52,53 @@ pub(super) fn watch(world: &World) {
         // Rows that a fault has made unreadable are no breach.
         if let Fact::Applied { group, index } = fact
             && let Ok(Some(breach)) = marks::unobserved(|| opinions.applied(node, group, index))
-            && let Some(sender) = sender.take()
         {
-            let _run_is_over = sender.send(breach);
+            report(breach);
         }
     });
+}
+
+impl GroupOpinions {
+    /// Another replica may have applied an entry that has no verdict. So the workflow for which it failed must not change here.
+    fn check_isolation(
+        &mut self,
+        node: usize,
+        shard: &Shard,
+        discards: &DiscardsRecord,
+    ) -> Result<Option<String>, StorageError> {
+        let earlier = self.isolated_rows.remove(&node).unwrap_or_default();
+        let mut current = IsolatedRows::new();
+
+        for entry in &discards.unconfirmed {
+            let names = entry.entities.iter();
+            let struck =
+                Vec::from_iter(names.filter(|name| engine_panic::has_struck(&name.workflow_id)));
+            if struck.is_empty() && engine_panic::was_injected() {
+                return Ok(Some(format!(
+                    "{entry:?} does not isolate the workflow for which it failed"
+                )));
+            }
+
+            for name in struck {
+                let entity = EntityKey {
+                    namespace_id: name.namespace_id.clone(),
+                    workflow_id: name.workflow_id.clone(),
+                };
+                let mut rows = Vec::new();
+                shard.rows_of(&entity, &mut |row| rows.push(row))?;
+
+                let key = (entry.index, entity.namespace_id);
+                if earlier.get(&key).is_some_and(|earlier| *earlier != rows) {
+                    return Ok(Some(format!(
+                        "a workflow has changed while {entry:?} has no verdict"
+                    )));
+                }
+                current.insert(key, rows);
+            }
+        }
+        self.isolated_rows.insert(node, current);
+        Ok(None)
+    }
 }
 
 impl Opinions {
@@ -84,6 +127,10 @@ impl Opinions {
                 .or_default()
                 .insert(node);
         }
+        if let Some(breach) = known.check_isolation(node, &shard, &discards)? {
+            return Ok(Some(format!("in group {group} of node {node}, {breach}")));
+        }
+
         let confirmed = discards.confirmed_through;
         if confirmed <= known.confirmed_through {
             return Ok(None);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared, join, join_all, join3, join4};
 use mainstay_api::admin::alarm::Kind as AlarmKind;
+use mainstay_consensus::offline;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_shard::Shard;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
@@ -25,6 +26,8 @@ use crate::world::{World, engine_bug, membership};
 
 /// Long enough for an election.
 const FAILOVER: Duration = Duration::from_secs(2);
+/// The nodes of this scenario flush their rows within this time.
+const FLUSHED_WITHIN: Duration = Duration::from_secs(4);
 /// The calls of an episode begin within this time.
 const CALLS_WITHIN: Duration = Duration::from_secs(4);
 /// A verdict that needs no absent node takes a few round trips. Setting a workflow aside takes three, and their backoffs.
@@ -68,6 +71,7 @@ impl Episode<'_> {
     async fn strike(&self) -> bool {
         trace::event("the bug begins");
         let elections_before = elections();
+        let earlier_divergences = replicas::alarms(self.world, AlarmKind::Divergence);
         for node in &self.plan.failing {
             self.world.failpoints[*node].set(Some(workflow_id(VICTIM)));
         }
@@ -98,6 +102,12 @@ impl Episode<'_> {
         let fails_everywhere = self.plan.failing.len() == self.world.members().len();
         if fails_everywhere && self.plan.fix == Fix::Last && needs_no_absent_node {
             self.check_isolation().await;
+
+            let divergences =
+                &replicas::alarms(self.world, AlarmKind::Divergence) - &earlier_divergences;
+            ensure(divergences.is_empty(), Invariant::VerdictsAgree, || {
+                format!("all engines fail alike, and yet: {divergences:?}")
+            });
             return self.end_victim().await;
         }
         false
@@ -115,11 +125,17 @@ impl Episode<'_> {
     }
 
     async fn signal(&self, target: Target) -> Told {
-        on_clients(
-            self.world,
-            self.callers.clone().signal(target, self.any_node()),
-        )
-        .await
+        let signalling = self.callers.clone().signal(target, self.any_node());
+        let told = on_clients(self.world, signalling).await;
+
+        // Only timers and messages make entries that name the neighbour together with the victim.
+        let may_wait = target != Target::Neighbour || self.plan.has_background_work;
+        ensure(
+            may_wait || told != Told::Isolated,
+            Invariant::VerdictsAgree,
+            || "the neighbour waits for the verdict on an entry of another workflow".into(),
+        );
+        told
     }
 
     async fn first_call(&self) {
@@ -169,7 +185,7 @@ impl Episode<'_> {
                 return;
             }
             delay().await;
-            if draw(0..2) == 0 {
+            if draw(0..4) != 0 {
                 on_clients(self.world, self.callers.clone().send_messages()).await;
             }
             if draw(0..3) == 0 {
@@ -227,8 +243,10 @@ impl Episode<'_> {
         let Absence {
             node, cause, lasts, ..
         } = absence;
-        if absence.meanwhile == Some(Intervention::NewDisk) {
-            return self.replace_disk(node).await;
+        match absence.meanwhile {
+            Some(Intervention::NewDisk) => return self.replace_disk(node).await,
+            Some(Intervention::Rebuild) => return self.request_rebuild(node).await,
+            _ => {}
         }
 
         let return_time = trace::now() + lasts;
@@ -244,10 +262,27 @@ impl Episode<'_> {
                         format!("the removal of node {node} has waited {lasts:?} for its opinion")
                     });
                 }
-                _ => self.check_alarm(absence).await,
+                _ => {}
             }
         };
-        join(self.inject(cause, node, lasts), intervening).await;
+        let away = async {
+            self.inject(cause, node, lasts).await;
+            if matches!(cause, Kind::Crash(_)) && draw(0..2) == 0 {
+                self.catch_up_slowly(node).await;
+            }
+        };
+        join3(away, intervening, self.check_alarm(absence)).await;
+    }
+
+    /// A node that has just started is asked for its opinion before it has applied its log again, or is rebuilt.
+    async fn catch_up_slowly(&self, node: usize) {
+        SimRuntime::sleep(Duration::from_millis(draw(0..300))).await;
+        self.inject(
+            Kind::StalledDisk,
+            node,
+            Duration::from_millis(draw(3_000..8_000)),
+        )
+        .await;
     }
 
     /// Replicas that have quarantined themselves need the one that applied the entry. No cluster survives its loss.
@@ -267,6 +302,28 @@ impl Episode<'_> {
         }
         self.world.restart(node).await;
         membership::await_full_voters(self.world, 1).await;
+    }
+
+    /// A quarantined replica has no opinion, whatever its rows say. The others could not be rebuilt from it.
+    async fn request_rebuild(&self, node: usize) {
+        let requesting = async {
+            SimRuntime::sleep(FLUSHED_WITHIN).await;
+            let machine = &self.world.nodes[node];
+            self.world.kill(machine, Crash::Process);
+
+            if self.can_do_without_absent_node() {
+                let range = mainstay_node::range_of(&Shard::new(self.group, machine.disk.state()));
+                offline::request_rebuild(self.group, &range, "an operator has asked for it")
+                    .expect("the disk is sound");
+            }
+        };
+        join(
+            self.inject(Kind::cutting_off(node), node, FLUSHED_WITHIN),
+            requesting,
+        )
+        .await;
+        self.world.restart(node).await;
+        self.catch_up_slowly(node).await;
     }
 
     /// A copy with a discard that has no verdict may lack what a leader has acknowledged.
@@ -291,10 +348,14 @@ impl Episode<'_> {
 
     /// Only an operator can end a wait for a dead node, so they must be told of it.
     async fn check_alarm(&self, absence: Absence) {
-        // A restart begins the wait anew.
-        if absence.lasts < FAILOVER + ALARM_WITHIN || matches!(self.plan.fix, Fix::Restart(_)) {
+        // A restart begins the wait anew, and a node with a hung disk still answers.
+        let is_silent_for_long =
+            absence.lasts >= FAILOVER + ALARM_WITHIN && absence.cause != Kind::HungDisk;
+        if !is_silent_for_long || matches!(self.plan.fix, Fix::Restart(_)) {
             return;
         }
+
+        SimRuntime::sleep(FAILOVER).await;
         let awaited = || replicas::awaits_verdict(self.world, self.group, absence.node);
         let Some(index) = awaited() else { return };
 

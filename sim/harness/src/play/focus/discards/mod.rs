@@ -14,7 +14,7 @@ use mainstay_base::Slot;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 
-use super::driving::{await_no_lack, on_clients, within};
+use super::driving::{await_no_lack, limit_entries, on_clients, within};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::fault::{Kind, recent};
@@ -22,16 +22,18 @@ use crate::ledger::Ledger;
 use crate::oracle::{replicas_agree, slots, voters};
 use crate::play::{PATIENCE, Report, boot};
 use crate::shape::Shape;
-use crate::violation::{Invariant, ensure};
+use crate::violation::{Invariant, ensure, violated};
 use crate::world::{World, engine_bug, membership};
 use callers::{Callers, Target, Told, VICTIM};
 use episode::{Episode, promptly};
-use plan::{Fix, Plan, Roles};
+use plan::{Fix, Intervention, Plan, Roles};
 
 /// After the fix and the return of all nodes: restarts, hand-overs, and a rebuild of each replica.
 const AGREED_WITHIN: Duration = Duration::from_secs(60);
 /// Longer than the longest absence, and all that follows it.
 const RUN_WITHIN: Duration = PATIENCE.saturating_mul(3);
+/// Several times what a run needs, with all retries of the work that fails.
+const ENTRIES_MAX: u64 = 2_500;
 /// A follower applies an entry within this time.
 const FOLLOWER_LAG: Duration = Duration::from_millis(1_200);
 
@@ -39,9 +41,10 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     let booted = boot(shape);
     let world = &booted.world;
     contract::watch(world);
+    limit_entries(world, ENTRIES_MAX);
 
     let flush_every = shape.purges.expect("the scenario draws them").every;
-    if draw(0..10) == 0 {
+    if shape.rest.is_zero() && draw(0..12) == 0 {
         within_run(play_new_release(world)).await;
     } else {
         within_run(play_bug(shape, world, Some(flush_every))).await;
@@ -91,7 +94,12 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
         (group, roles) = find_roles(world, &namespace_id).await;
     }
 
-    let plan = Plan::draw(&roles, flush_every.is_some(), has_former_leader);
+    let plan = if shape.sole_focus.is_some() && !shape.rest.is_zero() {
+        let meanwhile = [Intervention::Move, Intervention::Removal][shape.seed as usize % 2];
+        Plan::of_long_absence(&roles, shape.rest, meanwhile)
+    } else {
+        Plan::draw(&roles, flush_every.is_some(), has_former_leader)
+    };
     trace::event(format!(
         "node {} leads shard {group}; {plan:?}",
         roles.leader
@@ -136,6 +144,9 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
     on_clients(world, finishing).await;
     replicas_agree::check(&replicas::running_nodes(world), world.groups()).await;
     engine_bug::check_no_other(world);
+    if let Some(refusal) = replicas::refusal_of_repeated_verdict(world) {
+        violated(Invariant::VerdictsAgree, refusal);
+    }
 
     // A verdict waits only for a node that is away.
     if plan.absence.is_none() && !matches!(plan.fix, Fix::Restart(_)) && shape.delays.is_none() {

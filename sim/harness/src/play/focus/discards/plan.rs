@@ -7,8 +7,8 @@ use mainstay_sim_runtime::{Crash, draw};
 use crate::fault::Kind;
 use crate::workload::tenants::namespace::pick;
 
-/// A removal gives up a silent voter after about five minutes.
-const LONGER_THAN_A_REMOVAL_WAITS: Duration = Duration::from_secs(345);
+/// A removal gives up a silent voter after about this time.
+const REMOVAL_WAITS: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -52,6 +52,8 @@ pub(super) enum Intervention {
     Removal,
     /// It comes back with an empty disk.
     NewDisk,
+    /// It comes back with its replica in quarantine.
+    Rebuild,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +86,9 @@ impl Plan {
         let everywhere = [&[roles.leader], &others[..]].concat();
         let some = Vec::from_iter(everywhere.iter().copied().filter(|_| draw(0..2) == 0));
 
+        let mut all_but_a_follower = everywhere.clone();
+        all_but_a_follower.retain(|node| Some(node) != roles.followers.first());
+
         // A spare node is there for the change of voters that must wait for a sound leader.
         let is_departure = may_disrupt && !roles.spares.is_empty();
         let failing = match draw(0..8) {
@@ -91,7 +96,8 @@ impl Plan {
             _ if (is_departure || has_former_leader) && draw(0..4) != 0 => others,
             0..3 => everywhere,
             3..5 => others,
-            5 | 6 => vec![roles.leader],
+            5 => vec![roles.leader],
+            6 => all_but_a_follower,
             _ if some.is_empty() => everywhere,
             _ => some,
         };
@@ -103,6 +109,8 @@ impl Plan {
         let delay = pick(&[millis(0..10), millis(10..400), millis(400..3_000)]);
         let fix = match draw(0..6) {
             0 | 1 => Fix::Passes(delay),
+            // Only then can a workflow that waits for its verdict tell whether it is isolated.
+            3 if is_leader_sound => Fix::Passes(delay),
             2 if may_disrupt => Fix::Restart(delay),
             _ => Fix::Last,
         };
@@ -117,10 +125,31 @@ impl Plan {
         }
     }
 
+    /// The leader alone applies an entry, and is then away for so long, while its replica is moved or it is removed.
+    pub(super) fn of_long_absence(roles: &Roles, lasts: Duration, meanwhile: Intervention) -> Self {
+        Self {
+            failing: [&roles.followers[..], &roles.spares].concat(),
+            absence: Some(Absence {
+                node: roles.leader,
+                begins: Moment::FirstAnswer,
+                cause: Kind::Crash(Crash::Process),
+                lasts,
+                meanwhile: Some(meanwhile),
+            }),
+            fix: Fix::Last,
+            has_background_work: false,
+            begins_with_termination: false,
+        }
+    }
+
     /// Whether the node that has acknowledged an entry may be given up with it. The manual says so.
     pub(super) fn may_lose_acknowledged(&self) -> bool {
         self.absence.is_some_and(|absence| {
-            absence.is_for_good() || absence.meanwhile == Some(Intervention::NewDisk)
+            let loses_rows = matches!(
+                absence.meanwhile,
+                Some(Intervention::NewDisk | Intervention::Rebuild)
+            );
+            absence.is_for_good() || loses_rows
         })
     }
 }
@@ -145,7 +174,14 @@ impl Absence {
         }
 
         let meanwhile = if roles.spares.is_empty() {
-            pick(&[None, None, None, Some(Intervention::Backup)])
+            pick(&[
+                None,
+                None,
+                None,
+                None,
+                Some(Intervention::Backup),
+                Some(Intervention::Rebuild),
+            ])
         } else {
             Some(pick(&[
                 Intervention::Move,
@@ -157,19 +193,24 @@ impl Absence {
         };
         let is_departure = matches!(meanwhile, Some(Intervention::Move | Intervention::Removal));
         let lasts = match draw(0..4) {
-            0 if is_departure => LONGER_THAN_A_REMOVAL_WAITS,
             _ if is_departure => millis(8_000..16_000),
             0 | 1 => millis(12_000..14_000),
             _ => millis(2_500..6_000),
         };
-        Self {
-            node,
-            begins,
-            cause: pick(&[
+        // A node with a hung disk tells its opinion and takes no entries. The others quarantine themselves before it catches up.
+        let cause = if meanwhile.is_none() && is_leader_sound && draw(0..3) == 0 {
+            Kind::HungDisk
+        } else {
+            pick(&[
                 Kind::Crash(Crash::Process),
                 Kind::Crash(Crash::Power),
                 cut_off,
-            ]),
+            ])
+        };
+        Self {
+            node,
+            begins,
+            cause,
             lasts,
             meanwhile,
         }
@@ -177,6 +218,6 @@ impl Absence {
 
     /// Whether the node is removed and given up before it would return.
     pub(super) fn is_for_good(self) -> bool {
-        self.meanwhile == Some(Intervention::Removal) && self.lasts >= LONGER_THAN_A_REMOVAL_WAITS
+        self.meanwhile == Some(Intervention::Removal) && self.lasts > REMOVAL_WAITS
     }
 }

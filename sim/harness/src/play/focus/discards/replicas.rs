@@ -1,13 +1,19 @@
 //! What the disks of a cluster say about failed entries: discards, workflows that are set aside, and alarms.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use mainstay_api::admin::alarm::Kind;
+use mainstay_api::log::command::Op;
+use mainstay_api::log::{Command, ConfirmDiscards, Entry};
 use mainstay_consensus::offline;
 use mainstay_node::EvidenceStore;
 use mainstay_shard::Shard;
 use mainstay_sim_node::SimNode;
-use mainstay_storage::StorageError;
+use mainstay_sim_runtime::marks;
+use mainstay_storage::{MemoryState, StateBatch, StateStore, StorageError};
+use prost::Message;
 
 use crate::oracle::{contracts, replicas_agree};
 use crate::world::World;
@@ -85,6 +91,49 @@ pub(super) fn set_aside(world: &World) -> BTreeSet<String> {
         Ok(None)
     });
     ids
+}
+
+/// Describes a replica that would not bear its last verdict a second time. A leader logs one again if it cannot tell whether
+/// the first was committed, which no run has been seen to reach. So this is tried on a copy of the rows.
+pub(super) fn refusal_of_repeated_verdict(world: &World) -> Option<String> {
+    find(world, |group, shard| {
+        let discards = shard.discards()?;
+        if discards.confirmed_through == 0 {
+            return Ok(None);
+        }
+
+        let (store, from, to, _) = shard.range();
+        let mut rows = StateBatch::new();
+        store.scan(&from, &to, &mut |key, value| {
+            rows.put(key.to_vec(), value.to_vec());
+            true
+        })?;
+        let state = Arc::new(MemoryState::default());
+        state.write(rows)?;
+        let copy = Shard::new(group, state);
+
+        let verdict = ConfirmDiscards {
+            indexes: vec![discards.confirmed_through],
+            set_aside: Vec::new(),
+        };
+        let entry = Entry {
+            version: shard.level()?,
+            command: Some(Command {
+                op: Some(Op::ConfirmDiscards(verdict)),
+                ..Command::default()
+            }),
+            ..Entry::default()
+        };
+        let index = offline::applied(shard.applied()?)?
+            .index
+            .unwrap_or_default()
+            + 1;
+        marks::unobserved(|| copy.apply(&[(index, entry.encode_to_vec().into())], Bytes::new()))?;
+        Ok(
+            (copy.discards()? != discards)
+                .then(|| "a repeated verdict changes its discards".into()),
+        )
+    })
 }
 
 /// The first entry without a verdict, if all running replicas of a shard but this node's have discarded it.

@@ -17,12 +17,12 @@ use mainstay_engine::{Fault, MessageId};
 use mainstay_shard::{About, METADATA_GROUP, Placement, ServedSlots, Shard, message_id};
 use mainstay_sim_runtime::{Disk, marks, trace};
 use mainstay_storage::StorageError;
-use tokio::sync::oneshot;
 
 use crate::engine_panic;
 use crate::fault::outbox_mistakes;
 use crate::oracle::contracts;
-use crate::violation::{Invariant, violated};
+use crate::play::focus::driving::reporter;
+use crate::violation::Invariant;
 use crate::world::World;
 
 /// Messages, each with the slot of its receiver.
@@ -96,21 +96,11 @@ impl Contract {
             executions: BTreeMap::new(),
         }));
 
-        // A node would take a panic in its listener for a bug of the engine, so another task ends the run.
-        let (sender, receiver) = oneshot::channel::<String>();
-        drop(world.clients.spawn(async move {
-            if let Ok(breach) = receiver.await {
-                violated(Invariant::LowWaterMarksAreExact, breach);
-            }
-        }));
-
-        let mut sender = Some(sender);
+        let report = reporter(world, Invariant::LowWaterMarksAreExact);
         let watched = Rc::clone(&committed);
         contracts::listen(move |node, fact| {
-            if let Err(Finding::Breach(breach)) = watched.borrow_mut().learn(node, fact)
-                && let Some(sender) = sender.take()
-            {
-                let _run_is_over = sender.send(breach);
+            if let Err(Finding::Breach(breach)) = watched.borrow_mut().learn(node, fact) {
+                report(breach);
             }
         });
         Self(committed)

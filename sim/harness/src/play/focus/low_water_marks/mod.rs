@@ -9,10 +9,11 @@ use std::time::Duration;
 use futures_util::future::{join, join_all, join5};
 use mainstay_api::admin::SplitShardRequest;
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_sim_runtime::delays::{self, Places};
+use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
 
-use super::driving::{await_no_lack, elections, next_reach, on_clients};
-use crate::fault::{Fault, Kind, recent};
+use super::driving::{await_no_lack, elections, limit_entries, next_reach, on_clients};
+use crate::fault::{Fault, Kind, TARGETS, recent};
 use crate::ledger::Ledger;
 use crate::play::{Report, boot, patiently};
 
@@ -31,6 +32,8 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(90);
 const DELIVERED_CALM_WITHIN: Duration = Duration::from_secs(5);
 /// Marks travel by themselves after a pause of about ten seconds. The timer of a parked message may begin that pause anew.
 const MARKED_WITHIN: Duration = Duration::from_secs(25);
+/// Several times what the messages of a run need, in batches of one and with all retries.
+const ENTRIES_MAX: u64 = 2_500;
 /// The steps of a split at which messages change their destination or their outbox.
 const SPLIT_STEPS: [&str; 2] = [
     "split: slots frozen",
@@ -41,6 +44,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     let booted = boot(shape);
     let world = &booted.world;
     let contract = Contract::watch(world);
+    limit_entries(world, ENTRIES_MAX);
     let traffic = Traffic::new(world.addresses());
 
     let playing = async {
@@ -103,7 +107,10 @@ async fn send_amid_faults(shape: &Shape, world: &World, traffic: &Traffic) {
         on_clients(world, traffic.clone().start_late_receivers()).await;
     };
     let split = async {
-        if draw(0..2) == 0 {
+        SimRuntime::sleep(within_span()).await;
+        if has_slow_loads(shape) {
+            acknowledge_during_load(world, traffic).await;
+        } else if draw(0..2) == 0 {
             split_amid_messages(world, traffic).await;
         }
     };
@@ -141,7 +148,6 @@ async fn rounds_in_a_row(world: &World, traffic: &Traffic, sender: u64, rounds: 
 
 /// Messages for the frozen slots pile up. They must all move to the new shard's channel before that shard is told a mark.
 async fn split_amid_messages(world: &World, traffic: &Traffic) {
-    SimRuntime::sleep(within_span()).await;
     let _disturbance = recent::begin("split");
 
     let waves = SPLIT_STEPS.map(|step| {
@@ -163,6 +169,34 @@ async fn split_amid_messages(world: &World, traffic: &Traffic) {
     join(splitting, join_all(waves)).await;
 }
 
+/// Whether the task that loads a leader's outbox is delayed.
+fn has_slow_loads(shape: &Shape) -> bool {
+    let places = shape.delays.as_ref().map(|plan| &plan.slow_places);
+    matches!(places, Some(Places::Named(names)) if names.iter().any(|name| name.contains("loader")))
+}
+
+/// A split has the leader load its outbox again. Meanwhile a delivery that began before comes back with its outcomes,
+/// and finds the newest messages in the cache, but not yet all older ones.
+async fn acknowledge_during_load(world: &World, traffic: &Traffic) {
+    marks::break_at(TARGETS[Kind::AT_DELIVERY], |_| {
+        delays::hang_running_task(trace::now() + Duration::from_millis(draw(1_000..2_500)));
+        true
+    });
+
+    // No task is handed out during the first part of a load. So the workers nearly always hold one.
+    let sending = traffic.sender_numbers().map(|sender| async move {
+        for _ in 0..7 {
+            let think_time = Duration::from_millis(draw(100..400));
+            on_clients(world, traffic.clone().slow_round(sender, think_time)).await;
+        }
+    });
+    let splitting = async {
+        SimRuntime::sleep(Duration::from_millis(700)).await;
+        split_amid_messages(world, traffic).await;
+    };
+    join(join_all(sending), splitting).await;
+}
+
 /// An engine bug strikes a receiver, or a sender whose messages are delivered and not yet acknowledged. Its messages are
 /// parked, and hold their marks back while later ones pass them.
 async fn isolate_a_workflow(world: &World, traffic: &Traffic) {
@@ -174,12 +208,14 @@ async fn isolate_a_workflow(world: &World, traffic: &Traffic) {
         Traffic::any_early_receiver(),
     ]);
 
-    let delivered = next_reach("outbox: delivered but not yet acknowledged", SPAN);
+    let delivered = next_reach(TARGETS[Kind::AT_ACKNOWLEDGEMENT.start], SPAN);
     let striking = async {
         delivered.await;
         let _disturbance = recent::begin(Kind::EngineBug(victim).name());
         trace::event(format!("the engine panics for workflow {victim}"));
-        engine_bug::inject(world, victim, Duration::from_millis(draw(200..4_000))).await;
+        // After the longer time no round and no mark is left that would take the parked messages along.
+        let millis = pick(&[draw(200..4_000), draw(20_000..25_000)]);
+        engine_bug::inject(world, victim, Duration::from_millis(millis)).await;
     };
     let sending = async {
         rounds_in_a_row(world, traffic, sender, 3).await;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstay_api::temporal::command::v1::Command;
@@ -77,12 +78,17 @@ impl Traffic {
         join_all(ids.iter().map(|id| driving::start(&self.namespace, id))).await
     }
 
-    fn sender_numbers(&self) -> impl Iterator<Item = u64> + use<> {
+    pub(super) fn sender_numbers(&self) -> impl Iterator<Item = u64> + use<> {
         RECEIVERS..RECEIVERS + self.senders
     }
 
     /// One try of a sender to send some messages. It has a new connection, so that a node which stands still stops few rounds.
     pub(super) async fn round(self, sender: u64) {
+        self.slow_round(sender, Duration::ZERO).await;
+    }
+
+    /// The same with a worker that holds its task for some time.
+    pub(super) async fn slow_round(self, sender: u64, think_time: Duration) {
         let round = self.rounds.fetch_add(1, Ordering::Relaxed);
         let sender = workflow_id(sender);
 
@@ -95,7 +101,8 @@ impl Traffic {
             let child = commands::child_id(&sender, &round.to_string());
             commands.insert(place, driving::start_child(&child));
         }
-        driving::try_commands(&self.namespace.reconnected(), &sender, commands).await;
+        let namespace = self.namespace.reconnected();
+        driving::try_commands_slowly(&namespace, &sender, commands, think_time).await;
     }
 
     /// Each sender signals some receivers, and insists on it. Large signals do not all fit into the entry that delivers them.
