@@ -50,6 +50,13 @@ impl<R: Runtime> Divergence<R> {
         Self(Mutex::default())
     }
 
+    /// Whether the log of this leader was found to contradict an entry that is committed here.
+    pub fn has_refused(&self, leader: LeaderId) -> bool {
+        lock(&self.0)
+            .as_ref()
+            .is_some_and(|streak| streak.leader == leader)
+    }
+
     /// As a follower: refuses a leader that has named an entry which does not fit the last one `committed` here.
     pub fn check(
         &self,

@@ -370,6 +370,12 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
     /// How much longer the leader's heartbeats may take, because they wait behind a large message of its node.
     fn heartbeat_delay(&self, vote: &Vote) -> Duration {
+        // A leader whose log has diverged sends its entries again and again. If that put off the election, the majority
+        // would take itself for the minority, and stop.
+        if self.divergence.has_refused(vote.leader_id) {
+            return Duration::ZERO;
+        }
+
         let peers = self.peers.as_ref().and_then(WeakPeers::upgrade);
         match peers.is_some_and(|peers| {
             peers.receives_large_call(vote.leader_id.node_id, self.timeout.lease)
