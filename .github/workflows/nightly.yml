@@ -42,9 +42,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The latest release is built from its commit.
-          fetch-depth: 0
-      - run: cargo xtask sim production-mutants --sample "$RUNNER_TEMP/sample.toml" --draw "$GITHUB_RUN_ID"
+      - run: cargo xtask sim --release production-mutants --sample "$RUNNER_TEMP/sample.toml" --draw "$GITHUB_RUN_ID"
       - if: always()
         uses: actions/upload-artifact@v4
         with:

@@ -1,6 +1,7 @@
 //! The aimed mutants, which show that each oracle can fire: the invariant that one names must be the one that finds it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use super::search::RUN_MAX;
 use super::simulator::{self, Ending};
 use crate::Failure;
 
+const INVARIANTS_FILE: &str = "sim/harness/src/violation.rs";
 const CPU_SECONDS: u64 = 120;
 const SEED_PLACEHOLDER: &str = "{seed}";
 
@@ -23,6 +25,45 @@ struct Outcome {
     /// How often the earlier runs ended in each other way.
     other_endings: BTreeMap<String, usize>,
     cpu: Duration,
+}
+
+/// Lists the invariants that have no aimed mutant, and the mutants that name no invariant.
+pub fn check_complete(top: &Path, mutants: &[Mutant]) -> Result<Vec<Failure>, Failure> {
+    let source = fs::read_to_string(top.join(INVARIANTS_FILE))
+        .map_err(|error| format!("{INVARIANTS_FILE}: {error}"))?;
+    let invariants = invariant_names(&source);
+    let aims = mutants.iter().filter_map(|mutant| mutant.aim.as_ref());
+    let aimed_at: BTreeSet<String> = aims.map(|aim| aim.invariant.clone()).collect();
+
+    let unaimed = invariants.difference(&aimed_at).map(|invariant| {
+        format!("nothing shows that the invariant {invariant} can fire; add a mutant to sim/mutants/aimed")
+    });
+    let unknown = aimed_at.difference(&invariants).map(|invariant| {
+        format!("sim/mutants/aimed names the invariant {invariant}, which {INVARIANTS_FILE} does not have")
+    });
+    Ok(unaimed.chain(unknown).collect())
+}
+
+/// The variants of the enum `Invariant`, as the simulator prints them.
+fn invariant_names(source: &str) -> BTreeSet<String> {
+    let variants = source
+        .lines()
+        .skip_while(|line| !line.starts_with("pub enum Invariant"))
+        .take_while(|line| *line != "}")
+        .filter_map(|line| line.trim().strip_suffix(','))
+        .filter(|variant| !variant.starts_with("//"));
+
+    let printed = |variant: &str| {
+        let mut name = String::new();
+        for letter in variant.chars() {
+            if letter.is_uppercase() && !name.is_empty() {
+                name.push('-');
+            }
+            name.push(letter.to_ascii_lowercase());
+        }
+        name
+    };
+    variants.map(printed).collect()
 }
 
 /// Fails unless each is found by its invariant.
@@ -123,6 +164,24 @@ mod tests {
     use super::*;
 
     const RUN: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn an_invariant_without_a_mutant_and_an_aim_at_none_are_reported() {
+        let misspelt = Mutant {
+            aim: Some(Aim {
+                invariant: "never-erly".into(),
+                play: String::new(),
+                seed: 1,
+                step: 1,
+            }),
+            ..Mutant::default()
+        };
+
+        let problems = check_complete(Path::new(".."), &[misspelt]).expect("read");
+
+        assert!(problems.iter().any(|problem| problem.contains("never-early can fire")));
+        assert!(problems.iter().any(|problem| problem.contains("names the invariant never-erly")));
+    }
 
     #[test]
     fn only_its_own_invariant_in_a_run_that_is_clean_without_it_finds_a_mutant() {

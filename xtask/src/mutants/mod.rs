@@ -35,14 +35,16 @@ use options::{Goal, Options, Subject};
 /// The word behind `cargo xtask sim`.
 pub const TASK: &str = "production-mutants";
 
-/// Whether every hand-made mutant and every mechanism still fits the code, for `cargo xtask tidy`.
+/// Whether every hand-made mutant and every mechanism still fits the code, and every invariant has its mutant, for `cargo xtask tidy`.
 pub fn check_sites(top: &Path) -> Result<(), Failure> {
-    let misfits = schemata::write_all(top, &catalog::read(top)?)?.misfits;
+    let hand_made = catalog::read(top)?;
+    let misfits = schemata::write_all(top, &hand_made)?.misfits;
     let mut problems: Vec<Failure> = misfits
         .into_values()
         .map(|misfit| format!("{misfit}; adapt the mutant in sim/mutants"))
         .collect();
 
+    problems.extend(aimed::check_complete(top, &hand_made)?);
     for mechanism in mechanisms::read_all(top)? {
         problems.extend(mechanism.check(top).err());
     }
@@ -56,6 +58,11 @@ fn fail_if_any(problems: &[Failure]) -> Result<(), Failure> {
     } else {
         Err(problems.join("\n  "))
     }
+}
+
+/// Plays the aimed mutants, for `cargo xtask test --long`.
+pub fn play_aimed() -> Result<(), Failure> {
+    command(&["--aimed".into()], false)
 }
 
 /// `for_long_series` chooses the profile that is slower to build and faster to run.
