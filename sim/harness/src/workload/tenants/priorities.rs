@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use mainstay_api::temporal::common::v1::Priority;
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_base::Prng;
+use mainstay_base::{Prng, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
@@ -14,6 +14,7 @@ use super::backlog::Backlog;
 use super::namespace::Namespace;
 use super::topology::Topology;
 use crate::coverage;
+use crate::fault::recent;
 use crate::violation::{Invariant, ensure};
 
 /// The priority of a task that names none.
@@ -26,6 +27,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// An owner offers a task again after five seconds without news of its start, which gives it a new turn. Its clock may
 /// run half again as fast.
 const OFFERED_ONCE_FOR: Duration = Duration::from_secs(3);
+/// With production's value, a shard offers all tasks of this tenant at once.
+const WINDOW_KNOB: &str = "matching: tasks of a window";
+/// However small the window is.
+const OFFERED_OF_EACH_CLASS: usize = 2;
 
 /// The parameters of this tenant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -110,11 +115,13 @@ impl Priorities {
                     .collect::<Vec<_>>(),
             )
             .await;
+        let filled_at = trace::now();
         let order = take_while_ordered(&mut backlog).await;
         let is_checked = order.len() > 1 && Topology::is_unchanged(&namespace, before).await;
         if is_checked {
             coverage::met("check-dispatch-order");
-            let overtaken = overtaken(&classes, &order);
+            let overtaken = overtaken(&classes, &order)
+                .filter(|(_, waiting)| !may_be_offered_late(&classes, *waiting, filled_at));
             ensure(
                 overtaken.is_none(),
                 Invariant::DispatchFollowsPriority,
@@ -135,6 +142,23 @@ impl Priorities {
         backlog.terminate().await;
         is_checked
     }
+}
+
+/// Whether an activity may have waited behind its shard's window, and the network may have held up its offer. The owner
+/// counts such a task in the backlog, and cannot choose it.
+fn may_be_offered_late(classes: &[Class], activity: usize, since: Duration) -> bool {
+    let has_small_window = knob::changed().contains_key(WINDOW_KNOB);
+    let own = classes[activity];
+    let is_alike = |other: &&Class| other.level() == own.level() && other.key == own.key;
+    let exceeds_window = classes.iter().filter(is_alike).count() > OFFERED_OF_EACH_CLASS;
+
+    let is_excused =
+        has_small_window && exceeds_window && recent::any_since(since, |fault| fault == "loss");
+    sometimes!(
+        is_excused,
+        "rare excuse: a poll comes before a lost offer refills a small window"
+    );
+    is_excused
 }
 
 fn waiting(described: &api::DescribeTaskQueueResponse) -> usize {
