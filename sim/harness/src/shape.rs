@@ -23,6 +23,9 @@ use crate::workload::tenants::Tenant;
 /// A run that takes longer than this spins. Long, since the machine may have other work.
 const PATIENCE: Duration = Duration::from_secs(600);
 
+/// In [`Shape::chosen_knobs`], an index that is beyond the alternatives of any knob.
+pub(crate) const PRODUCTION_VALUE: usize = 100;
+
 /// A node trusts its own clock while that is so near those of the others.
 const CLOCKS_AGREE_WITHIN: Duration = Duration::from_secs(2);
 /// A clock that is further behind the time in the logs is known to be wrong.

@@ -179,8 +179,16 @@ mod tests {
 
         let problems = check_complete(Path::new(".."), &[misspelt]).expect("read");
 
-        assert!(problems.iter().any(|problem| problem.contains("never-early can fire")));
-        assert!(problems.iter().any(|problem| problem.contains("names the invariant never-erly")));
+        assert!(
+            problems
+                .iter()
+                .any(|problem| problem.contains("never-early can fire"))
+        );
+        assert!(
+            problems
+                .iter()
+                .any(|problem| problem.contains("names the invariant never-erly"))
+        );
     }
 
     #[test]

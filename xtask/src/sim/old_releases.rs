@@ -11,7 +11,7 @@ use crate::report::Missing;
 use crate::{Failure, released, run};
 
 /// So many play each conformance scenario once.
-pub const ROUND: u64 = 200;
+const ROUND: u64 = 200;
 pub const SEEDS: u64 = 2 * ROUND;
 const LATEST_LEVEL: u32 = 4;
 /// An entry begins with its index and its length.
@@ -21,14 +21,14 @@ const ENTRY_HEAD_BYTES: usize = 12;
 const UNDISTURBED: usize = 8;
 
 /// The logs of one run, and what the latest release makes of them.
-pub struct Recording {
-    pub logs: Vec<PathBuf>,
+struct Recording {
+    logs: Vec<PathBuf>,
     digests: String,
 }
 
 impl Recording {
     /// Every second seed stands for one of `conformance`.
-    pub fn make(simulator: &Path, seed: u64, folder: &Path) -> Result<Self, Failure> {
+    fn make(simulator: &Path, seed: u64, folder: &Path) -> Result<Self, Failure> {
         let old = released::log_digests(&released::LATEST).map_err(|Missing(reason)| reason)??;
         let failed = |error| format!("{}: {error}", folder.display());
         let _absent = fs::remove_dir_all(folder);
@@ -69,7 +69,7 @@ impl Recording {
     }
 
     /// The first of the release's digests that another state machine has not printed.
-    pub fn difference(&self, printed: &str) -> Option<&str> {
+    fn difference(&self, printed: &str) -> Option<&str> {
         let mut printed = printed.lines();
         self.digests
             .lines()

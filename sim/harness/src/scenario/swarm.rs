@@ -11,7 +11,7 @@ use mainstay_sim_runtime::Crash;
 use super::{access, archive, engine_bug, focus, lost_majority, members, upgrade, wrong_clock};
 use crate::fault::outbox_mistakes::{Fate, OutboxMistakes};
 use crate::fault::{Blow, Fault, Kind, Moment, delays};
-use crate::shape::{Autoscaling, Shape, WrongRow};
+use crate::shape::{Autoscaling, PRODUCTION_VALUE, Shape, WrongRow};
 use crate::workload::operation::{Action, Mix, Operation};
 use crate::workload::tenants::Tenant;
 
@@ -22,9 +22,6 @@ fn one_in(prng: &mut Prng, runs: u64) -> bool {
 fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
-
-/// An index that is beyond the alternatives of any knob.
-const PRODUCTION_VALUE: usize = 100;
 
 fn has_engine_bug(shape: &Shape) -> bool {
     shape

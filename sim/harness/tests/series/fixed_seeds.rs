@@ -20,6 +20,12 @@ fn all_pass(scenario: Scenario, seeds: RangeInclusive<u64>) {
     sample::of(seeds).for_each(|seed| _ = passes(scenario, seed));
 }
 
+/// For the scenarios with short runs. Their seeds are consecutive, since some choose a variant by the seed's remainder.
+fn some_pass(scenario: Scenario) {
+    let last = if is_long() { 50 } else { 6 };
+    (1..=last).for_each(|seed| _ = passes(scenario, seed));
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace_in_one_process() {
     let hashes: Vec<u128> = (1..=5).map(|seed| passes(Scenario::Faults, seed)).collect();
@@ -130,6 +136,37 @@ fn a_cluster_is_upgraded_from_each_earlier_level() {
 #[test]
 fn one_wrong_clock_fires_nothing_early() {
     all_pass(Scenario::WrongClock, 1..=6);
+}
+
+#[test]
+fn our_own_mechanisms_keep_their_invariants() {
+    for scenario in [
+        Scenario::CommitFloor,
+        Scenario::Divergence,
+        Scenario::Quarantine,
+        Scenario::Discards,
+        Scenario::LowWaterMarks,
+        Scenario::Splits,
+        Scenario::Reconcile,
+        Scenario::Fence,
+        Scenario::ClockCheck,
+    ] {
+        some_pass(scenario);
+    }
+}
+
+#[test]
+fn due_times_guards_caches_decisions_and_limits_hold() {
+    for scenario in [
+        Scenario::DueTimes,
+        Scenario::Guards,
+        Scenario::StaleCaches,
+        Scenario::DueDecisions,
+        Scenario::ByteLimits,
+        Scenario::OneTenant,
+    ] {
+        some_pass(scenario);
+    }
 }
 
 #[test]

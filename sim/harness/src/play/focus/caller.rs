@@ -10,6 +10,7 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 use serde_json::{Value, json};
 use tonic::Status;
 
+use super::driving::on_clients;
 use crate::workload::tenants::models::episode::{Episode, merged, unique};
 use crate::workload::tenants::namespace::{Namespace, back_off};
 use crate::world::World;
@@ -48,8 +49,7 @@ impl<'a> Caller<'a> {
     /// Registers its namespace, and returns the id.
     pub(super) async fn register(&self) -> String {
         let namespace = self.connections[0].clone();
-        self.on_clients(async move { namespace.register().await })
-            .await;
+        on_clients(self.world, async move { namespace.register().await }).await;
 
         let described = self.read("DescribeNamespace", json!({})).await;
         let id = described["namespace_info"]["id"].as_str();
@@ -63,15 +63,19 @@ impl<'a> Caller<'a> {
         request: Value,
     ) -> Option<Result<Value, Status>> {
         let connections = Arc::clone(&self.connections);
-        self.on_clients(async move { Episode::new(&connections, 0).attempt(method, request).await })
-            .await
+        on_clients(self.world, async move {
+            Episode::new(&connections, 0).attempt(method, request).await
+        })
+        .await
     }
 
     /// Tries until there is an answer. A refusal is `{"refused": CODE}`.
     pub(super) async fn read(&self, method: &'static str, request: Value) -> Value {
         let connections = Arc::clone(&self.connections);
-        self.on_clients(async move { Episode::new(&connections, 0).read(method, &request).await })
-            .await
+        on_clients(self.world, async move {
+            Episode::new(&connections, 0).read(method, &request).await
+        })
+        .await
     }
 
     /// Tries a valid request until there is an answer. It is null if the request was refused after a try without an answer,
@@ -148,14 +152,6 @@ impl<'a> Caller<'a> {
     pub(super) async fn terminate(&self, workflow_id: &str) {
         let request = json!({"workflow_execution": {"workflow_id": workflow_id}});
         self.change("TerminateWorkflowExecution", request).await;
-    }
-
-    async fn on_clients<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> T {
-        let ended = self.world.clients.spawn(work).await;
-        ended.expect("the client lives")
     }
 }
 

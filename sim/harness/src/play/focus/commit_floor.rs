@@ -121,5 +121,3 @@ async fn check_elected_in_time(cluster: &BareCluster, majority: &[u64]) {
 pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
     committed_entries::watch(world);
 }
-
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}

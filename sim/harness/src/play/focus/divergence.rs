@@ -6,11 +6,8 @@ mod logs;
 mod rows;
 mod whole_nodes;
 
-use std::sync::Arc;
-
 use mainstay_sim_runtime::draw;
 
-use crate::ledger::Ledger;
 use crate::play::Report;
 use crate::shape::Shape;
 use crate::world::World;
@@ -29,8 +26,6 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 
     Report::default()
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
 /// The knobs of this focus have made `play::divergence` plant a row in one replica before. Here all replicas get one.
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {

@@ -1,13 +1,10 @@
 //! Changes that move a due time, whose effect is then awaited. The cases are in `workload/tenants/models/cases`.
 
-use std::sync::Arc;
-
 use futures_util::future::{join, join_all};
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 
-use crate::ledger::Ledger;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
 use crate::workload::tenants::models::cases::{CALM_AFTER, DRAINAGE_GRACE, Topic};
@@ -42,7 +39,3 @@ pub(super) async fn play_cases(shape: &Shape, world: &World, topic: Topic) -> Re
         ..Report::default()
     }
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
-
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}

@@ -20,7 +20,7 @@ mod stale_caches;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, ready};
 
 use super::Report;
 use crate::ledger::Ledger;
@@ -53,19 +53,19 @@ pub(super) async fn alone(focus: Focus, shape: &Shape) -> Report {
 pub(super) async fn during_faults(shape: &Shape, world: &World, ledger: &Arc<Ledger>) {
     let steps = shape.focuses.iter().map(|focus| match focus {
         Focus::CommitFloor => commit_floor::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Divergence => divergence::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Quarantine => quarantine::during_faults(shape, world, ledger).boxed_local(),
         Focus::Discards => discards::during_faults(shape, world, ledger).boxed_local(),
         Focus::LowWaterMarks => low_water_marks::during_faults(shape, world, ledger).boxed_local(),
         Focus::Splits => splits::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Reconcile => reconcile::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Fence => fence::during_faults(shape, world, ledger).boxed_local(),
         Focus::ClockCheck => clock_check::during_faults(shape, world, ledger).boxed_local(),
-        Focus::DueTimes => due_times::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Guards => guards::during_faults(shape, world, ledger).boxed_local(),
-        Focus::StaleCaches => stale_caches::during_faults(shape, world, ledger).boxed_local(),
-        Focus::DueDecisions => due_decisions::during_faults(shape, world, ledger).boxed_local(),
-        Focus::ByteLimits => byte_limits::during_faults(shape, world, ledger).boxed_local(),
+        Focus::Divergence
+        | Focus::Quarantine
+        | Focus::Reconcile
+        | Focus::Fence
+        | Focus::DueTimes
+        | Focus::Guards
+        | Focus::StaleCaches
+        | Focus::DueDecisions
+        | Focus::ByteLimits => ready(()).boxed_local(),
     });
     join_all(steps).await;
 }
@@ -74,20 +74,20 @@ pub(super) async fn during_faults(shape: &Shape, world: &World, ledger: &Arc<Led
 pub(super) async fn after_recovery(shape: &Shape, world: &World) {
     for focus in &shape.focuses {
         let playing = match focus {
-            Focus::CommitFloor => commit_floor::after_recovery(shape, world).boxed_local(),
             Focus::Divergence => divergence::after_recovery(shape, world).boxed_local(),
             Focus::Quarantine => quarantine::after_recovery(shape, world).boxed_local(),
             Focus::Discards => discards::after_recovery(shape, world).boxed_local(),
-            Focus::LowWaterMarks => low_water_marks::after_recovery(shape, world).boxed_local(),
             Focus::Splits => splits::after_recovery(shape, world).boxed_local(),
-            Focus::Reconcile => reconcile::after_recovery(shape, world).boxed_local(),
-            Focus::Fence => fence::after_recovery(shape, world).boxed_local(),
             Focus::ClockCheck => clock_check::after_recovery(shape, world).boxed_local(),
-            Focus::DueTimes => due_times::after_recovery(shape, world).boxed_local(),
-            Focus::Guards => guards::after_recovery(shape, world).boxed_local(),
             Focus::StaleCaches => stale_caches::after_recovery(shape, world).boxed_local(),
             Focus::DueDecisions => due_decisions::after_recovery(shape, world).boxed_local(),
             Focus::ByteLimits => byte_limits::after_recovery(shape, world).boxed_local(),
+            Focus::CommitFloor
+            | Focus::LowWaterMarks
+            | Focus::Reconcile
+            | Focus::Fence
+            | Focus::DueTimes
+            | Focus::Guards => ready(()).boxed_local(),
         };
         playing.await;
     }

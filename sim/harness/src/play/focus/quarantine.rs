@@ -7,12 +7,9 @@ mod turmoil;
 mod whole_nodes;
 mod wrong_leader;
 
-use std::sync::Arc;
-
 use mainstay_sim_node::bare_replica::BareGroup;
 use mainstay_sim_runtime::{draw, trace};
 
-use crate::ledger::Ledger;
 use crate::play::Report;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
@@ -40,8 +37,6 @@ fn convict(node: u64, group: &BareGroup, doubt: &Doubt) {
         format!("node {node} would stop, though its group has other members")
     });
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
     let group = draw(0..world.groups().into()) as u32;

@@ -11,20 +11,16 @@ mod stranger;
 mod successor;
 mod survivors;
 
-use std::sync::Arc;
-
 use mainstay_node::{RecoveryError, SurvivingReplicas};
 use mainstay_shard::Reconciliation;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::fault::recent;
-use crate::ledger::Ledger;
 use crate::oracle::reconciled::{self, relations};
 use crate::play::{Report, boot};
 use crate::scenario::lost_majority;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
-use crate::world::World;
 use past::Past;
 use survivors::Loss;
 
@@ -87,7 +83,3 @@ fn check_refusal(refusal: &RecoveryError, is_excused: bool) {
         format!("the survivors have all that is needed, and the recovery is refused: {refusal}")
     });
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
-
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}

@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use mainstay_base::{Prng, features};
 
-use crate::shape::{Focus, Shape};
+use crate::shape::{Focus, PRODUCTION_VALUE, Shape};
 use crate::workload::tenants::Kind;
-
-/// An index that is beyond the alternatives of any knob.
-const PRODUCTION_VALUE: usize = 100;
 
 /// The alternatives of these knobs fit payloads of kilobytes. With megabytes, calls would miss their deadlines or be shed.
 const THROTTLES: [&str; 5] = [

@@ -5,13 +5,11 @@ use std::time::Duration;
 use mainstay_base::{Prng, Reason, features};
 
 use super::commit_floor::draw_small_cluster;
-use crate::shape::{Focus, Shape};
+use crate::shape::{Focus, PRODUCTION_VALUE, Shape};
 
 const CHANGED_GROUPS_KNOB: &str = "digests: time between comparisons";
 const IDLE_GROUPS_KNOB: &str = "digests: time between comparisons of an idle group";
 const TIMEOUT_KNOB: &str = "digests: time for a comparison";
-/// An index that is beyond the alternatives of any knob.
-const PRODUCTION_VALUE: usize = 100;
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     let mut shape = draw_small_cluster(prng, seed, Focus::Divergence);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mainstay_base::{Prng, features};
 
 use crate::fault::{Fault, Kind};
-use crate::shape::{Focus, Shape};
+use crate::shape::{Focus, PRODUCTION_VALUE, Shape};
 use crate::worker::Habits;
 use crate::workload::tenants::models::Model;
 use crate::workload::tenants::models::cases::{CALM_AFTER, Topic};
@@ -14,8 +14,6 @@ use crate::workload::tenants::{self, Tenant};
 /// One in so many runs of `swarm` has the cases of a topic, unless they are kept apart from one of its features.
 const RUNS_OF_SWARM: u64 = 8;
 
-/// An index that is beyond the alternatives of any knob.
-const PRODUCTION_VALUE: usize = 100;
 /// With their small values a node refuses the calls of some dozen cases at once, and those would be given up.
 const LOAD_SHEDDING_KNOBS: [&str; 3] = [
     "memory: budget of a node",

@@ -1,4 +1,6 @@
 //! Scenario `fence`. A primary that is fenced, or loses its lease, while its standby is promoted.
+//!
+//! The runs of `swarm` in which a standby takes over have its contract and its straggler: see `scenario::standby_lease`.
 
 use std::time::Duration;
 
@@ -37,6 +39,3 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     shape
 }
-
-/// The runs of `swarm` in which a standby takes over have the contract and the straggler: see `scenario::standby_lease`.
-pub(super) fn join_swarm(_shape: &mut Shape, _prng: &mut Prng, _span: Duration) {}

@@ -36,7 +36,6 @@ pub(super) fn join_swarm(shape: &mut Shape, span: Duration) {
         low_water_marks::join_swarm,
         splits::join_swarm,
         reconcile::join_swarm,
-        fence::join_swarm,
         clock_check::join_swarm,
         due_times::join_swarm,
         guards::join_swarm,

@@ -8,15 +8,13 @@ use mainstay_base::Prng;
 use mainstay_sim_runtime::Crash;
 
 use crate::fault::{Fault, Kind};
-use crate::shape::{Focus, Purges, Shape};
+use crate::shape::{Focus, PRODUCTION_VALUE, Purges, Shape};
 use crate::worker::Habits;
 use crate::workload::operation::{Action, Manner, Operation};
 use crate::workload::tenants::Tenant;
 
 /// Faults and tenants begin within this time from the first workflows on.
 const SPAN: Duration = Duration::from_secs(2);
-/// An index that is beyond the alternatives of any knob.
-const PRODUCTION_VALUE: usize = 100;
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // A single node writes the same logs as a cluster, at a third of the cost. Only a deposed leader needs others.

@@ -6,7 +6,6 @@
 mod lists;
 mod workflows;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -16,7 +15,6 @@ use serde_json::json;
 
 use super::caller::{Caller, running_nodes, within};
 use crate::fault::recent;
-use crate::ledger::Ledger;
 use crate::oracle::replicas_agree;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
@@ -61,8 +59,6 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     replicas_agree::check(&Vec::from_iter(&world.nodes), world.groups()).await;
     Report::default()
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
     let _throttled = begin_throttling();

@@ -22,7 +22,6 @@ mod upkeep;
 mod versions;
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_base::Slot;
@@ -30,7 +29,6 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
 use super::caller::{Caller, running_nodes};
-use crate::ledger::Ledger;
 use crate::oracle::slots;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
@@ -67,8 +65,6 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     }
     Report::default()
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
 /// The other policies need settings of their own, or would change the shards under the oracles that follow.
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {

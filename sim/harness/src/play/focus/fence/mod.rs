@@ -11,19 +11,15 @@ mod second_primary;
 mod switchover;
 mod traffic;
 
-use std::sync::Arc;
-
 use futures_util::future::{join, join_all};
 use mainstay_backup::standby::Promotion;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::fault::recent;
-use crate::ledger::Ledger;
 use crate::play::{self, Report};
 use crate::scenario::standby;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
-use crate::world::World;
 use crate::world::standby::Site;
 use primary::Primary;
 
@@ -70,7 +66,3 @@ async fn check_successor(primary: &Primary<'_>, shape: &Shape, site: &Site, prom
 
     standby::check_equals_restore(&primary.bucket, site, promotion).await;
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
-
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}

@@ -79,8 +79,6 @@ pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<L
     Contract::watch(world);
 }
 
-pub(super) async fn after_recovery(_shape: &Shape, _world: &World) {}
-
 async fn send_amid_faults(shape: &Shape, world: &World, traffic: &Traffic) {
     // The times of the shape count from here.
     let began = trace::now();

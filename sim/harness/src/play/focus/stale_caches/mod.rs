@@ -19,7 +19,6 @@ mod cluster_changes;
 mod keys;
 mod metadata;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -30,7 +29,6 @@ use serde_json::{Value, json};
 use super::caller::{Caller, running_nodes, within};
 use crate::client::NAMESPACE;
 use crate::fault::recent;
-use crate::ledger::Ledger;
 use crate::oracle::memory;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
@@ -57,8 +55,6 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     play(world, ClusterChanges::draw(shape)).await;
     Report::default()
 }
-
-pub(super) async fn during_faults(_shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {}
 
 /// The oracles that follow expect the members and shards that they have seen, so those stay.
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
