@@ -155,6 +155,12 @@ fn our_own_mechanisms_keep_their_invariants() {
     }
 }
 
+/// The refused leader of this seed keeps sending large messages, which must not put off the majority's election.
+#[test]
+fn the_majority_of_a_fork_goes_on_beside_large_messages() {
+    passes(Scenario::Divergence, 271);
+}
+
 #[test]
 fn due_times_guards_caches_decisions_and_limits_hold() {
     for scenario in [
