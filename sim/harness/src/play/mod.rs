@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, join, join_all, join4, select};
+use futures_util::future::{Either, join, join_all, join3, select};
 use mainstay_base::{failpoint, features, knob, sometimes};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::SimNode;
@@ -251,6 +251,7 @@ async fn cluster(shape: &Shape, kept: Kept) -> Report {
         ledger,
         _lasting_faults,
     } = boot(shape);
+    focus::watch_from_boot(shape, &world);
 
     if let Some(part) = shape.conformance_part {
         conformance::play(&world, &ledger, shape, part).await;
@@ -360,11 +361,10 @@ async fn work_and_verify(shape: &Shape, world: &World, ledger: Arc<Ledger>, kept
         .filter(|tenant| tenant.has_partner())
         .map(|tenant| partner::run(tenant.at));
     let mistakes = shape.outbox_mistakes.map(|it| it.order(&world.nodes));
-    let breaking = join4(
+    let breaking = join3(
         join_all(shape.faults.iter().map(|fault| fault.strike(world))),
         join_all(partners),
         join_all(mistakes),
-        focus::during_faults(shape, world, &ledger),
     );
     let breaking = async {
         if shape.access {

@@ -10,10 +10,7 @@ mod stage;
 mod stories;
 mod watch;
 
-use std::sync::Arc;
-
 use crate::fault::recent;
-use crate::ledger::Ledger;
 use crate::oracle::never_early;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
@@ -38,7 +35,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 }
 
 /// Amid any faults, one wrong clock takes no node's time ahead by more than clocks that agree may differ.
-pub(super) async fn during_faults(shape: &Shape, _world: &World, _ledger: &Arc<Ledger>) {
+pub(super) fn watch_run(shape: &Shape) {
     let ahead = never_early::TOLERANCE + shape.trusted_jump();
     watch::begin();
     watch::allow(Window::up_to(ahead.as_millis() as i64));

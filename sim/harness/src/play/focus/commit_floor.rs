@@ -7,12 +7,10 @@ mod informants;
 pub(super) mod old_copy;
 mod sole_member;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_sim_runtime::trace;
 
-use crate::ledger::Ledger;
 use crate::play::Report;
 use crate::shape::Shape;
 use crate::violation::Invariant;
@@ -118,6 +116,6 @@ async fn check_elected_in_time(cluster: &BareCluster, majority: &[u64]) {
     });
 }
 
-pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
+pub(super) fn watch_run(world: &World) {
     committed_entries::watch(world);
 }

@@ -17,13 +17,10 @@ mod reconcile;
 mod splits;
 mod stale_caches;
 
-use std::sync::Arc;
-
 use futures_util::FutureExt;
-use futures_util::future::{join_all, ready};
+use futures_util::future::ready;
 
 use super::Report;
-use crate::ledger::Ledger;
 use crate::shape::{Focus, Shape};
 use crate::world::World;
 
@@ -49,25 +46,27 @@ pub(super) async fn alone(focus: Focus, shape: &Shape) -> Report {
     playing.await
 }
 
-/// Takes the steps of a shape's focuses beside its faults. The run counts as healed only when they have ended.
-pub(super) async fn during_faults(shape: &Shape, world: &World, ledger: &Arc<Ledger>) {
-    let steps = shape.focuses.iter().map(|focus| match focus {
-        Focus::CommitFloor => commit_floor::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Discards => discards::during_faults(shape, world, ledger).boxed_local(),
-        Focus::LowWaterMarks => low_water_marks::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Splits => splits::during_faults(shape, world, ledger).boxed_local(),
-        Focus::ClockCheck => clock_check::during_faults(shape, world, ledger).boxed_local(),
-        Focus::Divergence
-        | Focus::Quarantine
-        | Focus::Reconcile
-        | Focus::Fence
-        | Focus::DueTimes
-        | Focus::Guards
-        | Focus::StaleCaches
-        | Focus::DueDecisions
-        | Focus::ByteLimits => ready(()).boxed_local(),
-    });
-    join_all(steps).await;
+/// Has the contracts of a shape's focuses watch the usual work. They must see the cluster from its boot: one that began
+/// later would take a step that it has missed for one that was never taken.
+pub(super) fn watch_from_boot(shape: &Shape, world: &World) {
+    for focus in &shape.focuses {
+        match focus {
+            Focus::CommitFloor => commit_floor::watch_run(world),
+            Focus::Discards => discards::watch_run(world),
+            Focus::LowWaterMarks => low_water_marks::watch_run(world),
+            Focus::Splits => splits::watch_run(world),
+            Focus::ClockCheck => clock_check::watch_run(shape),
+            Focus::Divergence
+            | Focus::Quarantine
+            | Focus::Reconcile
+            | Focus::Fence
+            | Focus::DueTimes
+            | Focus::Guards
+            | Focus::StaleCaches
+            | Focus::DueDecisions
+            | Focus::ByteLimits => {}
+        }
+    }
 }
 
 /// Plays the focuses in the recovered cluster, one after the other. The histories of the usual work must stay as they are.

@@ -6,7 +6,6 @@ mod episode;
 mod plan;
 mod replicas;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mainstay_api::admin::alarm::Kind as AlarmKind;
@@ -18,7 +17,6 @@ use super::driving::{await_no_lack, limit_entries, on_clients, within};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::fault::{Kind, recent};
-use crate::ledger::Ledger;
 use crate::oracle::{replicas_agree, slots, voters};
 use crate::play::{PATIENCE, Report, boot};
 use crate::shape::Shape;
@@ -53,7 +51,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 }
 
 /// The contract watches the verdicts of the whole run.
-pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
+pub(super) fn watch_run(world: &World) {
     contract::watch(world);
 }
 

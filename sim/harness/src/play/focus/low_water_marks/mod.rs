@@ -3,7 +3,6 @@
 mod contract;
 mod traffic;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, join5};
@@ -14,7 +13,6 @@ use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
 
 use super::driving::{await_no_lack, elections, limit_entries, next_reach, on_clients};
 use crate::fault::{Fault, Kind, TARGETS, recent};
-use crate::ledger::Ledger;
 use crate::play::{Report, boot, patiently};
 
 use crate::shape::Shape;
@@ -75,7 +73,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 }
 
 /// The contract watches the messages of all the usual work, from the beginning of the run to its end.
-pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
+pub(super) fn watch_run(world: &World) {
     Contract::watch(world);
 }
 

@@ -7,7 +7,6 @@ mod episode;
 mod troubles;
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -75,7 +74,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 }
 
 /// The splits of the usual work are held to the contract.
-pub(super) async fn during_faults(_shape: &Shape, world: &World, _ledger: &Arc<Ledger>) {
+pub(super) fn watch_run(world: &World) {
     split_steps::watch(world.disks(), &world.clients);
 }
 
