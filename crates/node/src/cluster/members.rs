@@ -320,7 +320,14 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
                 .iter()
                 .map(|member| member.node_id)
                 .collect();
-            hand_over_to(&node, |_| others.clone()).await;
+
+            // A replica whose apply hangs would give the group back at once, and neither would serve it.
+            let findings = node.state().health.now();
+            let applying = |group| {
+                let others = others.iter().copied();
+                Vec::from_iter(others.filter(|id| !findings.applies_slowly(*id, group)))
+            };
+            hand_over_to(&node, applying).await;
             continue;
         }
         if node

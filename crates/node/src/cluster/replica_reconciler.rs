@@ -83,9 +83,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             if let Some(to) =
                 decided.and_then(|decided| next_leader(&cluster, decided, &members, node.id()))
             {
-                sometimes!("replica move: leader hands over before it leaves");
-                // A voter that is behind refuses. The next look tries again.
-                let _handed = group.transfer_leader(to).await;
+                // A replica whose apply hangs would give the group back at once, and neither would serve it.
+                if !node.state().health.now().applies_slowly(to, number) {
+                    sometimes!("replica move: leader hands over before it leaves");
+                    // A voter that is behind refuses. The next look tries again.
+                    let _handed = group.transfer_leader(to).await;
+                }
                 continue;
             }
             let postponed = (number == METADATA_GROUP)
