@@ -80,11 +80,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             }
             let record = node.state().replica_assignments.now();
             let decided = replicas_of(&record, number);
-            if let Some(to) =
-                decided.and_then(|decided| next_leader(&cluster, decided, &members, node.id()))
+            let findings = node.state().health.now();
+            let is_hung = |id: u64| findings.applies_slowly(id, number);
+            if let Some(to) = decided
+                .and_then(|decided| next_leader(&cluster, decided, &members, node.id(), is_hung))
             {
                 // A replica whose apply hangs would give the group back at once, and neither would serve it.
-                if !node.state().health.now().applies_slowly(to, number) {
+                if !is_hung(to) {
                     sometimes!("replica move: leader hands over before it leaves");
                     // A voter that is behind refuses. The next look tries again.
                     let _handed = group.transfer_leader(to).await;
@@ -125,12 +127,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The next leader, if this node is to lose its replica: a live voter that keeps its own.
+/// The next leader, if this node is to lose its replica: a live voter that keeps its own, and if possible one whose apply does not hang.
 fn next_leader(
     cluster: &ClusterRecord,
     decided: &ShardReplicas,
     members: &Members,
     me: u64,
+    is_hung: impl Fn(u64) -> bool,
 ) -> Option<u64> {
     if decided.nodes.contains(&me) {
         return None;
@@ -142,7 +145,10 @@ fn next_leader(
         .copied()
         .filter(|id| members.voters.contains(id) && is_live(*id))
         .collect();
-    leader_of_able(decided.group, staying.iter()).copied()
+
+    let (hung, applying): (Vec<u64>, Vec<u64>) = staying.into_iter().partition(|id| is_hung(*id));
+    let best = if applying.is_empty() { hung } else { applying };
+    leader_of_able(decided.group, best.iter()).copied()
 }
 
 fn next_step(
@@ -616,7 +622,7 @@ mod tests {
                 (3, "c", alive[1]),
                 (4, "d", true),
             ]);
-            next_leader(&four, &decided, &group(voters, &[4]), me)
+            next_leader(&four, &decided, &group(voters, &[4]), me, |_| false)
         };
         assert_eq!(next([true; 2], &[1, 2, 3], 1), None);
         assert!(matches!(next([true; 2], &[1, 2, 3], 2), Some(1 | 3)));
