@@ -632,6 +632,16 @@ mod tests {
     }
 
     #[test]
+    fn who_is_to_go_passes_over_a_voter_whose_apply_hangs() {
+        let three = cluster(&[(1, "a", true), (2, "b", true), (3, "c", true)]);
+        let members = group(&[1, 2, 3], &[]);
+        let next = |hung: u64| next_leader(&three, &decided(&[1, 3]), &members, 2, |id| id == hung);
+
+        assert_eq!(next(1), Some(3));
+        assert_eq!(next(3), Some(1));
+    }
+
+    #[test]
     fn a_member_that_is_only_dead_keeps_its_vote() {
         let dead = cluster(&[(1, "a", true), (2, "b", false), (3, "c", true)]);
         assert_eq!(
