@@ -4,7 +4,8 @@
 //! with such a leader, though it answers no call. The watchdog measures how long each replica has been stuck
 //! ([`ApplyProgress`]) and tells the other nodes. A leader that is stuck transfers its group to a voter that is not.
 //!
-//! The node does not withdraw for it, as it does for a hung disk: its other groups work, and a transfer needs no apply.
+//! The node does not withdraw for a hung shard, as it does for a hung disk: its other groups work, and a transfer needs
+//! no apply. But every shard needs the metadata, so a node on which that hangs withdraws, and transfers all its groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, join_all};
 
 use crate::node::Node;
-use crate::state::health::Findings;
+use crate::state::health::{Findings, Impairment};
 
 /// A replica that has applied nothing for so long, although it could, is hung.
 pub(super) const HUNG_AFTER: Knob<Duration> =
@@ -72,17 +73,19 @@ impl<R: Runtime> ApplyProgress<R> {
     }
 }
 
-/// Hands over the groups that this node leads and does not apply, until the node stops.
+/// Hands over the groups that this node leads and cannot serve, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.every(POLL_INTERVAL.get()).await {
         let findings = node.state().health.now();
-        // A node that has withdrawn sends nothing, and the others elect new leaders by themselves.
-        if findings.impairment.is_some() {
-            continue;
-        }
+        let unserved: Vec<u32> = match findings.impairment {
+            None => findings.hung_applies.iter().copied().collect(),
+            Some(Impairment::HungMetadata) => (0..node.group_count()).collect(),
+            // The node sends nothing, and the others elect new leaders by themselves.
+            Some(_) => continue,
+        };
 
-        let hung = findings.hung_applies.iter();
-        join_all(hung.map(|group| hand_over(&node, *group, &findings))).await;
+        let groups = unserved.into_iter();
+        join_all(groups.map(|group| hand_over(&node, group, &findings))).await;
     }
 }
 
@@ -94,7 +97,7 @@ async fn hand_over<R: Runtime>(node: &Node<R>, number: u32, findings: &Findings)
 
     let is_better_off = |voter: &u64| {
         let answers = findings.slow_applies_elsewhere.contains_key(voter);
-        answers && !findings.withdrawn.contains(voter) && !findings.applies_slowly(*voter, number)
+        answers && !findings.is_unfit_to_lead(*voter, number)
     };
     for voter in group.members().voters.into_iter().filter(is_better_off) {
         if group.transfer_leader(voter).await.is_ok() {
@@ -102,7 +105,7 @@ async fn hand_over<R: Runtime>(node: &Node<R>, number: u32, findings: &Findings)
             tracing::warn!(
                 component = "watchdog",
                 "shard-id" = number,
-                "this node does not apply the entries of a group that it led, and has handed it over"
+                "this node does not apply the entries of a group that it led, or of the metadata group, and has handed it over"
             );
             return;
         }

@@ -320,14 +320,7 @@ pub(crate) async fn balance<R: Runtime>(node: Node<R>) {
                 .iter()
                 .map(|member| member.node_id)
                 .collect();
-
-            // A replica whose apply hangs would give the group back at once, and neither would serve it.
-            let findings = node.state().health.now();
-            let applying = |group| {
-                let others = others.iter().copied();
-                Vec::from_iter(others.filter(|id| !findings.applies_slowly(*id, group)))
-            };
-            hand_over_to(&node, applying).await;
+            hand_over_to(&node, |_| others.clone()).await;
             continue;
         }
         if node
@@ -409,8 +402,7 @@ fn able<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord, group: u32) -> Vec<
         .into_iter()
         .map(|member| member.node_id);
     let findings = node.state().health.now();
-    let working = working
-        .filter(|id| !findings.withdrawn.contains(id) && !findings.applies_slowly(*id, group));
+    let working = working.filter(|id| !findings.is_unfit_to_lead(*id, group));
     let spared = node.0.full_disks.spared(R::Instant::now());
     let (full, with_room): (Vec<u64>, Vec<u64>) = working
         .filter(|id| voters.contains(id) && stays(id))
@@ -460,8 +452,9 @@ pub(crate) async fn hand_over<R: Runtime>(node: &Node<R>) {
     let _in_time = R::timeout(HAND_OVER_WITHIN.get(), handing).await;
 }
 
-/// Hands every group that this node leads to one of the nodes that are named for it, all at once.
+/// Hands every group that this node leads to one of the nodes that are named for it and fit to lead, all at once.
 async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u64> + Send) {
+    let findings = node.state().health.now();
     let mut handing = Vec::new();
     for number in (0..node.group_count()).filter(|number| node.state().leads(*number)) {
         let Ok(group) = node.group(number).cloned() else {
@@ -471,6 +464,7 @@ async fn hand_over_to<R: Runtime>(node: &Node<R>, others: impl Fn(u32) -> Vec<u6
         let able: Vec<u64> = others(number)
             .into_iter()
             .filter(|id| *id != node.id() && voters.contains(id))
+            .filter(|id| !findings.is_unfit_to_lead(*id, number))
             .collect();
         let Some(first) = leader_of_able(number, able.iter()).copied() else {
             continue;

@@ -81,12 +81,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             let record = node.state().replica_assignments.now();
             let decided = replicas_of(&record, number);
             let findings = node.state().health.now();
-            let is_hung = |id: u64| findings.applies_slowly(id, number);
+            let is_unfit = |id: u64| findings.is_unfit_to_lead(id, number);
             if let Some(to) = decided
-                .and_then(|decided| next_leader(&cluster, decided, &members, node.id(), is_hung))
+                .and_then(|decided| next_leader(&cluster, decided, &members, node.id(), is_unfit))
             {
-                // A replica whose apply hangs would give the group back at once, and neither would serve it.
-                if !is_hung(to) {
+                if !is_unfit(to) {
                     sometimes!("replica move: leader hands over before it leaves");
                     // A voter that is behind refuses. The next look tries again.
                     let _handed = group.transfer_leader(to).await;
@@ -127,13 +126,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The next leader, if this node is to lose its replica: a live voter that keeps its own, and if possible one whose apply does not hang.
+/// The next leader, if this node is to lose its replica: a live voter that keeps its own, and if possible one that is fit to lead.
 fn next_leader(
     cluster: &ClusterRecord,
     decided: &ShardReplicas,
     members: &Members,
     me: u64,
-    is_hung: impl Fn(u64) -> bool,
+    is_unfit: impl Fn(u64) -> bool,
 ) -> Option<u64> {
     if decided.nodes.contains(&me) {
         return None;
@@ -146,8 +145,8 @@ fn next_leader(
         .filter(|id| members.voters.contains(id) && is_live(*id))
         .collect();
 
-    let (hung, applying): (Vec<u64>, Vec<u64>) = staying.into_iter().partition(|id| is_hung(*id));
-    let best = if applying.is_empty() { hung } else { applying };
+    let (unfit, fit): (Vec<u64>, Vec<u64>) = staying.into_iter().partition(|id| is_unfit(*id));
+    let best = if fit.is_empty() { unfit } else { fit };
     leader_of_able(decided.group, best.iter()).copied()
 }
 

@@ -94,6 +94,9 @@ struct Vitals {
     /// The groups whose replicas have applied nothing for [`SLOW_AFTER`]. Releases up to 0.2.0 name none.
     #[prost(uint32, repeated, tag = "6")]
     slow_applies: Vec<u32>,
+    /// Whether it has withdrawn by hand-overs alone, so that it can still stand for election and lead for a moment.
+    #[prost(bool, tag = "7")]
+    can_be_elected: bool,
 }
 
 /// Another node, as far as it has answered the last questions.
@@ -335,10 +338,9 @@ impl<R: Runtime> Watchdog<R> {
                 .iter()
                 .map(|(id, other)| (*id, other.slow_applies.clone()))
                 .collect();
-            let (is_withdrawn, slowest_sync_us) = (
-                findings.impairment.is_some(),
-                slowest_sync.as_micros() as u64,
-            );
+            let is_withdrawn = findings.impairment.is_some();
+            let is_silent = findings.impairment.is_some_and(Impairment::silences_raft);
+            let slowest_sync_us = slowest_sync.as_micros() as u64;
             let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
             // A leader that is cut off refuses commands, so nothing waits to be applied.
             let is_stuck = |group: &u32| {
@@ -356,13 +358,14 @@ impl<R: Runtime> Watchdog<R> {
                 leads,
                 fewest_resets,
                 slow_applies: self.applies.stuck_for(SLOW_AFTER.get()).collect(),
+                can_be_elected: is_withdrawn && !is_silent,
             };
             findings.leaderless = self.leaderless(node, exchange);
             let lost_shards = lost_shards(node, exchange);
             node.state()
                 .dispatch
                 .set_lost_shards(lost_shards, node.now());
-            peers.set_withdrawn(is_withdrawn);
+            peers.set_withdrawn(is_silent);
             log_change(before, findings.impairment);
         }
         health.set(findings);
@@ -529,6 +532,10 @@ fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
                 impairment == Impairment::Flapping,
                 "watchdog: withdrawn for flapping connections"
             );
+            sometimes!(
+                impairment == Impairment::HungMetadata,
+                "watchdog: withdrawn for hung metadata"
+            );
             tracing::warn!(
                 component = "watchdog",
                 "this node withdraws: {}",
@@ -560,11 +567,32 @@ impl Symptoms {
         others: &BTreeMap<u64, Vitals>,
         voters: impl Fn() -> Vec<BTreeSet<u64>>,
     ) -> Option<Impairment> {
+        self.silencing_impairment(before, others, voters)
+            .or_else(|| self.hung_metadata(others))
+    }
+
+    /// A node with hung metadata hands its groups over and goes on voting, so the others need no majority without it.
+    /// One node that can take its work is enough.
+    fn hung_metadata(self, others: &BTreeMap<u64, Vitals>) -> Option<Impairment> {
+        let can_take_over =
+            |other: &Vitals| !other.is_withdrawn && !other.slow_applies.contains(&METADATA_GROUP);
+
+        (self.is_metadata_hung && others.values().any(can_take_over))
+            .then_some(Impairment::HungMetadata)
+    }
+
+    /// The impairments for which a node goes silent, so that the others must elect leaders among themselves.
+    fn silencing_impairment(
+        self,
+        before: Option<Impairment>,
+        others: &BTreeMap<u64, Vitals>,
+        voters: impl Fn() -> Vec<BTreeSet<u64>>,
+    ) -> Option<Impairment> {
         let has_majority = |voters: &BTreeSet<u64>, is_better: &dyn Fn(&Vitals) -> bool| {
             let fit = voters
                 .iter()
                 .filter_map(|id| others.get(id))
-                .filter(|it| !it.is_withdrawn);
+                .filter(|other| !other.is_withdrawn || other.can_be_elected);
             2 * fit.filter(|other| is_better(other)).count() > voters.len()
         };
         let is_faster = |other: &Vitals| {
@@ -593,10 +621,6 @@ impl Symptoms {
             });
             !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_better))
         };
-        let applies_metadata = |other: &Vitals| !other.slow_applies.contains(&METADATA_GROUP);
-        if self.is_metadata_hung && is_spare(&applies_metadata) {
-            return Some(Impairment::HungMetadata);
-        }
         let flaps = self.fewest_resets
             >= if before == Some(Impairment::Flapping) {
                 1
@@ -630,6 +654,7 @@ mod tests {
         leads: Vec::new(),
         fewest_resets: 0,
         slow_applies: Vec::new(),
+        can_be_elected: false,
     };
 
     fn decide(symptoms: Symptoms, others: &[Vitals]) -> Option<Impairment> {
@@ -711,6 +736,42 @@ mod tests {
                 "its own disk is no better"
             );
         }
+    }
+
+    #[test]
+    fn hung_metadata_needs_only_one_node_that_can_take_over() {
+        let hung = Symptoms {
+            is_metadata_hung: true,
+            ..Symptoms::default()
+        };
+        let also_slow = Vitals {
+            slow_applies: vec![METADATA_GROUP],
+            ..FIT
+        };
+
+        assert_eq!(decide(hung, &[FIT]), Some(Impairment::HungMetadata));
+        assert_eq!(decide(hung, &[also_slow]), None);
+        assert_eq!(decide(hung, &[]), None);
+    }
+
+    #[test]
+    fn a_node_with_hung_metadata_counts_for_the_majority_beside_a_hung_disk() {
+        let hung_disk = Symptoms {
+            current_sync: 2 * SYNC_OVERDUE.get(),
+            slowest_sync: 2 * SYNC_OVERDUE.get(),
+            ..Symptoms::default()
+        };
+        let withdrawn = |can_be_elected| Vitals {
+            is_withdrawn: true,
+            can_be_elected,
+            ..FIT
+        };
+
+        assert_eq!(
+            decide(hung_disk, &[FIT, withdrawn(true)]),
+            Some(Impairment::HungDisk)
+        );
+        assert_eq!(decide(hung_disk, &[FIT, withdrawn(false)]), None);
     }
 
     #[test]

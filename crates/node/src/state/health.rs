@@ -29,6 +29,12 @@ impl Impairment {
         matches!(self, Self::HungDisk | Self::Unreachable)
     }
 
+    /// Whether the node withdraws by sending nothing for Raft, so that the others elect new leaders as after a crash.
+    /// With hung metadata its disk and its network work, so it can transfer its groups instead.
+    pub(crate) fn silences_raft(self) -> bool {
+        self != Self::HungMetadata
+    }
+
     /// For operators.
     pub(crate) fn problem(self) -> &'static str {
         match self {
@@ -73,11 +79,13 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// Whether another node would be no better as the leader of a group, since it does not apply its entries either.
-    pub(crate) fn applies_slowly(&self, node: u64, group: u32) -> bool {
-        self.slow_applies_elsewhere
-            .get(&node)
-            .is_some_and(|groups| groups.contains(&group))
+    /// Whether another node would give a group back at once if it became its leader, because it has withdrawn or does
+    /// not apply that group's entries. Every transfer of leadership asks this, or the group could go back and forth.
+    pub(crate) fn is_unfit_to_lead(&self, node: u64, group: u32) -> bool {
+        let slow_groups = self.slow_applies_elsewhere.get(&node);
+        let applies_slowly = slow_groups.is_some_and(|groups| groups.contains(&group));
+
+        applies_slowly || self.withdrawn.contains(&node)
     }
 }
 
