@@ -254,7 +254,7 @@ fn watch_panics() {
             let _ = WORLD.try_with(|world| {
                 if let Ok(mut world) = world.try_borrow_mut()
                     && !text.starts_with(FATAL)
-                    && !text.contains(mainstay_base::failpoint::PANIC)
+                    && text != mainstay_base::failpoint::PANIC
                 {
                     world.panic.get_or_insert(format!("{text} ({place})"));
                 }
