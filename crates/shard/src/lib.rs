@@ -86,7 +86,7 @@ fn corrupt(what: &str, why: impl std::fmt::Display) -> StorageError {
 
 /// What a row holds.
 fn decode<M: NamedMessage>(what: &str, value: &[u8]) -> Result<M, StorageError> {
-    decode_stored(value).map_err(|error| corrupt(what, error))
+    decode_stored(Bytes::copy_from_slice(value)).map_err(|error| corrupt(what, error))
 }
 
 /// As [`decode`], of a row that need not be there.

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use mainstay_api::log::{DropSlots, Entry, ImportRows, ImportedRow, command::Op};
 use mainstay_api::record::{NamespaceRecord, SlotsLeft, TaskRow, TimerRow, VisibilityRecord};
-use mainstay_api::wire::decode_stored;
 use mainstay_base::{Knob, sometimes};
 use mainstay_storage::{StateView, StorageError};
 
@@ -322,7 +321,8 @@ fn unlist(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), StorageError> {
 /// If an encoded entry deletes rows that were handed off, returns the shard that took them over.
 #[must_use]
 pub fn dropped_for(entry: &[u8]) -> Option<u32> {
-    match decode_stored::<Entry>(entry).ok()?.command?.op? {
+    let entry: Entry = decode("an entry", entry).ok()?;
+    match entry.command?.op? {
         Op::DropSlots(drop_slots) => Some(drop_slots.target),
         _ => None,
     }

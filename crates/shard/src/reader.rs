@@ -71,7 +71,7 @@ impl Shard {
         self.store().scan(
             &prefix,
             &after(&prefix),
-            &mut |key, value| match decode_stored(value) {
+            &mut |key, value| match decode_stored(Bytes::copy_from_slice(value)) {
                 Ok(record) => {
                     found.push((key.get(prefix.len()..).unwrap_or_default().to_vec(), record));
                     true

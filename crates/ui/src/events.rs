@@ -40,7 +40,7 @@ pub struct Event {
 
 impl Event {
     pub fn read(encoded: &[u8]) -> Option<Self> {
-        let event = HistoryEvent::decode(encoded).ok()?;
+        let event = HistoryEvent::decode(Bytes::copy_from_slice(encoded)).ok()?;
         let json = json::of("temporal.api.history.v1.HistoryEvent", encoded);
         let attributes = json
             .as_object()?

@@ -85,14 +85,13 @@ fn decode_within<M: NamedMessage>(
 ///
 /// What decodes as it is stays as it is, so old logs give the rows that they always gave.
 ///
+/// It takes `Bytes` and no other buffer, since the decoder of every message is compiled again for each type of buffer.
+///
 /// # Errors
 /// If it is malformed.
-pub fn decode_stored<M: NamedMessage>(bytes: impl bytes::Buf + Clone) -> Result<M, DecodeError> {
-    let mut original = bytes.clone();
-    M::decode(bytes).or_else(|error| {
-        let original = original.copy_to_bytes(original.remaining());
-        shorten::<M>(&original, FAILURE_DEPTH_MAX).map_or(Err(error), M::decode)
-    })
+pub fn decode_stored<M: NamedMessage>(bytes: Bytes) -> Result<M, DecodeError> {
+    M::decode(bytes.clone())
+        .or_else(|error| shorten::<M>(&bytes, FAILURE_DEPTH_MAX).map_or(Err(error), M::decode))
 }
 
 /// A stored history event as clients can decode it. Earlier releases stored chains of causes that are too deep for some responses.

@@ -128,7 +128,7 @@ fn the_outcome_of_an_update_is_shortened_inside_its_any() {
 fn a_stored_chain_changes_only_if_it_does_not_decode() {
     let depth_after = |depth| {
         let entry: Entry =
-            decode_stored(nested(&[6, 42, 2], chain(depth)).as_slice()).expect("decodes");
+            decode_stored(nested(&[6, 42, 2], chain(depth)).into()).expect("decodes");
         let Some(crate::log::command::Op::FailActivity(fail)) =
             entry.command.and_then(|command| command.op)
         else {
@@ -137,7 +137,7 @@ fn a_stored_chain_changes_only_if_it_does_not_decode() {
         messages(fail.failure.as_ref()).len()
     };
     assert_eq!([65, 98, 99, 3_000].map(depth_after), [65, 98, 64, 64]);
-    assert!(decode_stored::<Entry>(&[0xff_u8; 3][..]).is_err());
+    assert!(decode_stored::<Entry>(vec![0xff_u8; 3].into()).is_err());
 }
 
 #[test]

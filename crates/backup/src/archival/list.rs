@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::wire::decode_stored;
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
@@ -119,6 +120,7 @@ impl Location {
     }
 
     pub(super) fn decode_row(&self, name: &str, row: &[u8]) -> Result<VisibilityRecord, Problem> {
-        decode_stored(row).map_err(|error| Problem::damaged(&self.path(name), error.to_string()))
+        decode_stored(Bytes::copy_from_slice(row))
+            .map_err(|error| Problem::damaged(&self.path(name), error.to_string()))
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use bytes::Bytes;
 use mainstay_api::log::{ConfirmDiscards, Entry, Reply, command::Op};
 use mainstay_api::record::{DiscardedEntry, DiscardsRecord, EntityName, SetAsideRecord};
 use mainstay_api::wire::decode_stored;
@@ -46,7 +47,7 @@ pub fn confirmed_by(entry: &[u8]) -> Vec<u64> {
     let decoded = entry
         .windows(2)
         .any(|bytes| bytes == VERDICT_TAG)
-        .then(|| decode_stored::<Entry>(entry).ok());
+        .then(|| decode_stored::<Entry>(Bytes::copy_from_slice(entry)).ok());
     match decoded.flatten().and_then(|entry| entry.command?.op) {
         Some(Op::ConfirmDiscards(verdict)) => verdict.indexes,
         _ => Vec::new(),

@@ -35,7 +35,7 @@ impl Landmarks {
 
         for (group, past) in (0..).zip(groups) {
             for (entry, _) in &past.committed.entries {
-                let data = entry.data.as_deref();
+                let data = entry.data.clone();
                 let decoded = data.and_then(|data| decode_stored::<log::Entry>(data).ok());
                 let op = decoded.and_then(|entry| entry.command?.op);
                 let applied = past.applied_at.range(entry.index..).next();
