@@ -8,7 +8,7 @@ pub mod baseline;
 mod cluster;
 pub(crate) mod conformance;
 mod engine_bug;
-mod focus;
+pub(crate) mod focus;
 pub(crate) mod kept_tokens;
 pub mod lost_majority;
 mod members;

@@ -357,6 +357,21 @@ impl World {
             .collect()
     }
 
+    /// The members that are up.
+    #[must_use]
+    pub fn running_nodes(&self) -> Vec<usize> {
+        let mut members = self.members();
+        members.retain(|node| self.nodes[*node].is_up());
+        members
+    }
+
+    /// The machines of those, for oracles that read their disks.
+    #[must_use]
+    pub fn running_machines(&self) -> Vec<&SimNode> {
+        let running = self.running_nodes().into_iter();
+        running.map(|node| &self.nodes[node]).collect()
+    }
+
     /// The pairs of nodes on which all faults can be blamed now, if one node is not enough and the cluster must bear two.
     #[must_use]
     pub fn blamed_pairs(&self) -> Vec<[usize; 2]> {

@@ -155,13 +155,6 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// The members that are up.
-pub(super) fn running_nodes(world: &World) -> Vec<usize> {
-    let mut members = world.members();
-    members.retain(|node| world.nodes[*node].is_up());
-    members
-}
-
 /// The base64 form of about so many bytes that no other payload has.
 pub(super) fn data_of(bytes: u64) -> String {
     unique().repeat(bytes.div_ceil(6) as usize)

@@ -5,7 +5,7 @@
 pub(super) mod byte_limits;
 pub(super) mod clock_check;
 pub(super) mod commit_floor;
-pub(super) mod discards;
+pub(crate) mod discards;
 pub(super) mod divergence;
 pub(super) mod due_decisions;
 pub(super) mod due_times;

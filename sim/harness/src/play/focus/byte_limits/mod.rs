@@ -13,7 +13,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw};
 use serde_json::json;
 
-use super::caller::{Caller, running_nodes, within};
+use super::caller::{Caller, within};
 use crate::fault::recent;
 use crate::oracle::replicas_agree;
 use crate::play::{Report, boot};
@@ -40,7 +40,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 
     // A node that is down meanwhile gets the large rows by appends, or by a snapshot if the log is purged.
     let is_one_down = world.nodes.len() > 1 && draw(0..2) == 0;
-    let down = is_one_down.then(|| pick(&running_nodes(world)));
+    let down = is_one_down.then(|| pick(&world.running_nodes()));
     if let Some(node) = down {
         world.kill(&world.nodes[node], Crash::Process);
     }
@@ -81,7 +81,7 @@ struct Written {
 impl Written {
     async fn write(world: &World) -> Self {
         SimRuntime::sleep(SETTLED_AFTER).await;
-        let nodes = running_nodes(world);
+        let nodes = world.running_nodes();
         let caller = Caller::new(world, NAMESPACE, &nodes);
         in_time("the registration", caller.register()).await;
 
@@ -103,14 +103,14 @@ impl Written {
             }
             self.lists.check(&reader).await;
         };
-        let reads = running_nodes(world).into_iter().map(read_at);
+        let reads = world.running_nodes().into_iter().map(read_at);
         in_time("the reading", join_all(reads)).await;
     }
 }
 
 /// Returns when the rows have moved.
 async fn split(world: &World) {
-    let operator = Caller::new(world, NAMESPACE, &running_nodes(world));
+    let operator = Caller::new(world, NAMESPACE, &world.running_nodes());
     let request = json!({"shard": 1 + draw(0..world.shards.into())});
 
     // It is refused until a node that has returned has caught up.

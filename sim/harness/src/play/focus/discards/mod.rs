@@ -140,7 +140,7 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
         .clone()
         .finish(is_victim_deleted, plan.may_lose_acknowledged());
     on_clients(world, finishing).await;
-    replicas_agree::check(&replicas::running_nodes(world), world.groups()).await;
+    replicas_agree::check(&world.running_machines(), world.groups()).await;
     engine_bug::check_no_other(world);
     if let Some(refusal) = replicas::refusal_of_repeated_verdict(world) {
         violated(Invariant::VerdictsAgree, refusal);
@@ -173,7 +173,7 @@ async fn find_roles(world: &World, namespace_id: &str) -> (u32, Roles) {
     let slot = Slot::of(namespace_id, &workflow_id(VICTIM)).get();
     loop {
         membership::await_full_voters(world, 0).await;
-        let disk = &replicas::running_nodes(world)[0].disk;
+        let disk = &world.running_machines()[0].disk;
         let group = slots::table(disk, world.shards).group_of(slot);
 
         let status = membership::status(world).await.unwrap_or_default();

@@ -18,17 +18,12 @@ use prost::Message;
 use crate::oracle::{contracts, replicas_agree};
 use crate::world::World;
 
-pub(super) fn running_nodes(world: &World) -> Vec<&SimNode> {
-    let members = world.members().into_iter().map(|node| &world.nodes[node]);
-    members.filter(|node| node.is_up()).collect()
-}
-
 /// Returns the first finding among the replicas of all shards on the running nodes.
 fn find(
     world: &World,
     mut look: impl FnMut(u32, &Shard) -> Result<Option<String>, StorageError>,
 ) -> Option<String> {
-    let nodes = running_nodes(world);
+    let nodes = world.running_machines();
     (1..world.groups()).find_map(|group| {
         replicas_agree::holders(group, &nodes)
             .into_iter()
@@ -138,7 +133,7 @@ pub(super) fn refusal_of_repeated_verdict(world: &World) -> Option<String> {
 
 /// The first entry without a verdict, if all running replicas of a shard but this node's have discarded it.
 pub(super) fn awaits_verdict(world: &World, group: u32, absent: usize) -> Option<u64> {
-    let mut nodes = running_nodes(world);
+    let mut nodes = world.running_machines();
     nodes.retain(|node| node.name != world.nodes[absent].name);
 
     let first_unconfirmed = |node: &SimNode| {

@@ -19,7 +19,7 @@ use serde_json::json;
 use super::{CalmCluster, demand};
 use crate::client::Client;
 use crate::oracle::{contracts, restore_points};
-use crate::play::focus::caller::{data_of, running_nodes};
+use crate::play::focus::caller::data_of;
 use crate::scenario::{archive, backup};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
@@ -153,7 +153,7 @@ pub(super) async fn check_times_of_backups(cluster: &CalmCluster<'_>) {
     let ids = Vec::from_iter(served.map(|slots| cluster.id_in(&slots)));
     join_all(ids.iter().map(|id| cluster.caller.start(id, json!({})))).await;
 
-    for node in running_nodes(world) {
+    for node in world.running_nodes() {
         join_all(ids.iter().map(|id| cluster.caller.signal(id, ""))).await;
         let operator = Client::new(&[world.nodes[node].address], 0, "operator");
         let making = async move { backup::make(&operator, Arc::default()).await };

@@ -28,7 +28,7 @@ use mainstay_base::Slot;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
-use super::caller::{Caller, running_nodes};
+use super::caller::Caller;
 use crate::oracle::slots;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
@@ -85,7 +85,7 @@ impl<'a> CalmCluster<'a> {
         membership::await_full_voters(world, 0).await;
         SimRuntime::sleep(SETTLED_AFTER).await;
 
-        let caller = Caller::new(world, NAMESPACE, &running_nodes(world));
+        let caller = Caller::new(world, NAMESPACE, &world.running_nodes());
         let namespace_id = caller.register().await;
         Self {
             world,
@@ -96,7 +96,7 @@ impl<'a> CalmCluster<'a> {
 
     /// The slots that a shard serves.
     fn slots_of(&self, shard: u32) -> Range<u32> {
-        let node = &self.world.nodes[running_nodes(self.world)[0]];
+        let node = &self.world.nodes[self.world.running_nodes()[0]];
         slots::table(&node.disk, self.world.shards).slots_of(shard)
     }
 

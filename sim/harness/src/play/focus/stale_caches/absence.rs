@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::fault::recent::{self, Disturbance};
 use crate::fault::timeline::{Impairment, Scope};
-use crate::play::focus::caller::{Caller, running_nodes};
+use crate::play::focus::caller::Caller;
 use crate::violation::{Invariant, ensure};
 use crate::workload::tenants::models::episode::unique;
 use crate::workload::tenants::namespace::pick;
@@ -69,7 +69,7 @@ impl<'a> Absence<'a> {
     /// Changes metadata until no other node has the entries that this one needs next.
     pub(super) async fn await_purge(&self, operator: &Caller<'_>) {
         let deadline = trace::now() + PURGED_WITHIN;
-        let mut others = running_nodes(self.world);
+        let mut others = self.world.running_nodes();
         others.retain(|node| *node != self.node);
         let has_purged = |node: &usize| {
             let bounds = self.world.nodes[*node].disk.log().bounds(METADATA_GROUP);

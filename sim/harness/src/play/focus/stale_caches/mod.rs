@@ -26,7 +26,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use serde_json::{Value, json};
 
-use super::caller::{Caller, running_nodes, within};
+use super::caller::{Caller, within};
 use crate::client::NAMESPACE;
 use crate::fault::recent;
 use crate::oracle::memory;
@@ -58,7 +58,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 
 /// The oracles that follow expect the members and shards that they have seen, so those stay.
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
-    if running_nodes(world).len() >= 3 {
+    if world.running_nodes().len() >= 3 {
         membership::await_full_voters(world, 0).await;
         play(world, ClusterChanges::default()).await;
     }
@@ -86,7 +86,7 @@ async fn play(world: &World, cluster_changes: ClusterChanges) {
 }
 
 async fn leave_and_return(world: &World, cluster_changes: ClusterChanges) {
-    let mut others = running_nodes(world);
+    let mut others = world.running_nodes();
     let absent = pick(&others);
     others.retain(|node| *node != absent);
     let operator = Caller::new(world, NAMESPACE, &others);
