@@ -227,6 +227,9 @@ pub const REPLACEMENTS_DURING_SPLITS: u32 = 5;
 /// A started Nexus operation records which handler gave its token.
 pub const TOKEN_SOURCES: u32 = 5;
 
+/// A recovery from quorum loss may have a started Nexus operation send its start or its cancellation again.
+pub const REPEATED_NEXUS_CALLS: u32 = 5;
+
 /// The grants of API keys for a namespace end with its deletion, and do not pass to the next namespace of that name.
 pub const GRANTS_END_WITH_NAMESPACES: u32 = 5;
 

@@ -15,7 +15,7 @@ use mainstay_base::EntityKind;
 
 pub use crate::nexus::callbacks::{AFTER_DELETION_NS, destination};
 pub use crate::nexus::describe::{show_blocked, show_blocked_standalone};
-pub use crate::nexus::operation::next_timeout;
+pub use crate::nexus::operation::{awaits_start, next_timeout};
 use crate::nexus::{callbacks, in_workflow, standalone};
 use crate::state::convert::{or_default, time_ns};
 use crate::state::event::Attributes;

@@ -8,6 +8,8 @@
 //! The same repairs make up for messages that were acknowledged and never executed. Those come
 //! through the log of a running cluster ([`apply`]), some time after the comparison, and may come
 //! twice. So each of them does nothing once its entity no longer needs it.
+//!
+//! The repairs of Nexus operations are the exception. No entry can ask for them: they are made offline, right after the comparison.
 
 use std::sync::Arc;
 
@@ -19,15 +21,16 @@ use mainstay_api::temporal::enums::v1::ParentClosePolicy as Policy;
 use mainstay_base::RunId;
 
 use crate::messages::child::release;
+use crate::nexus::operation::LostCall;
+use crate::nexus::{callbacks, in_workflow, standalone};
 use crate::relations::{children, external};
-use crate::schedule;
 use crate::state::event::Attributes;
 use crate::state::outbox::{self, Address};
 use crate::state::run::Run;
 use crate::state::store::{Change, EntityKey, Fault, MessageId, Store};
 use crate::state::transaction::Transaction;
 use crate::workflow::report;
-use crate::{ApplyResult, Context, Error, Stop, empty};
+use crate::{ApplyResult, Context, Error, Stop, empty, schedule, standalone_activity};
 
 /// What an entity has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +102,27 @@ pub enum Repair {
     ForgetAction {
         /// The action.
         number: i64,
+    },
+    /// A Nexus operation still waits for the result that a completion callback has delivered.
+    DeliverCallback {
+        /// The workflow or standalone activity that has the callback.
+        run: RunId,
+        /// The callback.
+        id: i64,
+    },
+    /// The handler of a started Nexus operation is missing: the start is sent again, with the same request id.
+    StartOperation {
+        /// The calling workflow, or the standalone operation.
+        run: RunId,
+        /// The event that scheduled the operation; 0 for a standalone one.
+        scheduled_event_id: i64,
+    },
+    /// The handler of a Nexus operation does not know of the cancellation that it had accepted.
+    CancelOperation {
+        /// The calling workflow, or the standalone operation.
+        run: RunId,
+        /// The event that scheduled the operation; 0 for a standalone one.
+        scheduled_event_id: i64,
     },
 }
 
@@ -242,7 +266,54 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
         } => resend_request(tx, run, initiated_event_id, receiver)?,
         Repair::StopAction { number } => schedule::stop_again(tx, number)?,
         Repair::ForgetAction { number } => schedule::forget_action(tx, number)?,
+        Repair::DeliverCallback { run, id } => deliver_callback(tx, &run.to_string(), id)?,
+        Repair::StartOperation {
+            run,
+            scheduled_event_id,
+        } => repeat_call(tx, &run.to_string(), scheduled_event_id, LostCall::Start)?,
+        Repair::CancelOperation {
+            run,
+            scheduled_event_id,
+        } => repeat_call(
+            tx,
+            &run.to_string(),
+            scheduled_event_id,
+            LostCall::Cancellation,
+        )?,
     }
+    Ok(())
+}
+
+fn deliver_callback(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> ApplyResult<()> {
+    if standalone_activity::has_run(tx, run_id)? {
+        standalone_activity::callbacks::deliver_again(tx, run_id, id)
+    } else {
+        callbacks::deliver_again(tx, run_id, id)
+    }
+}
+
+/// Has a started Nexus operation call its handler again.
+fn repeat_call(
+    tx: &mut Transaction<'_>,
+    run_id: &str,
+    scheduled_event_id: i64,
+    lost: LostCall,
+) -> ApplyResult<()> {
+    if scheduled_event_id == 0 {
+        return standalone::repeat(tx, run_id, lost);
+    }
+    let run = Run::load_open(tx, run_id)?;
+    let Some(mut operation) = in_workflow::find(tx, run.id, scheduled_event_id)? else {
+        return Ok(());
+    };
+
+    // The row has dropped its input when the operation started.
+    let scheduled = report::event(tx, &run, scheduled_event_id)?.and_then(|event| event.attributes);
+    if let Some(Attributes::NexusOperationScheduledEventAttributes(scheduled)) = scheduled {
+        operation.input = scheduled.input;
+    }
+
+    in_workflow::repeat(tx, &run, operation, lost);
     Ok(())
 }
 

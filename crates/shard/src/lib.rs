@@ -24,6 +24,7 @@ mod overlay;
 mod pages;
 mod reader;
 mod reconcile;
+mod reconcile_nexus;
 mod reconcile_splits;
 mod reindex;
 mod relatives;
@@ -54,6 +55,7 @@ pub use ordered::{OrderedPage, OrderedPosition, OrderedRows, PageError, SCANNED_
 pub use outcomes::{KEPT_NS, command_id};
 pub use pages::{Page, PageLimit, PagePosition};
 pub use reconcile::{Reconciliation, RecoveredShard, reconcile};
+pub use reconcile_nexus::{NexusFinding, NexusVerdict, reconcile_nexus};
 pub use reconcile_splits::{ReconciledSplits, SplitError, reconcile_splits};
 pub use serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
 pub use slot_digest::{DigestGeneration, DigestTicket};

@@ -79,6 +79,8 @@ pub struct Reconciliation {
     pub missing: Vec<String>,
     /// Other messages that are sent again.
     pub messages: usize,
+    /// The findings of [`crate::reconcile_nexus`], which is a step of its own.
+    pub operations: Vec<crate::NexusFinding>,
 }
 
 /// Makes the shards consistent with each other. The first is the metadata group, and the others are in order. The table is
@@ -480,7 +482,7 @@ fn time_of_event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<i64, Stor
 
 impl Shard {
     /// Carries out a repair as an entry of the log would that has this index.
-    fn repair(
+    pub(crate) fn repair(
         &self,
         log_index: u64,
         entity: &EntityKey,

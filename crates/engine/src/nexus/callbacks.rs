@@ -236,6 +236,18 @@ pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fau
     deliver_where(tx, run, |_| true)
 }
 
+/// Schedules a callback again that was accepted or refused, after a quorum loss.
+pub(crate) fn deliver_again(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> ApplyResult<()> {
+    let mut run = Run::load(tx, run_id)?;
+    let mut record = find(tx, &run, id)?.ok_or_else(attempts::not_awaited)?;
+
+    schedule(tx, run_id, &mut record);
+    put(tx, &run, &record);
+    run.record.undelivered_callback_count += 1;
+    run.save_uncounted(tx);
+    Ok(())
+}
+
 /// The leader has called a callback.
 pub(crate) fn end_attempt(
     tx: &mut Transaction<'_>,

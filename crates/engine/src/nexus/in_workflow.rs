@@ -18,7 +18,7 @@ use mainstay_api::temporal::history::v1::{
 use mainstay_base::{RunId, sometimes};
 
 use crate::nexus::attempts;
-use crate::nexus::operation::{End, Operation, Progress};
+use crate::nexus::operation::{End, LostCall, Operation, Progress};
 use crate::state::convert::{nanos, or_default, time_ns};
 use crate::state::event::{self, Attributes as A, NewEvent};
 use crate::state::outbox::open_run;
@@ -108,6 +108,17 @@ pub(crate) fn request_cancel(
 ) {
     let cancellation = cancellation(event_id, tx.now());
     of(run, &mut record).request_cancel(tx, cancellation);
+    put(tx, run, &record);
+}
+
+/// Makes a call of a started operation again, after a quorum loss.
+pub(crate) fn repeat(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    mut record: NexusOperationRecord,
+    lost: LostCall,
+) {
+    of(run, &mut record).repeat(tx, lost);
     put(tx, run, &record);
 }
 

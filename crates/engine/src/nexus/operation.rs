@@ -35,6 +35,13 @@ pub(crate) enum Progress {
     Ended(End, Vec<Link>),
 }
 
+/// A call that the handler has answered, and whose effect a quorum loss has undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LostCall {
+    Start,
+    Cancellation,
+}
+
 /// An operation, and the run that it belongs to.
 pub(crate) struct Operation<'a> {
     pub(crate) run_id: &'a str,
@@ -74,6 +81,16 @@ pub fn next_timeout(record: &NexusOperationRecord) -> Option<(i64, TimeoutType)>
         .into_iter()
         .filter(|(due_ns, _)| *due_ns != 0)
         .min_by_key(|(due_ns, _)| *due_ns)
+}
+
+/// Whether the handler has yet to answer the start: the first one, or one that a recovery repeats.
+#[must_use]
+pub fn awaits_start(record: &NexusOperationRecord) -> bool {
+    let is_under_way = matches!(
+        or_default(&record.start).state(),
+        State::Scheduled | State::BackingOff
+    );
+    record.started_ns == 0 || is_under_way
 }
 
 fn timed_out(kind: TimeoutType) -> Failure {
@@ -121,7 +138,7 @@ impl Operation<'_> {
 
     /// Schedules the call that is due and has no task row: of a new operation, after its start, or after a reset.
     pub(crate) fn dispatch(&mut self, tx: &mut Transaction<'_>) {
-        let kind = if self.record.started_ns == 0 {
+        let kind = if awaits_start(self.record) {
             task_row::Kind::NexusStart
         } else {
             task_row::Kind::NexusCancel
@@ -151,6 +168,37 @@ impl Operation<'_> {
         self.dispatch(tx);
     }
 
+    /// Makes a call of a started operation again. For a start, the record must have its input.
+    pub(crate) fn repeat(&mut self, tx: &mut Transaction<'_>, lost: LostCall) {
+        // A cancellation that overtook the repeated start would find nothing to cancel.
+        self.put_cancellation_on_standby(tx);
+
+        if lost == LostCall::Start {
+            self.with_call(task_row::Kind::NexusStart, |call, attempts| {
+                call.schedule(tx, attempts);
+            });
+        }
+        self.dispatch(tx);
+    }
+
+    /// Has [`Self::dispatch`] send the cancellation anew, unless the caller was told that it has failed.
+    fn put_cancellation_on_standby(&mut self, tx: &mut Transaction<'_>) {
+        let Some(cancellation) = &mut self.record.cancellation else {
+            return;
+        };
+        match or_default(&cancellation.attempts).state() {
+            State::Failed => return,
+            State::Succeeded => cancellation.is_repeated = true,
+            State::Standby | State::Scheduled | State::BackingOff => {}
+        }
+
+        self.with_call(task_row::Kind::NexusCancel, |call, attempts| {
+            call.withdraw(tx, attempts);
+            attempts.set_state(State::Standby);
+            attempts.next_ns = 0;
+        });
+    }
+
     /// The leader has made a call.
     pub(crate) fn end_attempt(
         &mut self,
@@ -159,6 +207,7 @@ impl Operation<'_> {
     ) -> ApplyResult<Option<Progress>> {
         let result = or_default(&report.result).into_owned();
         let outcome = result.result.ok_or_else(malformed)?;
+        let has_token = matches!(outcome, Outcome::Started(_));
         let progress = if report.kind() == task_row::Kind::NexusStart {
             attempts::check_awaited(self.record.start.as_ref(), report)?;
             self.end_start(tx, outcome, result.links)?
@@ -172,7 +221,7 @@ impl Operation<'_> {
             )?;
             self.end_cancel(tx, outcome)?
         };
-        if matches!(progress, Some(Progress::Started(_))) && tx.has(features::TOKEN_SOURCES) {
+        if has_token && tx.has(features::TOKEN_SOURCES) {
             self.record.token_source.clone_from(&report.token_source);
         }
         if matches!(progress, Some(Progress::Ended(..))) {
@@ -213,6 +262,11 @@ impl Operation<'_> {
             Outcome::Completed(result) => {
                 return Ok(Some(Progress::Ended(End::Completed(result), links)));
             }
+            // A history has one Started event. But only the new token can cancel a handler that was started again.
+            Outcome::Started(token) if self.record.started_ns != 0 => {
+                self.record.token = token;
+                return Ok(None);
+            }
             Outcome::Started(token) => {
                 (self.record.token, self.record.started_ns) = (token, tx.now());
                 return Ok(Some(Progress::Started(links)));
@@ -245,7 +299,11 @@ impl Operation<'_> {
         self.with_call(task_row::Kind::NexusCancel, |call, attempts| {
             call.end(tx, attempts, state, failure.as_ref())
         });
-        Ok((state != State::BackingOff).then_some(Progress::CancelAnswered(failure)))
+
+        // The state machines of SDKs accept one answer to a cancel request.
+        let is_first_answer =
+            state != State::BackingOff && !or_default(&self.record.cancellation).is_repeated;
+        Ok(is_first_answer.then_some(Progress::CancelAnswered(failure)))
     }
 
     /// The handler says how it has ended. If that overtakes the response to the start, the operation starts first.

@@ -52,6 +52,17 @@ pub(crate) fn completion(
     Ok(callback.map(|callback| (callback, completion, record.close_ns)))
 }
 
+/// Schedules a callback again that was accepted or refused, after a quorum loss.
+pub(crate) fn deliver_again(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> ApplyResult<()> {
+    let mut run = ActivityRun::find(tx, run_id)?.ok_or_else(attempts::not_awaited)?;
+    let mut all = run.record.callbacks.iter_mut();
+    let callback = all.find(|callback| callback.id == id);
+
+    callbacks::schedule(tx, run_id, callback.ok_or_else(attempts::not_awaited)?);
+    run.save(tx);
+    Ok(())
+}
+
 /// The leader has called a callback.
 pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<()> {
     let mut run = ActivityRun::find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;

@@ -160,12 +160,17 @@ impl Check<'_> {
 
     /// A pending operation is never left without a call or a timer that moves it on, unless its handler has it.
     fn calls(&mut self, run_id: &str, operation: &NexusOperationRecord, timer: timer_row::Kind) {
-        let due = match (operation.started_ns, &operation.cancellation) {
-            (0, _) => Some((
+        // A recovery from quorum loss may send the start of a started operation again.
+        let start_state = operation.start.clone().unwrap_or_default().state();
+        let is_starting = operation.started_ns == 0
+            || matches!(start_state, State::Scheduled | State::BackingOff);
+
+        let due = match (is_starting, &operation.cancellation) {
+            (true, _) => Some((
                 task_row::Kind::NexusStart,
                 operation.start.clone().unwrap_or_default(),
             )),
-            (_, cancel) => cancel.as_ref().map(|it| {
+            (false, cancel) => cancel.as_ref().map(|it| {
                 (
                     task_row::Kind::NexusCancel,
                     it.attempts.clone().unwrap_or_default(),

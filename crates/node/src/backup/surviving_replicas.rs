@@ -8,12 +8,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mainstay_api::log::NexusOperationReference;
 use mainstay_api::record::{ClusterRecord, SplitRecord};
+use mainstay_api::temporal::common::v1::callback;
 use mainstay_base::features;
 use mainstay_consensus::offline;
+use mainstay_nexus::address::SYSTEM_CALLBACK;
+use mainstay_nexus::header;
+use mainstay_nexus::token::{CompletionToken, SigningKey};
 use mainstay_shard::{
     METADATA_GROUP, Placement, Reconciliation, RecoveredShard, Shard, SplitError, reconcile,
-    reconcile_splits,
+    reconcile_nexus, reconcile_splits,
 };
 use mainstay_storage::{LogStore, StorageError};
 
@@ -201,8 +206,36 @@ impl SurvivingReplicas {
     /// # Errors
     /// If the data cannot be read.
     pub fn reconcile(&mut self) -> Result<Reconciliation, StorageError> {
-        reconcile(&mut self.groups, &self.placement)
+        let mut reconciled = reconcile(&mut self.groups, &self.placement)?;
+
+        let metadata = self.groups.first().map(|metadata| &metadata.shard);
+        let (_, secret) = metadata
+            .map(Shard::nexus_endpoints)
+            .transpose()?
+            .unwrap_or_default();
+        let key = SigningKey::new(&secret);
+        reconciled.operations = reconcile_nexus(
+            &mut self.groups,
+            &self.placement,
+            &|namespace_id, target| operation_of(&key, namespace_id, target),
+        )?;
+        Ok(reconciled)
     }
+}
+
+/// The Nexus operation of this cluster that a callback of this namespace completes, if there is one.
+fn operation_of(
+    key: &SigningKey,
+    namespace_id: &str,
+    target: &callback::Nexus,
+) -> Option<NexusOperationReference> {
+    let mut headers = target.header.iter();
+    let (_, token) = headers.find(|(name, _)| name.eq_ignore_ascii_case(header::CALLBACK_TOKEN))?;
+    let CompletionToken { operation, handler } = key.verify(token.trim())?;
+
+    // A delivery refuses a token that was given to another handler.
+    let is_allowed = handler.allows_callback_of(namespace_id, target.url == SYSTEM_CALLBACK);
+    is_allowed.then_some(operation)
 }
 
 /// What is known of the groups that have been recovered so far.

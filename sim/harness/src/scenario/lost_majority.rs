@@ -175,6 +175,7 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
         orphans,
         missing,
         messages,
+        ..
     } = &reconciliation;
     trace::event(format!(
         "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \

@@ -18,7 +18,7 @@ use mainstay_base::{RunId, sometimes};
 pub use shown::{execution_info, list_info};
 
 use crate::nexus::attempts;
-use crate::nexus::operation::{self, End, Operation, Progress};
+use crate::nexus::operation::{self, End, LostCall, Operation, Progress};
 use crate::state::convert::{nanos, or_default};
 use crate::state::standalone_runs::{OPERATIONS, allows_reuse};
 use crate::state::store::{EntityKey, Fault, Row, Store};
@@ -251,6 +251,13 @@ pub(crate) fn end_attempt(
     let mut record = find(tx, &report.run_id)?.ok_or_else(attempts::not_awaited)?;
     let progress = of(&mut record).end_attempt(tx, report)?;
     record_progress(tx, record, progress)
+}
+
+/// Makes a call of a started operation again, after a quorum loss.
+pub(crate) fn repeat(tx: &mut Transaction<'_>, run_id: &str, lost: LostCall) -> ApplyResult<()> {
+    let mut record = load(tx, run_id)?;
+    of(&mut record).repeat(tx, lost);
+    save(tx, record)
 }
 
 /// Its handler completes it.

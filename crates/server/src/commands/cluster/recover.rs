@@ -12,14 +12,14 @@ use std::time::Duration;
 use clap::Args;
 use mainstay_api::admin::{BackupGroup, BackupPart, BackupPoint};
 use mainstay_backup::{Manifest, Writer};
-use mainstay_base::Timestamp;
 use mainstay_base::time::NANOS_PER_SECOND;
+use mainstay_base::{EntityKind, Timestamp};
 use mainstay_calendar::rfc3339;
 use mainstay_consensus::read_part;
 use mainstay_node::{LeftOutLog, SurvivingReplicas, Survivor};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_shard::{METADATA_GROUP, Reconciliation};
+use mainstay_shard::{METADATA_GROUP, NexusFinding, NexusVerdict, Reconciliation};
 
 use crate::Failure;
 use crate::commands::backup::{describe, key_of};
@@ -433,6 +433,7 @@ fn describe_reconciliation(reconciled: &Reconciliation) -> String {
         orphans,
         missing,
         messages,
+        operations,
     } = reconciled;
     let mut text = String::new();
     let mut list = |ids: &[String], what: &str| {
@@ -469,10 +470,65 @@ fn describe_reconciliation(reconciled: &Reconciliation) -> String {
             count(*messages, "message")
         );
     }
+    text += &describe_operations(operations);
     if text.is_empty() {
         return text;
     }
     format!("the shards ended at different times, and were reconciled:\n{text}")
+}
+
+/// Names each Nexus operation on a line of its own. None is left out, since no other command can list them later.
+fn describe_operations(findings: &[NexusFinding]) -> String {
+    let headings = [
+        (
+            NexusVerdict::ResultSentAgain,
+            "whose result was lost, and is delivered again",
+        ),
+        (
+            NexusVerdict::StartedAgain,
+            "whose handler was lost, and is started again",
+        ),
+        (
+            NexusVerdict::CancellationSentAgain,
+            "whose cancellation was lost, and is sent again",
+        ),
+        (
+            NexusVerdict::Undecided,
+            "that may wait in vain; if the handler has finished or is gone, end or reset the caller",
+        ),
+        (
+            NexusVerdict::Forgotten,
+            "that the caller has forgotten; if it asks again, the handler may work a second time",
+        ),
+    ];
+
+    let mut text = String::new();
+    for (verdict, heading) in headings {
+        let alike = findings.iter().filter(|finding| finding.verdict == verdict);
+        let lines: Vec<String> = alike.map(describe_operation).collect();
+        if !lines.is_empty() {
+            let operations = count(lines.len(), "Nexus operation");
+            text += &format!("  {operations} {heading}:\n{}", lines.concat());
+        }
+    }
+    text
+}
+
+fn describe_operation(finding: &NexusFinding) -> String {
+    let operation = &finding.operation;
+    let caller = match operation.scheduled_event_id {
+        0 => {
+            let operation_id = EntityKind::NexusOperation.id_of(&operation.entity_id);
+            format!("standalone operation {operation_id}")
+        }
+        event_id => format!("event {event_id} of workflow {}", operation.entity_id),
+    };
+
+    let line = format!(
+        "{caller} in namespace {}, request {}, {}",
+        finding.namespace, operation.request_id, finding.handler
+    );
+    format!("    {}\n", printable(&line))
 }
 
 #[cfg(test)]
@@ -493,5 +549,29 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("1 message between"), "{text}");
+    }
+
+    #[test]
+    fn every_undecided_nexus_operation_is_named() {
+        let finding = |scheduled_event_id| NexusFinding {
+            verdict: NexusVerdict::Undecided,
+            operation: mainstay_api::log::NexusOperationReference {
+                entity_id: "order".into(),
+                scheduled_event_id,
+                request_id: "r".into(),
+                ..Default::default()
+            },
+            namespace: "shop".into(),
+            handler: "endpoint bank".into(),
+        };
+
+        let text = describe_reconciliation(&Reconciliation {
+            operations: (1..=25).map(finding).collect(),
+            ..Reconciliation::default()
+        });
+
+        assert!(text.contains("25 Nexus operations that may wait"), "{text}");
+        let last = "    event 25 of workflow order in namespace shop, request r, endpoint bank\n";
+        assert!(text.ends_with(last), "{text}");
     }
 }
