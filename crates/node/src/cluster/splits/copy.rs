@@ -96,6 +96,7 @@ pub(super) async fn move_slots<R: Runtime>(
     );
     session.ensure_imported().await?;
     let verified_digest = session.verify(compares_all).await?;
+    sometimes!("split: about to commit");
     abort::commit(node, split, verified_digest).await?;
     session.hand_over().await?;
     let frozen_ms = frozen.elapsed().as_millis() as u64;
@@ -158,10 +159,12 @@ impl<'a, R: Runtime> Session<'a, R> {
             .map_err(unreadable)
     }
 
-    /// From here on the target refuses the imports of earlier sessions. Does nothing the second time.
+    /// From here on the target refuses the imports of earlier sessions, and its replica here has all that it took from them.
+    /// Does nothing the second time.
     async fn begin(&self) -> Result<(), Error> {
         self.propose(Op::BeginArrival(BeginArrival { session: self.id }))
-            .await
+            .await?;
+        self.ensure_imported().await
     }
 
     /// Whether the split is committed, and the target still has the rows that were verified for that.
@@ -185,7 +188,6 @@ impl<'a, R: Runtime> Session<'a, R> {
         };
 
         self.begin().await?;
-        self.ensure_imported().await?;
         let copy_digest = self
             .while_leading(verifier.await_digest_here(target))
             .await?;
@@ -304,13 +306,10 @@ impl<'a, R: Runtime> Session<'a, R> {
 
     /// Waits until the replicas have digests of their rows. The changes are copied meanwhile, or they would become too many.
     async fn await_scans(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
-        let node = self.node;
         let verifier = self.verifier();
         let mut scans = pin!(verifier.await_scans());
 
-        let next_look = || R::Instant::now() + LOOK_EVERY.get();
-        while node.within(next_look(), &mut scans).await.is_none() {
-            self.ensure_leads()?;
+        while self.await_briefly(&mut scans).await?.is_none() {
             self.copy_changes(changes).await?;
         }
         Ok(())
@@ -343,19 +342,29 @@ impl<'a, R: Runtime> Session<'a, R> {
         let mut work = pin!(work);
 
         loop {
-            self.ensure_leads()?;
-            let next_look = R::Instant::now() + LOOK_EVERY.get();
-            if let Some(output) = self.node.within(next_look, &mut work).await {
+            if let Some(output) = self.await_briefly(&mut work).await? {
                 return Ok(output);
             }
         }
     }
 
-    /// Compares all rows once, and sends those that differ. Returns their number.
+    /// Waits for a moment. Fails once the leadership has ended: when the next leader has finished the split, no replica has a
+    /// digest any more, and a node that went on waiting for one could never lead another split.
+    async fn await_briefly<T: Send>(
+        &self,
+        work: impl Future<Output = T> + Send,
+    ) -> Result<Option<T>, Error> {
+        self.ensure_leads()?;
+
+        let next_look = R::Instant::now() + LOOK_EVERY.get();
+        Ok(self.node.within(next_look, work).await)
+    }
+
+    /// Compares all rows once, and sends those that differ. Returns their number. The target's replica here must have all
+    /// imports, as it has after the session's beginning and after the freeze.
     async fn copy_all(&mut self, changes: Option<&ChangeTracker<'_>>) -> Result<usize, Error> {
         let (SplitRecord { source, target, .. }, slots) = (self.split.clone(), self.slots());
         let (mut next, mut count) = (Some(Vec::new()), 0);
-        self.ensure_imported().await?;
         while let Some(position) = next {
             let node = self.node.clone();
             let replica = UnchangedReplica::from_now(self.node, target);
