@@ -86,7 +86,7 @@ fn answer<R: Runtime>(node: Node<R>, call: Call) -> ResponseFuture {
         time_left: Duration::from_millis(within_ms),
         may_repeat: true,
     };
-    match call {
+    match call.filter(|call| calls::is_known_at(node.level().newest(), call)) {
         Some(call) => calls::answer(node, attempt, call),
         None => refuse(Error::Unimplemented("a call of a newer version".into())),
     }

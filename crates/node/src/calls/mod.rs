@@ -1,6 +1,7 @@
 //! Dispatches the calls of other nodes.
 //!
-//! A new call is a message in `peer.proto`, a [`LeaderCall`] in the folder of its subject, and its line in [`answer`].
+//! A new call is a message in `peer.proto`, a [`LeaderCall`] in the folder of its subject, and its lines in [`answer`] and
+//! [`is_known_at`].
 
 pub(crate) mod node_calls;
 
@@ -8,6 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use mainstay_api::peer::{self, Answer, call};
+use mainstay_base::features;
 use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, Select2, select2};
 
@@ -170,6 +172,18 @@ pub(crate) fn answer<R: Runtime>(
         }
         C::WorkerSilence(worker) => at_once(Ok(node_calls::worker_silence(&node, &worker))),
         C::Status(peer::Empty {}) => at_once(Ok(node_calls::status(&node))),
+    }
+}
+
+/// Whether a release that knows levels up to `newest` can decode a call that came after level 4. A simulated old release is
+/// today's code, and must refuse such a call as the real one does, or a sender without a level gate would go unnoticed.
+pub(crate) fn is_known_at(newest: u32, call: &call::Call) -> bool {
+    use call::Call as C;
+    match call {
+        C::ArchiveLease(_) => newest >= features::ARCHIVE_LEASE,
+        C::ReadSlotDigest(_) => newest >= features::VERIFIED_SPLITS,
+        // `ClearAlarm` needs no gate: it goes only to a node that has reported an alarm.
+        _ => true,
     }
 }
 
