@@ -10,7 +10,8 @@ use mainstay_api::record::ArchiveRecord;
 use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::{Runtime, try_join_all};
-use mainstay_shard::{METADATA_GROUP, Placement};
+use mainstay_shard::{METADATA_GROUP, Placement, Shard};
+use mainstay_storage::StorageError;
 
 use crate::backup::fence;
 use crate::groups::UnchangedReplica;
@@ -38,13 +39,12 @@ impl<R: Runtime> Node<R> {
         };
 
         // Rows that cannot be read, or that a snapshot is replacing, must not pass for a backup that was stopped.
-        let is_needed = || -> Result<bool, Error> {
-            let replica = UnchangedReplica::from_now(self, METADATA_GROUP)?;
-            let record = self.shard(METADATA_GROUP)?.archive().map_err(unreadable)?;
-            replica.ensure(self)?;
-            Ok(record.is_some_and(|record| record.has_lease()))
+        let Ok(record) = read_whole_metadata(self, Shard::archive) else {
+            return;
         };
-        if matches!(is_needed(), Ok(false)) && holds.drop_lease(lease.begun_ns, || self.uptime()) {
+
+        let is_needed = record.is_some_and(|record| record.has_lease());
+        if !is_needed && holds.drop_lease(lease.begun_ns, || self.uptime()) {
             resume(self);
         }
     }
@@ -55,11 +55,8 @@ impl<R: Runtime> Node<R> {
     /// If a shard is unavailable, or the fence is changed meanwhile.
     pub async fn announce_archive_lease(&self) -> Result<(), Error> {
         // The entry that began the lease has raised the fence's epoch. Memory follows the rows a moment later, so these are read.
-        let replica = UnchangedReplica::from_now(self, METADATA_GROUP)?;
-        let metadata = self.shard(METADATA_GROUP)?;
-        let fence = metadata.fence().map_err(unreadable)?;
-        let splits = metadata.splits().map_err(unreadable)?;
-        replica.ensure(self)?;
+        let (fence, splits) =
+            read_whole_metadata(self, |metadata| Ok((metadata.fence()?, metadata.splits()?)))?;
 
         // A node opens the shard of a later split only after it has applied the lease.
         let shards = Placement::of(self.config().shards, &splits).shards();
@@ -82,6 +79,17 @@ impl<R: Runtime> Node<R> {
         });
         leases.filter(|lease| lease.until > asked_at).max()
     }
+}
+
+/// Reads rows of the metadata group. It fails if a snapshot replaces them on another thread meanwhile, since a row that is missing for
+/// that moment would pass for a cluster without a lease or a fence.
+fn read_whole_metadata<R: Runtime, T>(
+    node: &Node<R>,
+    read: impl FnOnce(&Shard) -> Result<T, StorageError>,
+) -> Result<T, Error> {
+    let replica = UnchangedReplica::from_now(node, METADATA_GROUP)?;
+    let rows = read(node.shard(METADATA_GROUP)?).map_err(unreadable)?;
+    replica.ensure(node).map(|()| rows)
 }
 
 /// Timers were passed over while the lease was expired.
