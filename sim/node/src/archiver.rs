@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -44,6 +44,8 @@ pub struct Archivers {
     stalled_until: Mutex<Duration>,
     /// The numbers of the machines that cannot reach the object store.
     cut_off: Mutex<BTreeSet<u8>>,
+    /// By the number of its machine, the node of each archiver. It is gone with its process.
+    sources: Mutex<BTreeMap<u8, Weak<ObservedSource>>>,
 }
 
 impl Archivers {
@@ -51,6 +53,12 @@ impl Archivers {
     #[must_use]
     pub fn points(&self) -> Vec<BackupPoint> {
         lock(&self.points).clone()
+    }
+
+    /// A machine's node as its archiver sees it, if the process runs. Only a task of that machine may call it.
+    #[must_use]
+    pub fn source(&self, machine: u8) -> Option<Arc<dyn ArchiveSource>> {
+        Some(lock(&self.sources).get(&machine)?.upgrade()?)
     }
 
     /// The first of these entries of a group that is known to be a command.
@@ -107,6 +115,8 @@ pub(crate) async fn start(
         archivers,
         bug: cluster.archivist_bug,
     });
+    lock(&cluster.archivers.sources).insert(machine, Arc::downgrade(&node));
+
     let open_store = Arc::new(move |_: &str| Ok(Arc::clone(&store)));
     let archiver = Archiver {
         node,
