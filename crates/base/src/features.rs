@@ -212,6 +212,10 @@ pub const ARCHIVE_LEASE: u32 = 5;
 /// `RepairRelation`, the operation that makes up for a lost message between workflows.
 pub const OPERATION_REPAIR_RELATION: u32 = 5;
 
+/// A start of a child or an action that is repeated after a quorum loss is answered with the first run of its own chain. A
+/// schedule stops waiting for a lost workflow that cannot begin again.
+pub const REPEATED_STARTS: u32 = 5;
+
 /// A shard creates no entity in a namespace that it knows as deleted, or has removed.
 pub const NO_STARTS_AFTER_DELETION: u32 = 5;
 
