@@ -219,6 +219,9 @@ pub const REPEATED_STARTS: u32 = 5;
 /// A shard creates no entity in a namespace that it knows as deleted, or has removed.
 pub const NO_STARTS_AFTER_DELETION: u32 = 5;
 
+/// A replica that starts also asks the other nodes for their votes, and does not lead again in a term that it may have forgotten.
+pub const VOTE_QUERIES: u32 = 5;
+
 /// A split compares its copy with a majority of the old replicas before the new shard serves.
 pub const VERIFIED_SPLITS: u32 = 5;
 

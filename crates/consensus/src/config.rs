@@ -51,6 +51,8 @@ pub struct Config {
     pub apply_interval: Duration,
     /// Whether a replica that starts asks the other voters what is committed, before it votes.
     pub asks_for_commits: bool,
+    /// Whether it also asks for their votes, and skips the terms in which it may have led before an old copy was put back.
+    pub skips_forgotten_terms: bool,
     /// Bytes of durable entries that stay in memory at most.
     pub cache_bytes: usize,
     /// The memory of large appends that are not answered yet. All groups of a node share it.
@@ -80,6 +82,7 @@ impl Default for Config {
             .get(),
             apply_interval: Duration::ZERO,
             asks_for_commits: true,
+            skips_forgotten_terms: true,
             cache_bytes: usize::MAX,
             appends: Quota::new(128 << 20, 2),
             snapshots: Quota::new(128 << 20, 1),

@@ -296,6 +296,7 @@ async fn open<R: Runtime>(
             appends: config.resources.replication.clone(),
             snapshots: config.resources.snapshots.clone(),
             asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
+            skips_forgotten_terms: config.level.required() >= features::VOTE_QUERIES,
             ..Default::default()
         },
         peers: clustering

@@ -72,6 +72,8 @@ struct Inner {
     trap: Option<(u64, Crash)>,
     /// Writes, syncs and reads until the one that fails.
     failure: Option<u64>,
+    /// Whether the state answers writes and flushes with damage.
+    refuses_state_writes: bool,
     /// Bytes that both stores may hold together.
     capacity: Option<u64>,
 }
@@ -199,6 +201,14 @@ impl Disk {
         self.inner().media.damaged_block = Some(from..to);
     }
 
+    /// The state has met damage in its background work, as a compaction of RocksDB can. It answers every write and flush
+    /// with that error, until the process ends.
+    pub fn damage_writes(&self) {
+        trace::event("disk: the state answers writes with damage");
+        HAS_FAILED.set(true);
+        self.inner().refuses_state_writes = true;
+    }
+
     /// Whether the state has a damaged block.
     #[must_use]
     pub fn has_damaged_block(&self) -> bool {
@@ -278,6 +288,7 @@ impl Disk {
             let mut inner = self.inner();
             inner.owner += 1;
             inner.open = false;
+            inner.refuses_state_writes = false;
             inner.live_state = None;
             inner.media.clone()
         };
@@ -383,6 +394,20 @@ impl Fence {
         trace::event("the process dies in the middle of a disk operation");
         self.disk.crash(crash);
         panic!("{FATAL}: a crash by plan");
+    }
+
+    /// As [`Self::change`], for the state.
+    fn change_state(
+        &self,
+        operation: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        self.change(|| {
+            if self.disk.inner().refuses_state_writes {
+                let damage = "checksum of a block that a compaction has read";
+                return Err(StorageError::Corrupt(damage.into()));
+            }
+            operation()
+        })
     }
 
     /// Refuses what does not fit.
@@ -576,11 +601,11 @@ impl StateStore for Owned<MemoryState> {
         let bytes = batch.size();
         self.fence.admit(bytes)?;
         delays::charge_bytes(bytes);
-        self.fence.change(|| self.store.write(batch))
+        self.fence.change_state(|| self.store.write(batch))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.fence.change(|| self.store.flush())
+        self.fence.change_state(|| self.store.flush())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {

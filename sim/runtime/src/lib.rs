@@ -12,6 +12,7 @@ compile_error!(
 pub mod delays;
 mod disk;
 pub mod http;
+mod log_stall;
 pub mod marks;
 pub mod metrics;
 pub mod net;
@@ -26,6 +27,7 @@ mod world;
 
 pub use disk::{Crash, Disk, DiskImage, has_any_disk_failed};
 pub use http::{HyperExecutor, HyperTimer};
+pub use log_stall::stall_log;
 pub use net::{Attach, Listener, Stream, close_sockets};
 pub use runtime::{Rng, SimRuntime};
 pub use time::{Elapsed, SimInstant, Sleep, Timeout};

@@ -16,7 +16,7 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime, supervised};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 
 use crate::tasks::Task;
-use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, delays, world};
+use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, delays, log_stall, world};
 
 /// How soon an operation goes on when its disk does.
 const HUNG_POLL: Duration = Duration::from_millis(50);
@@ -156,7 +156,7 @@ impl Runtime for SimRuntime {
     {
         let delay = world::disk_delay();
         Sleep::exact(delay / 2).await;
-        while world::is_disk_hung() {
+        while world::is_disk_hung() || log_stall::holds_back::<F>() {
             Sleep::exact(HUNG_POLL).await;
         }
         let done = delays::run_blocking(operation).await;

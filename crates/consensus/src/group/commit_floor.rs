@@ -10,6 +10,8 @@
 //! slow, and asks again before it stands for election and when a new candidate or leader calls. That ends once it leads or
 //! follows: from then on an answer could only be of a log that has diverged.
 //!
+//! The answers also tell the nodes' votes, for [`super::forgotten_terms`].
+//!
 //! This never keeps a group from electing a leader, since no candidate without a committed entry may win.
 
 use std::collections::BTreeSet;
@@ -22,10 +24,11 @@ use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime, join_all};
 use tokio::sync::Notify;
 
+use crate::group::forgotten_terms::ForgottenTerms;
 use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
-use crate::wire::types::{LeaderId, LogId};
+use crate::wire::types::{LeaderId, LogId, Vote};
 use crate::wire::vote_limit::VOTE_WITHIN;
 
 /// Votes wait so long for a node that is silent: about as long as a replica that starts waits for a leader anyway.
@@ -55,10 +58,32 @@ const _: () = assert!(
     "a candidate would give up a vote that waits for a round"
 );
 
-fn question(group: u32, is_to_be_passed_on: bool) -> Bytes {
-    let mut out = rpc::head(group, Method::Committed, 1);
-    out.put_u8(is_to_be_passed_on.into());
-    out.freeze()
+/// What a replica that starts asks the other nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct Question {
+    is_to_be_passed_on: bool,
+    /// Whether the answer is to end with a vote. Earlier feature levels lack this flag.
+    asks_for_vote: bool,
+}
+
+impl Question {
+    fn encode(self, group: u32) -> Bytes {
+        let mut out = rpc::head(group, Method::Committed, 2);
+        out.put_u8(self.is_to_be_passed_on.into());
+        if self.asks_for_vote {
+            out.put_u8(true.into());
+        }
+        out.freeze()
+    }
+
+    pub fn decode(body: Bytes) -> Self {
+        let mut input = Input::raw(body, "question for the committed entry");
+
+        Self {
+            is_to_be_passed_on: input.flag().unwrap_or_default(),
+            asks_for_vote: input.flag().unwrap_or_default(),
+        }
+    }
 }
 
 /// The latest entry of a group that other replicas have said to be committed.
@@ -68,6 +93,7 @@ pub(crate) struct CommitFloor {
     /// None if the replica does not ask, or no longer.
     inquiry: Mutex<Option<Inquiry>>,
     answered: Notify,
+    forgotten_terms: Arc<ForgottenTerms>,
 }
 
 /// The questions of a replica that has neither led nor followed since its start. They are asked in rounds.
@@ -84,7 +110,22 @@ struct Inquiry {
     waited: Duration,
 }
 
+impl Inquiry {
+    /// Whether every node that is known here has answered.
+    fn is_complete<R: Runtime>(&self, peers: &Peers<R>) -> bool {
+        let nodes = peers.nodes();
+        nodes.iter().all(|node| self.answered.contains(node))
+    }
+}
+
 impl CommitFloor {
+    pub fn new(forgotten_terms: Arc<ForgottenTerms>) -> Self {
+        Self {
+            forgotten_terms,
+            ..Self::default()
+        }
+    }
+
     /// Asks all other nodes, in the background.
     pub fn ask<R: Runtime>(self: &Arc<Self>, peers: &Peers<R>, group: u32) {
         *lock(&self.inquiry) = Some(Inquiry::default());
@@ -102,10 +143,7 @@ impl CommitFloor {
         let Some(inquiry) = inquiry.as_mut() else {
             return;
         };
-        let is_complete = peers
-            .nodes()
-            .iter()
-            .all(|node| inquiry.answered.contains(node));
+        let is_complete = inquiry.is_complete(peers);
         if is_complete || caller.is_some_and(|caller| !inquiry.callers.insert(caller)) {
             return;
         }
@@ -135,12 +173,16 @@ impl CommitFloor {
         let mut timeout = ASK_WITHIN.get();
         let mut answered = BTreeSet::new();
         let mut has_waited = false;
+        let question = Question {
+            is_to_be_passed_on: true,
+            asks_for_vote: self.forgotten_terms.is_enabled(),
+        };
 
         loop {
             let mut starting = BTreeSet::new();
             let mut slow = BTreeSet::new();
             for (node, outcome) in self
-                .learn(peers, nodes, question(group, true), timeout)
+                .learn(peers, nodes, question.encode(group), timeout)
                 .await
             {
                 match outcome {
@@ -173,6 +215,7 @@ impl CommitFloor {
                         inquiry.waited += begun.elapsed();
                     }
                     inquiry.answered.append(&mut answered);
+                    self.forgotten_terms.note_round(inquiry.is_complete(peers));
                     inquiry.awaited.clear();
                     inquiry.is_asking = false;
                     return;
@@ -201,17 +244,24 @@ impl CommitFloor {
     }
 
     /// Asks the other nodes on behalf of one that starts: an old copy knows neither new members nor new addresses.
-    pub async fn pass_on<R: Runtime>(&self, peers: &Peers<R>, group: u32, from: u64, asked: Bytes) {
-        if Input::raw(asked, "question for the committed entry")
-            .flag()
-            .unwrap_or_default()
-        {
+    pub async fn pass_on<R: Runtime>(
+        &self,
+        peers: &Peers<R>,
+        group: u32,
+        from: u64,
+        asked: Question,
+    ) {
+        if asked.is_to_be_passed_on {
+            let question = Question {
+                is_to_be_passed_on: false,
+                ..asked
+            };
             let others = peers
                 .nodes()
                 .into_iter()
                 .filter(|node| *node != from)
                 .collect();
-            self.learn(peers, others, question(group, false), PASS_ON_WITHIN.get())
+            self.learn(peers, others, question.encode(group), PASS_ON_WITHIN.get())
                 .await;
         }
     }
@@ -229,18 +279,21 @@ impl CommitFloor {
             .map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), within))
             .collect();
         let answers = join_all(asked).await;
-        let raise = |answer| {
-            self.raise(
-                Input::raw(answer, "committed entry")
-                    .optional_log_id()
-                    .unwrap_or_default(),
-            )
-        };
         nodes
             .into_iter()
             .zip(answers)
-            .map(|(node, answer)| (node, answer.map(raise)))
+            .map(|(node, answer)| (node, answer.map(|answer| self.note_answer(answer))))
             .collect()
+    }
+
+    fn note_answer(&self, answer: Bytes) {
+        let mut input = Input::raw(answer, "committed entry");
+        self.raise(input.optional_log_id().unwrap_or_default());
+
+        // There is none if it was not asked for, or if that node knows of no vote.
+        if let Ok(vote) = input.vote() {
+            self.forgotten_terms.note_vote(vote.leader_id);
+        }
     }
 
     pub fn forget(&self) {
@@ -271,9 +324,22 @@ impl CommitFloor {
     }
 
     /// The answer to another replica's question.
-    pub fn answer(&self, own_commit: Option<LogId>) -> Bytes {
-        let mut out = BytesMut::with_capacity(25);
+    pub fn answer(
+        &self,
+        asked: Question,
+        own_commit: Option<LogId>,
+        own_vote: Option<Vote>,
+    ) -> Bytes {
+        let mut out = BytesMut::with_capacity(42);
         codec::put_optional_log_id(&mut out, own_commit.max(*lock(&self.committed)).as_ref());
+
+        let own_vote = own_vote.map(|vote| vote.leader_id);
+        if asked.asks_for_vote
+            && let Some(latest) = self.forgotten_terms.vote_to_tell(own_vote)
+        {
+            codec::put_vote(&mut out, &Vote::new(latest.term, latest.node_id));
+        }
+
         out.freeze()
     }
 }
@@ -298,10 +364,13 @@ mod tests {
     struct SlowNode;
 
     impl Handler for SlowNode {
-        fn handle(&self, _from: u64, _question: Bytes) -> ResponseFuture {
-            Box::pin(async {
+        fn handle(&self, _from: u64, question: Bytes) -> ResponseFuture {
+            let (_, _, body) = rpc::read_head(question).expect("a call of a group");
+            let question = Question::decode(body);
+
+            Box::pin(async move {
                 TokioRuntime::sleep(ASK_WITHIN.get() + RETRY_AFTER.get()).await;
-                Ok(CommitFloor::default().answer(Some(COMMITTED)))
+                Ok(CommitFloor::default().answer(question, Some(COMMITTED), None))
             })
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod compare;
 mod confirmations;
 mod divergence;
 mod dormant;
+mod forgotten_terms;
 mod lazy_apply;
 mod lazy_followers;
 mod leader_transfer;
@@ -55,6 +56,7 @@ use crate::wire::types::{Address, Command, LeaderId, Types};
 use crate::{Config, Error, Log, Machine, timing};
 use commit_floor::CommitFloor;
 use confirmations::Confirmations;
+use forgotten_terms::ForgottenTerms;
 use lost_quorum::LastRefusal;
 use members::is_only_member;
 use network::{LastSendTimes, Network, PendingPurge};
@@ -101,6 +103,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     pub transfers: Arc<Transfers>,
     cut: Arc<PendingPurge>,
     floor: Arc<CommitFloor>,
+    forgotten_terms: Arc<ForgottenTerms>,
     pub sent: Arc<LastSendTimes<R>>,
     pub quarantine: Arc<Quarantine>,
     pub digests: Arc<Digests>,
@@ -214,6 +217,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             Arc::<LastSendTimes<R>>::default(),
         );
         let lazy = Arc::new(lazy_followers::LazyFollowers::new(log.clone()));
+        let forgotten_terms = Arc::new(ForgottenTerms::new(config.skips_forgotten_terms));
         let network = Network {
             lazy: lazy.clone(),
             group: id,
@@ -227,6 +231,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             cut: cut.clone(),
             sent: sent.clone(),
             confirmations: confirmations.clone(),
+            forgotten_terms: forgotten_terms.clone(),
             acknowledged: BTreeMap::new(),
             appends: config.appends.clone(),
         };
@@ -251,7 +256,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             peers,
             transfers,
             cut,
-            floor: Arc::default(),
+            floor: Arc::new(CommitFloor::new(forgotten_terms.clone())),
+            forgotten_terms,
             sent,
             confirmations,
             quarantine,
@@ -341,8 +347,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 }
                 // Nothing else would begin an election: this group has no timer.
                 inner.meter.elections.increment(1);
-                raft.trigger()
-                    .elect(false)
+                self.elect_only_member()
                     .await
                     .map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
             }
@@ -362,6 +367,19 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         metrics
             .running_state
             .map_err(|fatal| start_failure(inner.log.health(), &fatal))
+    }
+
+    /// Has the only member elect itself, in a term that it has never led.
+    async fn elect_only_member(&self) -> Result<(), Fatal<Types<R, M::Reply>>> {
+        let Inner {
+            raft,
+            log,
+            forgotten_terms,
+            ..
+        } = &*self.0;
+
+        forgotten_terms.skip_if_only_voter::<R, M>(raft, log).await;
+        raft.trigger().elect(false).await
     }
 
     /// Why the group ended by itself.
@@ -551,7 +569,7 @@ async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
         group.0.floor.stop_asking();
         group.0.floor.forget();
         // It fails only if the group has stopped.
-        let _stopped = group.0.raft.trigger().elect(false).await;
+        let _stopped = group.elect_only_member().await;
     }
 }
 
@@ -599,7 +617,7 @@ async fn recover<R: Runtime, M: Machine>(
 }
 
 /// Acts on every change that openraft reports, until the group ends: wakes the group, tells the peers new addresses,
-/// wakes whoever waits for a change of leadership, and has a replica in quarantine rebuilt.
+/// wakes whoever waits for a change of leadership, has a replica in quarantine rebuilt, and a withheld candidacy replaced.
 async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let Some(mut receiver) = group.upgrade().map(|group| group.raft.server_metrics()) else {
         return;
@@ -623,14 +641,22 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             }
             group.changes.notify();
         }
-        let Some(quarantine) = group.upgrade().map(|group| group.quarantine.clone()) else {
+        let Some((quarantine, forgotten_terms)) = group
+            .upgrade()
+            .map(|group| (group.quarantine.clone(), group.forgotten_terms.clone()))
+        else {
             return;
         };
-        match select2(receiver.changed(), quarantine.begun()).await {
+        let work = select2(quarantine.begun(), forgotten_terms.next_withheld());
+        match select2(receiver.changed(), work).await {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,
-            Select2::Second(()) => {
+            Select2::Second(Select2::First(())) => {
                 R::spawn_supervised("replica rebuild", rebuild::run(group.clone()))
+            }
+            Select2::Second(Select2::Second(())) => {
+                let standing = forgotten_terms::stand_in_new_term(group.clone());
+                R::spawn_supervised("term skip", standing);
             }
         }
     }

@@ -29,6 +29,7 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
 use crate::group::confirmations::Confirmations;
+use crate::group::forgotten_terms::ForgottenTerms;
 use crate::group::lazy_followers::LazyFollowers;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
@@ -76,6 +77,7 @@ pub(crate) struct Network<R: Runtime, M: Machine> {
     pub cut: Arc<PendingPurge>,
     pub sent: Arc<LastSendTimes<R>>,
     pub confirmations: Arc<Confirmations>,
+    pub forgotten_terms: Arc<ForgottenTerms>,
     /// By node.
     pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
     pub appends: Quota,
@@ -187,6 +189,7 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     cut: Arc<PendingPurge>,
     sent: Arc<LastSendTimes<R>>,
     confirmations: Arc<Confirmations>,
+    forgotten_terms: Arc<ForgottenTerms>,
     acknowledged: Arc<LastAck>,
     appends: Quota,
     lazy: Arc<LazyFollowers<R, M>>,
@@ -219,6 +222,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             cut: self.cut.clone(),
             sent: self.sent.clone(),
             confirmations: self.confirmations.clone(),
+            forgotten_terms: self.forgotten_terms.clone(),
             acknowledged: self.acknowledged.entry(id).or_default().clone(),
             appends: self.appends.clone(),
             lazy: self.lazy.clone(),
@@ -461,9 +465,18 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<T<R, M>>,
+        mut request: VoteRequest<T<R, M>>,
         _: RPCOption,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
+        let candidate = request.vote.leader_id;
+        if self.forgotten_terms.withholds(candidate) {
+            let reason = "this node may have led in that term before";
+            return Err(failed(&PeerError::Unreachable(reason.into())));
+        }
+
+        // The withheld candidacy may have been for a transfer, which voters grant although they hear their leader.
+        request.leadership_transfer |= self.forgotten_terms.follows_skip(candidate);
+
         self.ask_vote(Method::Vote, request).await
     }
 

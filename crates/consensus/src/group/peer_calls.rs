@@ -18,8 +18,9 @@ use tokio::sync::Mutex;
 
 use crate::Machine;
 use crate::group::Inner;
-use crate::group::commit_floor::CommitFloor;
+use crate::group::commit_floor::{CommitFloor, Question};
 use crate::group::divergence::Divergence;
+use crate::group::forgotten_terms::ForgottenTerms;
 use crate::group::lazy_apply::ApplyPacer;
 use crate::group::members::is_only_member;
 use crate::group::network::{LastAck, LastSendTimes};
@@ -81,6 +82,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     /// The last entry that this replica reported as durable to a leader.
     confirmed: Arc<LastAck>,
     floor: Arc<CommitFloor>,
+    forgotten_terms: Arc<ForgottenTerms>,
     pacer: Arc<ApplyPacer<R::Instant>>,
     divergence: Arc<Divergence<R>>,
     machine: Arc<M>,
@@ -126,6 +128,7 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             sent: self.sent.clone(),
             confirmed: self.confirmed.clone(),
             floor: self.floor.clone(),
+            forgotten_terms: self.forgotten_terms.clone(),
             pacer: self.pacer.clone(),
             divergence: self.divergence.clone(),
             machine: machine.clone(),
@@ -243,11 +246,10 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let applied = metrics.last_applied.map(|applied| applied.index);
             follows && metrics.last_log_index == Some(offer.last) && applied == Some(offer.last)
         };
-        // Asked now, or the append that wakes the group would be refused for a round of questions.
-        if accepts && self.may_follow(self.current_vote().leader_id) {
-            self.floor.stop_asking();
-        }
         if accepts {
+            // Asked now, or the append that wakes the group would be refused for a round of questions. Only that append
+            // ends the questions, since an offer does not show that its leader may be followed.
+            self.ask_again(Some(self.current_vote().leader_id));
             self.timer.hear();
             self.quiescence.begin();
         }
@@ -347,6 +349,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             sent: inner.sent.clone(),
             confirmed: Arc::default(),
             floor: inner.floor.clone(),
+            forgotten_terms: inner.forgotten_terms.clone(),
             pacer: Arc::new(ApplyPacer::new(inner.config.apply_interval)),
             divergence: Arc::new(Divergence::new()),
             machine: inner.machine.clone(),
@@ -403,6 +406,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 R::spawn_supervised("election trigger", async move {
                     own.floor.until_known().await;
                     if own.has_all_commits() {
+                        own.forgotten_terms
+                            .skip_if_only_voter::<R, M>(&raft, &own.log)
+                            .await;
                         drop(raft.trigger().elect(true).await);
                     }
                 });
@@ -612,11 +618,14 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
     }
 
-    async fn tell_committed(self, from: u64, question: Bytes) -> Result<Bytes, String> {
+    async fn tell_committed(self, from: u64, body: Bytes) -> Result<Bytes, String> {
+        let question = Question::decode(body);
         if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
             self.floor.pass_on(&peers, self.group, from, question).await;
         }
-        Ok(self.floor.answer(self.known_commit()))
+
+        let vote = self.log.tail().vote();
+        Ok(self.floor.answer(question, self.known_commit(), vote))
     }
 
     /// The last entry that this replica knows to be committed. The log's commit position is written lazily, so after a
