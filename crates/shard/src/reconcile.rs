@@ -11,6 +11,8 @@
 //! What was deleted is told from what was lost by time: lost is only what began after the end of the log that should
 //! have it.
 
+mod heirs;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +38,7 @@ use crate::relatives::{
 };
 use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
+use heirs::Heirs;
 
 /// A shard with all that its log had.
 pub struct RecoveredShard {
@@ -97,6 +100,7 @@ pub fn reconcile(
         placement,
         found: Reconciliation::default(),
         repairs: Vec::new(),
+        heirs: None,
     };
     for group in 1..comparison.shards.len() {
         comparison.look_through(group)?;
@@ -120,6 +124,8 @@ struct Comparison<'a> {
     placement: &'a Placement,
     found: Reconciliation,
     repairs: Vec<(usize, EntityKey, Repair)>,
+    /// Those of the last parent that was compared. The rows of a workflow follow each other, so they are read once.
+    heirs: Option<Heirs>,
 }
 
 impl<'a> Comparison<'a> {
@@ -214,6 +220,14 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    fn heirs_of(&mut self, home: &Home<'_>) -> Result<&Heirs, StorageError> {
+        let heirs = match self.heirs.take() {
+            Some(cached) if cached.parent == home.entity => cached,
+            _ => Heirs::read(home)?,
+        };
+        Ok(self.heirs.insert(heirs))
+    }
+
     /// What a run knows of a child.
     fn compare_child(
         &mut self,
@@ -227,9 +241,13 @@ impl<'a> Comparison<'a> {
         let (is_open, initiated_event_id) = (parent.close_ns == 0, child.initiated_event_id);
         let is_under_way =
             child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
-        if is_under_way || is_handed_on(home, run, child)? {
+        let heirs = self.heirs_of(home)?;
+        if is_under_way || heirs.is_handed_on(run, child) {
             return Ok(());
         }
+
+        // An open run still needs to hear of the end, whatever the closed ones know.
+        let is_done = !is_open && heirs.is_end_known(child);
         let there = self.home(&home.entity.namespace_id, &child.workflow_id)?;
         if there.group == home.group {
             // One log had both.
@@ -249,7 +267,7 @@ impl<'a> Comparison<'a> {
         let lives_on =
             is_open || child.policy() == Policy::Abandon || (superseded && !is_withdrawn);
         match last {
-            None if is_withdrawn || child.closed.is_some() => {}
+            None if is_withdrawn || is_done => {}
             None if lives_on
                 && self.end_ns(&there) <= heard_of_start(home, &parent, run, child)? =>
             {
@@ -443,21 +461,6 @@ fn has_asked_for(
         Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated))
             if initiated.workflow_id == child.workflow_id
     ))
-}
-
-/// Whether a run was reset to one that has the same child, and answers for it.
-fn is_handed_on(home: &Home<'_>, run: RunId, child: &ChildRecord) -> Result<bool, StorageError> {
-    let details: RunDetails = home
-        .shard
-        .record(&home.entity, &details_row(run))?
-        .unwrap_or_default();
-    let Ok(heir) = details.reset_run_id.parse() else {
-        return Ok(false);
-    };
-    let same: Option<ChildRecord> = home
-        .shard
-        .record(&home.entity, &child_row(heir, child.initiated_event_id))?;
-    Ok(!child.run_id.is_empty() && same.is_some_and(|same| same.run_id == child.run_id))
 }
 
 /// The latest time at which the child's shard can have told the parent of the start.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use mainstay_api::record::{ExecutionRecord, RunDetails, RunRecord};
 use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attributes};
 use mainstay_base::{RunId, Slot};
-use mainstay_engine::{self as engine, EntityKey, MessageId, details_row};
+use mainstay_engine::{self as engine, EntityKey, MessageId, details_row, shard_ns};
 use mainstay_storage::StorageError;
 
 use crate::Shard;
@@ -78,17 +78,37 @@ pub(crate) fn last_of_chain(
     {
         return read(id);
     }
-    // The runs of a migration could name each other.
-    let (mut last, mut seen) = (read(first)?, BTreeSet::new());
-    while let Some((id, _)) = last {
-        let details = home.details(id)?;
-        let next = details.successor_run_id.parse().map_or(Ok(None), read)?;
-        if next.is_none() || !seen.insert(id) {
-            break;
+
+    // Another workflow has the id now. A reset of an earlier run makes a chain branch, so all branches are followed.
+    let mut pending = Vec::from_iter(read(first)?);
+    let mut last: Option<(RunId, RunRecord)> = None;
+    let mut visited = BTreeSet::new();
+
+    while let Some((id, record)) = pending.pop() {
+        // The runs of a migration could name each other.
+        if !visited.insert(id) {
+            continue;
         }
-        last = next;
+
+        let details = home.details(id)?;
+        for next in [details.successor_run_id, details.reset_run_id] {
+            pending.extend(next.parse().map_or(Ok(None), read)?);
+        }
+
+        let latest_ns = last.as_ref().map(|(_, last)| open_until_ns(last));
+        if Some(open_until_ns(&record)) >= latest_ns {
+            last = Some((id, record));
+        }
     }
     Ok(last)
+}
+
+/// When a run has closed, by its shard's clock. For an open run that is later than any other time.
+pub(crate) fn open_until_ns(record: &RunRecord) -> i64 {
+    match record.close_ns {
+        0 => i64::MAX,
+        close_ns => shard_ns(record, close_ns),
+    }
 }
 
 /// How a workflow was told to stop.
