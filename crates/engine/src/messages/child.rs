@@ -78,7 +78,7 @@ fn started(
         StartDecision::Repeated(run, _) | StartDecision::Use(run) => {
             // Messages are executed once, unless the parent has forgotten the answer; then it has forgotten the child's end, too.
             report::end_again(tx, &run)?;
-            return Ok(run.record.run_id.clone());
+            return Ok(report::started_run_id(tx, &run));
         }
         StartDecision::Terminate(mut run) => start::terminate_existing(tx, &mut run, id)?,
     }
@@ -135,8 +135,22 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Opt
     if !details.is_orphan || !is_its {
         return Ok(None);
     }
+
+    // A parent may give one id to several children in turn. A start that has begun an earlier one still means that one.
+    let is_earlier_child =
+        |begun: Run| begun.details(tx).first_execution_run_id != execution.first_execution_run_id;
+    if tx.has(features::REPEATED_STARTS) && begun_by(tx, message)?.is_some_and(is_earlier_child) {
+        return Ok(None);
+    }
+
     belong_to(tx, run, message)?;
     Ok(Some(execution.first_execution_run_id))
+}
+
+/// The run that began when the event behind this message was executed before, if it was.
+fn begun_by(tx: &Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
+    let request_id = children::request_id(&message.source_run_id, message.initiated_event_id);
+    Ok(requests::run_of(tx, Kind::Start, &request_id)?)
 }
 
 /// The last run of a chain has this parent from now on, and tells it how the chain has ended, if it has.
@@ -186,8 +200,7 @@ pub(crate) fn withdrawn(
     tx: &Transaction<'_>,
     message: &EntityMessage,
 ) -> ApplyResult<MessageOutcome> {
-    let request_id = children::request_id(&message.source_run_id, message.initiated_event_id);
-    let begun = requests::run_of(tx, Kind::Start, &request_id)?;
+    let begun = begun_by(tx, message)?;
     let started = |run: Run| {
         Outcome::ChildStarted(ChildStarted {
             run_id: run.record.run_id,

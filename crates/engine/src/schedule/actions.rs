@@ -369,6 +369,16 @@ impl Schedule {
         }
     }
 
+    /// An action's workflow is gone without a report. It counts as terminated, which neither pauses
+    /// the schedule nor changes its last result.
+    pub(super) fn give_up(&mut self, number: i64) {
+        let closed = ScheduledClosed {
+            status: Status::Terminated as i32,
+            ..ScheduledClosed::default()
+        };
+        self.closed(number, &closed);
+    }
+
     fn failed(&mut self, workflow_id: &str, closed: &ScheduledClosed) {
         if closed.status() == Status::Failed {
             self.record.last_failure = closed.failure.clone();
@@ -464,8 +474,7 @@ pub(crate) fn stop_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<(
     Ok(())
 }
 
-/// Stops waiting for the workflow of an action that can no longer report its end. The action counts
-/// as terminated, which neither pauses the schedule nor changes its last result.
+/// Stops waiting for the workflow of an action that can no longer report its end.
 pub(crate) fn forget_action(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
     let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
         return Ok(());
@@ -475,11 +484,7 @@ pub(crate) fn forget_action(tx: &mut Transaction<'_>, number: i64) -> ApplyResul
         return Ok(());
     }
 
-    let closed = ScheduledClosed {
-        status: Status::Terminated as i32,
-        ..ScheduledClosed::default()
-    };
-    schedule.closed(number, &closed);
+    schedule.give_up(number);
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(())

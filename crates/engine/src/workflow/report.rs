@@ -8,6 +8,7 @@ use mainstay_api::temporal::history::v1::{
     ChildWorkflowExecutionFailedEventAttributes, ChildWorkflowExecutionTimedOutEventAttributes,
     HistoryEvent,
 };
+use mainstay_base::features;
 
 use crate::ApplyResult;
 use crate::relations::{children, schedule};
@@ -26,7 +27,9 @@ pub(crate) fn end(tx: &mut Transaction<'_>, run: &Run, close: Close) {
 
 /// Tells once more how the chain of this run ended, if it has.
 pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
-    let last = last_of_chain(tx, run.clone())?;
+    // The links from an earlier run may lead to one that a reset has terminated, while the chain goes on.
+    let known = current_of_chain(tx, run)?.unwrap_or_else(|| run.clone());
+    let last = last_of_chain(tx, known)?;
     if last.is_open() || !last.details(tx).successor_run_id.is_empty() {
         return Ok(());
     }
@@ -35,6 +38,31 @@ pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> 
         end(tx, &last, close);
     }
     Ok(())
+}
+
+/// The run id that answers a repeated start of a child or an action. Parents and schedules know a chain by its first run,
+/// and `run` may be one that a reset has made of it.
+pub(crate) fn started_run_id(tx: &Transaction<'_>, run: &Run) -> String {
+    if tx.has(features::REPEATED_STARTS) {
+        run.details(tx).first_execution_run_id.clone()
+    } else {
+        run.record.run_id.clone()
+    }
+}
+
+/// The current run of the workflow, if it belongs to the same chain as this one.
+fn current_of_chain(tx: &Transaction<'_>, run: &Run) -> ApplyResult<Option<Run>> {
+    if !tx.has(features::REPEATED_STARTS) {
+        return Ok(None);
+    }
+
+    let first_run_id = &run.details(tx).first_execution_run_id;
+    let execution = tx
+        .execution()?
+        .filter(|execution| execution.first_execution_run_id == *first_run_id);
+    execution
+        .map(|execution| Run::load(tx, &execution.current_run_id))
+        .transpose()
 }
 
 /// The last run of the chain that a run belongs to.
