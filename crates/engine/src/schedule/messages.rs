@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_api::temporal::workflowservice::v1::{
     RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
+use mainstay_base::features;
 
 use crate::state::convert::or_default;
 use crate::state::outbox::{self, Address, Sender, done};
@@ -58,7 +59,7 @@ pub(crate) fn start_workflow(
         Ok(StartDecision::Repeated(run, _)) => {
             // As with children: the schedule has forgotten the answer, and the end.
             report::end_again(tx, &run)?;
-            run.record.run_id.clone()
+            report::started_run_id(tx, &run)
         }
         // Another workflow has the id: the action is dropped.
         Err(Stop::Refused(_)) => return Ok(done()),
@@ -145,6 +146,12 @@ pub(crate) fn start_answered(
         tx.note_schedule(ScheduleNote::ActionFailed);
     }
     schedule.start_answered(tx.now(), start.number, run_id);
+
+    // A workflow that was lost cannot begin again, since another one has its id. Nothing will report its end.
+    let was_lost = !start.run_id.is_empty();
+    if was_lost && run_id.is_none() && tx.has(features::REPEATED_STARTS) {
+        schedule.give_up(start.number);
+    }
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(())
