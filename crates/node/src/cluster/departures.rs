@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mainstay_api::record::ClusterRecord;
+use mainstay_api::record::{ClusterRecord, MemberRecord};
 use mainstay_base::{Knob, sometimes};
 use mainstay_runtime::{Instant, Runtime};
 
+use crate::groups;
 use crate::leader::discards;
 use crate::node::Node;
 use crate::state::cluster::has_lost_disk;
@@ -20,8 +21,15 @@ const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
     Duration::from_secs(300),
 );
 
-/// Since when voters have not answered, by group and node.
-pub(super) struct Departures<R: Runtime>(BTreeMap<(u32, u64), R::Instant>);
+/// The departing voters that did not answer when they were last asked, by group.
+pub(super) struct Departures<R: Runtime>(BTreeMap<u32, SilentVoters<R>>);
+
+struct SilentVoters<R: Runtime> {
+    /// The leadership in which they were asked. A voter may have answered another leader since.
+    epoch: Option<u64>,
+    /// When each has first failed to answer, by its node id.
+    since: BTreeMap<u64, R::Instant>,
+}
 
 impl<R: Runtime> Default for Departures<R> {
     fn default() -> Self {
@@ -42,10 +50,11 @@ impl<R: Runtime> Departures<R> {
             return;
         };
         let members = group.members();
-        if !members.changing {
-            // It hands over first, if need be to a voter that comes now.
-            voters.insert(node.id());
-        }
+
+        // A leader never removes itself, since it may be the only replica that has applied an entry. That also holds for a
+        // change which an earlier leader has begun. It hands over first, if need be to a voter that comes now.
+        voters.insert(node.id());
+
         let is_change = members.changing || voters != members.voters;
         if is_change
             && self
@@ -64,41 +73,48 @@ impl<R: Runtime> Departures<R> {
         voters: BTreeSet<u64>,
     ) -> bool {
         let member = |id: u64| cluster.members.iter().find(|member| member.node_id == id);
-        self.0
-            .retain(|(of, voter), _| *of != group || voters.contains(voter));
+        let has_disk = |id: &u64| !member(*id).is_some_and(|member| has_lost_disk(cluster, member));
+
+        // Only an unbroken silence counts towards the timeout. So each round of questions replaces the record of the last one.
+        let epoch = groups::epoch_as_leader(node, group);
+        let earlier = self.0.remove(&group).filter(|silent| silent.epoch == epoch);
+        let earlier = earlier.map(|silent| silent.since).unwrap_or_default();
+        let mut since = BTreeMap::new();
+
         let mut are_safe = true;
-        for voter in voters
-            .into_iter()
-            .filter(|id| !member(*id).is_some_and(|member| has_lost_disk(cluster, member)))
-        {
+        for voter in voters.into_iter().filter(has_disk) {
             let is_needed = match discards::may_have_applied(node, group, voter).await {
-                Some(is_needed) => {
-                    self.0.remove(&(group, voter));
-                    is_needed
+                Some(is_needed) => is_needed,
+                None => {
+                    let silent_since = earlier.get(&voter).copied();
+                    let silent_since =
+                        silent_since.unwrap_or_else(|| begin_wait::<R>(group, voter));
+                    since.insert(voter, silent_since);
+                    !is_given_up(member(voter), silent_since.elapsed())
                 }
-                None => !self.gives_up(
-                    group,
-                    voter,
-                    member(voter).is_none_or(|it| it.leaving || it.removed),
-                ),
             };
             sometimes!(is_needed, "isolation: voter stays until a verdict");
             are_safe &= !is_needed;
         }
+
+        self.0.insert(group, SilentVoters { epoch, since });
         are_safe
     }
+}
 
-    /// A replica that only moves is awaited for good: its node is still a member.
-    fn gives_up(&mut self, group: u32, voter: u64, is_removed: bool) -> bool {
-        let since = self.0.entry((group, voter)).or_insert_with(|| {
-            tracing::warn!(
-                component = "replicas",
-                "shard-id" = group,
-                node = voter,
-                "a replica that does not answer stays in its group, since it may have applied an entry that failed here; start its node"
-            );
-            R::Instant::now()
-        });
-        is_removed && R::Instant::now() >= *since + GIVE_UP_AFTER.get()
-    }
+/// Tells the operator that a departure waits for a voter, and returns the time at which the wait begins.
+fn begin_wait<R: Runtime>(group: u32, voter: u64) -> R::Instant {
+    tracing::warn!(
+        component = "replicas",
+        "shard-id" = group,
+        node = voter,
+        "a replica that does not answer stays in its group, since it may have applied an entry that failed here; start its node"
+    );
+    R::Instant::now()
+}
+
+/// A replica that only moves is awaited for good: its node is still a member.
+fn is_given_up(member: Option<&MemberRecord>, silent_for: Duration) -> bool {
+    let is_removed = member.is_none_or(|member| member.leaving || member.removed);
+    is_removed && silent_for >= GIVE_UP_AFTER.get()
 }
