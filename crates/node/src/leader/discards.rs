@@ -67,23 +67,21 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
 
 /// Takes one step. Returns whether nothing is left to do.
 async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
-    let own = groups::discards(node, group)?.discards.unwrap_or_default();
+    let consensus = node.group(group)?;
+    await_end_of_quarantine(node, group).await?;
+
+    // A replica without usable rows cannot tell that nothing is left to do.
+    let own = groups::discards(node, group)?.discards;
+    let own = own.ok_or(Error::Moved)?;
     let mut indexes: Vec<u64> = own.unconfirmed.iter().map(|entry| entry.index).collect();
+
     // A replica that has applied such an entry may be the only sound one. It must catch up from the log then, since a
     // quarantined replica sends no snapshots.
-    let consensus = node.group(group)?;
-    let is_quarantined = consensus.fault().is_some();
-    consensus.pin_log_after(
-        LogPin::Discard,
-        if is_quarantined {
-            Some(0)
-        } else {
-            indexes.first().copied()
-        },
-    );
+    consensus.pin_log_after(LogPin::Discard, indexes.first().copied());
     if indexes.is_empty() {
-        return Ok(!is_quarantined);
+        return Ok(true);
     }
+
     let (leads, voters) = (node.state().leads(group), consensus.members().voters);
     // A follower waits for the verdict. It asks only to learn that there will be none.
     let others: Vec<u64> = match leads {
@@ -140,6 +138,23 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         .await?;
     }
     Ok(false)
+}
+
+/// Waits until the replica here is neither quarantined nor dormant. The rows that it gets may have discards without a verdict,
+/// and they arrive before its quarantine ends.
+async fn await_end_of_quarantine<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), Error> {
+    let consensus = node.group(group)?;
+    loop {
+        let changed = consensus.leadership_changed();
+        if node.is_stopped() || !groups::is_quarantined(node, group) {
+            return Ok(());
+        }
+
+        // Its rows cannot be trusted to say which entries the only sound replica may lack, so it keeps its whole log. A
+        // dormant replica has no fault, and keeps nothing.
+        consensus.pin_log_after(LogPin::Discard, consensus.fault().map(|_| 0));
+        select2(changed, node.stopping()).await;
+    }
 }
 
 /// Whether a voter may have applied an entry that has failed here and has no verdict yet. None if that matters, and it does not answer.
