@@ -6,6 +6,7 @@ use mainstay_consensus::applied_index;
 use mainstay_consensus::is_being_replaced;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
+use mainstay_shard::Shard;
 use mainstay_storage::{StateView, StorageError};
 
 use crate::node::Node;
@@ -124,20 +125,31 @@ pub(crate) fn known_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<u64
 /// What the replica here has applied and discarded, as of one moment. Empty if it is not usable.
 pub(crate) fn discards<R: Runtime>(node: &Node<R>, group: u32) -> Result<ReplicaDiscards, Error> {
     let shard = node.shard(group)?;
-    let (store, .., mark) = shard.range();
-    let read = || -> Result<ReplicaDiscards, StorageError> {
-        let view = store.view();
-        // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
-        if is_quarantined(node, group) || is_being_replaced(&*view, group)? {
-            return Ok(ReplicaDiscards::default());
-        }
-        let applied = applied_position(view.get(&mark))?;
-        Ok(ReplicaDiscards {
-            applied,
-            discards: Some(shard.discards_in(&*view)?),
-        })
-    };
-    read().map_err(crate::unreadable)
+    let (store, ..) = shard.range();
+    let view = store.view();
+
+    // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
+    if is_quarantined(node, group) {
+        return Ok(ReplicaDiscards::default());
+    }
+    discards_in_view(shard, group, &*view).map_err(crate::unreadable)
+}
+
+fn discards_in_view(
+    shard: &Shard,
+    group: u32,
+    view: &dyn StateView,
+) -> Result<ReplicaDiscards, StorageError> {
+    // A snapshot is installed in parts. With its position and without its discards, it would seem to have applied them.
+    if is_being_replaced(view, group)? {
+        return Ok(ReplicaDiscards::default());
+    }
+
+    let (.., position) = shard.range();
+    Ok(ReplicaDiscards {
+        applied: applied_position(view.get(&position))?,
+        discards: Some(shard.discards_in(view)?),
+    })
 }
 
 /// Fails while the replica here has discarded an entry without a verdict. Another replica may have applied and acknowledged
@@ -159,4 +171,31 @@ pub(crate) fn ensure_confirmed<R: Runtime>(
     Err(Error::Aborted(format!(
         "the replicas of shard {group} have not agreed on a failed entry yet"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mainstay_storage::{MemoryState, StateBatch, StateStore};
+
+    use super::*;
+
+    #[test]
+    fn a_replica_has_no_opinion_while_a_snapshot_is_installed() {
+        const GROUP: u32 = 1;
+        let store = Arc::new(MemoryState::default());
+        let shard = Shard::new(GROUP, store.clone());
+        let opinion = || discards_in_view(&shard, GROUP, &*store.view()).expect("reads");
+        assert!(opinion().discards.is_some());
+
+        // The flag that `consensus` writes before the first part, with the number of parts.
+        let flag = [&[0xff; 4][..], &GROUP.to_be_bytes(), &[0; 9]].concat();
+        let mut batch = StateBatch::new();
+        batch.put(flag, 2_u64.to_be_bytes().to_vec());
+        store.write(batch).expect("writes");
+
+        assert_eq!(is_being_replaced(&*store.view(), GROUP), Ok(true));
+        assert_eq!(opinion(), ReplicaDiscards::default());
+    }
 }

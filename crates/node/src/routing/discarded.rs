@@ -6,7 +6,7 @@ use std::time::Duration;
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, Reply};
 use mainstay_api::temporal::workflowservice::v1::TerminateWorkflowExecutionRequest;
-use mainstay_base::{Backoff, Knob};
+use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 
@@ -59,6 +59,7 @@ pub(super) async fn await_verdict<R: Runtime>(
         if begun.elapsed() >= VERDICT_WAIT_MAX.get() || node.is_stopped() {
             return without_verdict();
         }
+        sometimes!("isolation: caller waits for a verdict");
         R::sleep(backoff.advance()).await;
     }
 }
