@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use mainstay_api::admin::{BackupPoint, CreateBackupRequest, MissedActions, ReleaseClusterRequest};
 use mainstay_api::record::RestoredRecord;
+use mainstay_api::temporal::common::v1::WorkflowType;
+use mainstay_api::temporal::workflowservice::v1::StartWorkflowExecutionRequest;
 use mainstay_backup::archive::{Archive, RestorePoint, replay};
 use mainstay_backup::standby::PromotionMode;
 use mainstay_base::Prng;
@@ -19,12 +21,14 @@ use mainstay_sim_runtime::{Attach, Crash, Disk, Handle, SimInstant, SimRuntime, 
 use mainstay_storage::StateView;
 use mainstay_storage::{MemoryState, StateBatch, StateStore};
 
-use crate::client::{CALL_TIMEOUT, Client, insist, passing};
+use crate::client::{
+    CALL_TIMEOUT, Client, NAMESPACE, WORKFLOW_TYPE, call, insist, passing, task_queue,
+};
 use crate::fault::Fault;
 use crate::ledger::Ledger;
 use crate::oracle::{restore_points, state_follows_history};
 use crate::shape::Shape;
-use crate::violation::Invariant;
+use crate::violation::{Invariant, ensure};
 use crate::worker;
 use crate::world::World;
 use crate::world::standby::Site;
@@ -210,6 +214,7 @@ pub async fn restore(
                 ..request
             }
         )?;
+        check_is_held(&operator).await;
         insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
     });
     let released = released
@@ -219,6 +224,26 @@ pub async fn restore(
     trace::event(format!("released: {released:?}"));
     let workers = worker::boot([10, 0, 1, 3].into(), &[node.address], shape.habits, ledger);
     World::of(vec![node], [workers, clients], cluster.config)
+}
+
+/// The old cluster may still work, so the new one takes no work before an operator releases it.
+async fn check_is_held(Client { stub, .. }: &Client) {
+    let request = StartWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        workflow_id: "before-the-release".into(),
+        workflow_type: Some(WorkflowType {
+            name: WORKFLOW_TYPE.into(),
+        }),
+        task_queue: task_queue(),
+        ..Default::default()
+    };
+
+    let mut stub = stub.clone();
+    let send = |request| async move { stub.start_workflow_execution(request).await };
+    let started = call(CALL_TIMEOUT, request, send).await;
+    ensure(started.is_err(), Invariant::OnePrimary, || {
+        "a restored cluster starts a workflow before its release".into()
+    });
 }
 
 fn fill(first: FirstNode<'_>, copy: &Copy) {
