@@ -137,12 +137,8 @@ impl ForgottenTerms {
     /// since the replica has a leader again or has stopped.
     async fn skip<R: Runtime, M: Machine>(&self, raft: &Handle<R, M>, log: &GroupLog) -> bool {
         let told_term = lock(&self.state).latest_vote.map_or(0, |vote| vote.term);
-        let distance = (R::random() % SKIPPED_TERMS_MAX) as u64 + 1;
-        let term = current_term(log).max(told_term).saturating_add(distance);
+        let vote = vote_beyond::<R>(current_term(log).max(told_term));
 
-        // openraft has no call that sets the term. A vote for another node in that term does, and also ends the candidacy.
-        // It elects no node, since none has asked for it.
-        let vote = Vote::new(term, 0);
         let last_log_id = log.tail().last();
         let answer = raft.vote(VoteRequest::new(vote, last_log_id)).await;
         if !answer.is_ok_and(|answer| answer.vote_granted) {
@@ -151,9 +147,31 @@ impl ForgottenTerms {
 
         sometimes!("election: terms skipped that an old copy may have led");
         self.note_vote(vote.leader_id);
-        lock(&self.state).skipped_to = Some(term);
+        lock(&self.state).skipped_to = Some(vote.leader_id.term);
 
         true
+    }
+}
+
+/// A vote in a random term after this one. openraft has no call that sets the term. Such a vote does, and also ends a
+/// candidacy or a leadership. It elects no node, since none has asked for it.
+fn vote_beyond<R: Runtime>(term: u64) -> Vote {
+    let distance = (R::random() % SKIPPED_TERMS_MAX) as u64 + 1;
+
+    Vote::new(term.saturating_add(distance), 0)
+}
+
+/// The vote to give openraft when another node has answered a call of the leader or candidate `own` with the vote `told`.
+///
+/// openraft adopts any later vote. If that is one for this very node, which an old copy has forgotten, it would resume the
+/// forgotten leadership without an election.
+pub(crate) fn vote_to_adopt<R: Runtime>(told: Vote, own: LeaderId) -> Vote {
+    let is_forgotten = told.leader_id.node_id == own.node_id && told.leader_id > own;
+
+    if is_forgotten {
+        vote_beyond::<R>(told.leader_id.term)
+    } else {
+        told
     }
 }
 

@@ -29,7 +29,7 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Machine;
 use crate::group::confirmations::Confirmations;
-use crate::group::forgotten_terms::ForgottenTerms;
+use crate::group::forgotten_terms::{ForgottenTerms, vote_to_adopt};
 use crate::group::lazy_followers::LazyFollowers;
 use crate::group::{commit_notices, divergence};
 use crate::log::SYNC_MAX;
@@ -367,6 +367,7 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 }
                 AppendReply::HigherVote(vote) => {
                     sometimes!("replication: append met a higher vote");
+                    let vote = vote_to_adopt::<R>(vote, append.vote.leader_id);
                     Err(StreamAppendError::HigherVote(vote))
                 }
                 AppendReply::Conflict => match append.prev {
@@ -477,7 +478,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         // The withheld candidacy may have been for a transfer, which voters grant although they hear their leader.
         request.leadership_transfer |= self.forgotten_terms.follows_skip(candidate);
 
-        self.ask_vote(Method::Vote, request).await
+        let mut answer = self.ask_vote(Method::Vote, request).await?;
+        answer.vote = vote_to_adopt::<R>(answer.vote, candidate);
+
+        Ok(answer)
     }
 
     async fn pre_vote(
@@ -516,7 +520,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         .await
         {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
-            Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
+            Select2::Second(Ok(held)) => Ok(SnapshotResponse::new(vote_to_adopt::<R>(
+                held,
+                vote.leader_id,
+            ))),
             Select2::Second(Err(error)) => {
                 sometimes!("snapshot: transfer failed at the sender");
                 Err(StreamingError::Unreachable(Unreachable::new(
