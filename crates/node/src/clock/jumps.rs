@@ -213,6 +213,13 @@ mod tests {
             (history.jumps.len(), history.trusted_ns()),
             (JUMPS_MAX, START)
         );
+
+        // A later jump is merged with the newest, and does not end the grace period of that one with the older ones'.
+        run(&mut history, 1);
+        jump(&mut history, 1);
+        run(&mut history, 23);
+        let before_merged_jumps = START + (JUMPS_MAX as i64 - 1) * HOUR;
+        assert_eq!(history.trusted_ns(), before_merged_jumps);
     }
 
     #[test]
