@@ -1,12 +1,14 @@
 //! Stories of a cluster in which some clocks are wrong.
 
 use futures_util::future::join;
+use mainstay_shard::METADATA_GROUP;
+use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{draw, trace};
 
 use super::stage::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, Stage, pick, sleep_ms};
 use super::stories;
 use super::watch::{self, Window, true_time_ms};
-use crate::world::membership;
+use crate::world::{membership, splits};
 
 /// Each story but the last begins and ends with all nodes up, and all clocks right.
 pub(super) async fn play(mut stage: Stage<'_>) {
@@ -108,6 +110,11 @@ async fn outvote(stage: &Stage<'_>, restart: Restart) {
     };
     trace::event(format!("{absent:?} are down, and {restarted:?} restart"));
 
+    // The logs of groups that were idle meanwhile, such as the metadata's, contradict fewer clocks than the latest log does.
+    if restart == Restart::All {
+        stage.pass_uptime(10 * MINUTE_MS).await;
+    }
+
     // Each shard gets an entry of this time. Their logs may show no later one at the next start.
     let logged_ms = true_time_ms();
     stage.check_dates(Window::RIGHT).await;
@@ -115,7 +122,7 @@ async fn outvote(stage: &Stage<'_>, restart: Restart) {
 
     // The logs do not contradict a clock that is behind by less than the downtime.
     let error_ms = match restart {
-        Restart::All => pick(&[-5 * MINUTE_MS, -3 * DAY_MS, 3 * DAY_MS]),
+        Restart::All => pick(&[-5 * MINUTE_MS, -5 * MINUTE_MS, -3 * DAY_MS, 3 * DAY_MS]),
         _ => pick(&[
             -5 * MINUTE_MS,
             -5 * MINUTE_MS,
@@ -130,14 +137,9 @@ async fn outvote(stage: &Stage<'_>, restart: Restart) {
         stage.await_comparison().await;
     }
     stage.crash(restarted);
-    stage
-        .pass_uptime(pick(&[
-            SECOND_MS,
-            10 * MINUTE_MS,
-            10 * MINUTE_MS,
-            10 * MINUTE_MS,
-        ]))
-        .await;
+    let is_brief = draw(0..if restart == Restart::All { 2 } else { 4 }) == 0;
+    let downtime_ms = if is_brief { SECOND_MS } else { 10 * MINUTE_MS };
+    stage.pass_uptime(downtime_ms).await;
 
     // Once no process remembers what a majority agreed on, the earlier clock counts, unless the logs contradict it.
     let is_contradicted = true_time_ms() + error_ms + 2 * MINUTE_MS < logged_ms;
@@ -166,7 +168,11 @@ async fn replace_with_wrong_clock(stage: &Stage<'_>) {
     let replaced = &shuffled(stage)[..1];
     stage.world.nodes[replaced[0]].lose_disk();
     stage.set_clocks(replaced, pick(&[-DAY_MS, -DAY_MS, 3 * DAY_MS]));
-    stage.restart(replaced).await;
+    if draw(0..3) == 0 {
+        stage.restart(replaced).await;
+    } else {
+        join_without_metadata(stage, replaced[0]).await;
+    }
 
     stage.check_dates(Window::RIGHT).await;
     membership::await_full_voters(stage.world, 0).await;
@@ -174,6 +180,26 @@ async fn replace_with_wrong_clock(stage: &Stage<'_>) {
     stage.pass_uptime(MINUTE_MS).await;
     stage.check_all_nodes(Window::RIGHT).await;
     stage.set_clocks(replaced, 0);
+}
+
+/// Starts a new node that cannot hear the metadata group's leader for a while. So it learns of the voters of other leaders' shards first.
+async fn join_without_metadata(stage: &Stage<'_>, new_node: usize) {
+    let nodes = &stage.world.nodes;
+    let leader = loop {
+        let leader_id = splits::leader_of(stage.world, METADATA_GROUP).await;
+        let mut running = nodes.iter().filter(|node| node.is_up());
+        if let Some(leader) = running.find(|node| Some(node.id()) == leader_id) {
+            break leader;
+        }
+        sleep_ms(300).await;
+    };
+
+    trace::event(format!("node {new_node} does not hear {}", leader.name));
+    let (from, to) = (leader.handle.id(), nodes[new_node].handle.id());
+    let cut = net::add_rule(Rule::link(from, to, Effect::Drop));
+    stage.restart(&[new_node]).await;
+    sleep_ms(8 * SECOND_MS).await;
+    net::remove_rule(cut);
 }
 
 /// A majority starts with clocks that are ahead by less than the retention, and is trusted. When they are corrected, the

@@ -1,7 +1,9 @@
 //! Stories of a single node, which cannot tell a wrong clock from downtime. It serves at once, and deletes late.
 
+use std::time::Duration;
+
 use mainstay_sim_node::SavedDirectory;
-use mainstay_sim_runtime::{draw, trace};
+use mainstay_sim_runtime::{delays, draw, marks, trace};
 
 use super::stage::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, Stage, pick, sleep_ms};
 use super::stories;
@@ -65,9 +67,13 @@ async fn start_ahead(stage: &Stage<'_>, without_clock_history: &SavedDirectory) 
 
     watch::allow(Window::up_to(error_ms + watch::TOLERANCE_MS));
     stage.crash(NODE);
-    if draw(0..3) == 0 {
+    if draw(0..2) == 0 {
         trace::event("the directory is of a release that kept no clock history");
         stage.world.nodes[0].restore_directory(without_clock_history);
+    }
+    let dies_before_save = draw(0..2) == 0;
+    if dies_before_save {
+        delay_save_of_jump();
     }
     sleep_ms(downtime_ms).await;
     stage.set_clocks(NODE, error_ms);
@@ -75,7 +81,7 @@ async fn start_ahead(stage: &Stage<'_>, without_clock_history: &SavedDirectory) 
 
     // From here on the log has that time, too. So the next start must know of the jump from the clock history.
     stage.check_dates(Window::between(error_ms, error_ms)).await;
-    if draw(0..2) == 0 {
+    if dies_before_save || draw(0..2) == 0 {
         stage.crash(NODE);
         stage.restart(NODE).await;
     }
@@ -86,6 +92,14 @@ async fn start_ahead(stage: &Stage<'_>, without_clock_history: &SavedDirectory) 
     } else {
         wait_out_grace_period(stage).await;
     }
+}
+
+/// The task that notices a jump at a start is the one that saves it. That takes longer than the first entries do.
+fn delay_save_of_jump() {
+    marks::break_at("clock: forward jump pauses retention", |_| {
+        delays::hang_running_task(trace::now() + Duration::from_secs(5));
+        true
+    });
 }
 
 /// Retention follows the corrected clock, although the log stays ahead.
