@@ -292,7 +292,7 @@ fn is_open(run: &[u8]) -> bool {
 }
 
 /// Without the record of the restore, the time of a shard without commands, and conflict tokens that may have jumped twice.
-fn rows(state: &MemoryState, was_repeated: bool) -> BTreeMap<Vec<u8>, Vec<u8>> {
+pub fn rows(state: &MemoryState, was_repeated: bool) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rows = BTreeMap::new();
     let scanned = state.scan(&[], &[u8::MAX; 4], &mut |key, value| {
         let has_token =

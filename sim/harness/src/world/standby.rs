@@ -15,6 +15,8 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use mainstay_storage::{LogStore, MemoryLog, MemoryState, StateStore};
 
 use super::bucket::Bucket;
+use super::fence::failing_disk::FailingDisk;
+use crate::conventions::key;
 use crate::violation::{Invariant, violated};
 
 /// None if it was killed. Unlike `timeout`, it takes a future that is not `Send`.
@@ -63,6 +65,15 @@ impl Site {
             archive: self.archive.clone(),
             allows_replica: self.allows_replica,
             failpoint: self.failpoint.clone(),
+        }
+    }
+
+    /// The same, but it follows this copy of the bucket and may close it. So no promotion of it concerns the primary.
+    pub fn copy_with_bucket(&self, bucket: Bucket) -> Self {
+        Self {
+            archive: Archive::of(Arc::new(bucket), self.archive.cluster(), key()),
+            allows_replica: true,
+            ..self.copy()
         }
     }
 
@@ -139,5 +150,24 @@ impl Site {
     ) -> Result<Promotion, StandbyError> {
         let standby = self.open().await.allow_replica(self.allows_replica);
         standby.promote::<SimRuntime>(mode, 1, log).await
+    }
+
+    /// One attempt on a disk that may fail. It has no cache, so each of its writes is an access.
+    pub async fn promote_on(
+        &self,
+        disk: &Arc<FailingDisk>,
+        mode: PromotionMode,
+    ) -> Result<Promotion, StandbyError> {
+        let spool = disk.holding(self.spool.clone());
+        let rows = Replay {
+            state: disk.holding(self.state.clone()),
+            failpoint: self.failpoint.clone(),
+        };
+
+        let standby = Standby::open(self.archive.clone(), spool, rows).await?;
+        let standby = standby.allow_replica(self.allows_replica);
+        standby
+            .promote::<SimRuntime>(mode, 1, &MemoryLog::default())
+            .await
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 
 use crate::fault::{Fault, delays};
 use crate::shape::{Focus, Shape};
@@ -37,5 +37,13 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         }
         shape.delays = (prng.below(3) == 0).then(|| delays::draw(prng, SPAN));
     }
+
+    // The first level with a fence has no lease yet, and the one before has neither.
+    shape.level = match prng.below(16) {
+        0 => features::FENCING - 1,
+        1 | 2 => features::FENCING,
+        _ => features::NEWEST,
+    };
+    shape.has_archival = shape.level >= features::ARCHIVAL && prng.below(2) == 0;
     shape
 }

@@ -1,6 +1,7 @@
 //! An operator who fences the cluster and lifts the fence, and the check that a fenced cluster stands still.
 
 pub mod contract;
+pub mod failing_disk;
 pub mod straggler;
 
 use std::collections::BTreeSet;

@@ -133,7 +133,7 @@ impl<'a> Straggler<'a> {
 }
 
 /// Hangs the task that applies a node's replica of the metadata group, until the node is restarted.
-async fn hang_metadata_apply(world: &World, straggler: usize) {
+pub async fn hang_metadata_apply(world: &World, straggler: usize) {
     let is_armed = Rc::new(Cell::new(true));
     let shared = Rc::clone(&is_armed);
     contracts::listen(move |node, fact| {
@@ -161,7 +161,7 @@ async fn hang_metadata_apply(world: &World, straggler: usize) {
     is_armed.set(false);
 }
 
-async fn leads_metadata(world: &World, node: usize) -> bool {
+pub async fn leads_metadata(world: &World, node: usize) -> bool {
     let id = world.nodes[node].id();
     let status = membership::status(world).await.unwrap_or_default();
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use mainstay_api::record::ArchiveRecord;
+use mainstay_backup::archive::Archive;
 use mainstay_backup::standby::{Promotion, PromotionMode};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
 use super::losses::{self, Loss};
 use super::primary::{Primary, sleep_millis};
+use super::split;
 use crate::violation::{Invariant, ensure};
 use crate::world::bucket::Mount;
 use crate::world::fence::contract::Promise;
@@ -30,6 +32,9 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
     if straggler.is_none() {
         primary.await_work("with a lease").await;
         check_cannot_be_changed(primary).await;
+        if draw(0..4) == 0 {
+            split::begin(primary).await;
+        }
         match draw(0..4) {
             _ if primary.is_calm && primary.world.nodes.len() > 1 && draw(0..3) != 0 => {
                 check_one_node_suffices(primary, lease).await
@@ -71,8 +76,13 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         sleep_millis(9_000).await;
     }
 
-    // The empty directory's answer must not pass for that of the share that is back.
-    if is_unmounted {
+    // The empty directory's answer must not pass for that of a share that was there a moment ago, or is back a moment later.
+    if primary.is_calm && !is_unmounted {
+        primary.bucket.set_mount(Mount::AboutToGo);
+        primary.reconnect();
+        sleep_millis(2_000).await;
+    }
+    if primary.is_calm {
         primary.bucket.set_mount(Mount::AboutToReturn);
     }
     sleep_millis(1_500).await;
@@ -109,10 +119,25 @@ async fn begin<'a>(primary: &Primary<'a>, lease_s: u64) -> (Site, Option<Straggl
         }
         _ => {
             let straggler = straggle().await;
-            let archive = primary.start_backup(lease_s).await;
+            let archive = if straggler.is_none() && draw(0..2) == 0 {
+                start_backup_without_bucket(primary, lease_s).await
+            } else {
+                primary.start_backup(lease_s).await
+            };
             (primary.follow(archive).await, straggler)
         }
     }
+}
+
+/// A lease begins only when the archive was opened, so that a wrong address stops nothing.
+async fn start_backup_without_bucket(primary: &Primary<'_>, lease_s: u64) -> Archive {
+    primary.cut_off_all();
+    let outage = async {
+        let when = "although its archive was never opened";
+        primary.check_works_for(Duration::from_secs(2), when).await;
+        primary.reconnect();
+    };
+    join(primary.start_backup(lease_s), outage).await.0
 }
 
 async fn running_backup(primary: &Primary<'_>) -> ArchiveRecord {

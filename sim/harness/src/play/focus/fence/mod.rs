@@ -3,18 +3,25 @@
 //! Each run tells one story, while callers write through every node. `docs/internals/mechanisms/fence.md` has the promises.
 
 mod failover;
+mod interruptions;
 mod lease;
+mod long_lease;
 mod losses;
+mod old_level;
 mod overtaken;
 mod primary;
 mod second_primary;
+mod split;
 mod switchover;
 mod traffic;
+mod waiting_task;
 
 use futures_util::future::{join, join_all};
 use mainstay_backup::standby::Promotion;
-use mainstay_sim_runtime::{draw, trace};
+use mainstay_base::features;
+use mainstay_sim_runtime::{draw, marks, trace};
 
+use super::driving;
 use crate::fault::recent;
 use crate::play::{self, Report};
 use crate::scenario::standby;
@@ -29,30 +36,51 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     let _fence = recent::begin("fence");
     let primary = Primary::new(shape, world);
 
-    let story = async {
-        primary.await_work("at its start").await;
-        let (site, promotion) = match draw(0..7) {
-            0 | 1 => switchover::play(&primary).await,
-            2 | 3 => failover::play(&primary).await,
-            _ => lease::play(&primary).await,
-        };
-        trace::event(format!("promoted: {promotion:?}"));
-
-        primary.check_is_superseded(&site, &promotion).await;
-        check_successor(&primary, shape, &site, &promotion).await;
-        second_primary::check(&primary, &site, &promotion).await;
-        if draw(0..3) == 0 {
-            primary.release_beside_successor().await;
-        }
-    };
-    let faults = join_all(shape.faults.iter().map(|fault| fault.strike(world)));
-    play::patiently(shape, join(story, faults)).await;
+    let has_long_lease = primary.is_calm && primary.knows_leases() && draw(0..12) == 0;
+    if has_long_lease {
+        let story = long_lease::play(&primary);
+        let complaint = "the failover with a long lease has not ended";
+        let invariant = Invariant::EverythingCompletes;
+        driving::within(long_lease::PATIENCE, invariant, complaint, story).await;
+    } else {
+        let faults = join_all(shape.faults.iter().map(|fault| fault.strike(world)));
+        play::patiently(shape, join(tell_story(&primary, shape), faults)).await;
+    }
     primary.check_contract();
 
     Report {
         faults: shape.faults.len(),
         tries: primary.traffic.writes().len(),
         ..Report::default()
+    }
+}
+
+async fn tell_story(primary: &Primary<'_>, shape: &Shape) {
+    primary.await_work("at its start").await;
+    if shape.level < features::FENCING {
+        let (site, promotion) = old_level::play(primary).await;
+        return check_successor(primary, shape, &site, &promotion).await;
+    }
+    if shape.has_archival {
+        primary.start_archival().await;
+    }
+
+    let stories = if primary.knows_leases() { 8 } else { 5 };
+    let (site, promotion) = match draw(0..stories) {
+        0..3 => switchover::play(primary).await,
+        3..5 => failover::play(primary).await,
+        _ => lease::play(primary).await,
+    };
+    trace::event(format!("promoted: {promotion:?}"));
+
+    primary.check_is_superseded(&site, &promotion).await;
+    check_successor(primary, shape, &site, &promotion).await;
+    second_primary::check(primary, &site, &promotion).await;
+
+    // A node that has started beside the successor has a hold of its own, which the release must end too.
+    let was_held_at_start = marks::was_reached("fence: a starting node finds the archive closed");
+    if was_held_at_start || draw(0..3) == 0 {
+        primary.release_beside_successor().await;
     }
 }
 

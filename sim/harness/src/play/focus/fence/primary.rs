@@ -1,15 +1,19 @@
 //! The primary of a run: what its operator does with it, and the checks that all stories share.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use mainstay_api::admin::{GetClusterStatusRequest, PutArchiveRequest, ReleaseClusterRequest};
-use mainstay_api::record::{ArchiveRecord, FenceRecord, fence_record::Phase};
+use mainstay_api::admin::{
+    GetClusterStatusRequest, GetClusterStatusResponse, PutArchivalRequest, PutArchiveRequest,
+    ReleaseClusterRequest,
+};
+use mainstay_api::record::{ArchivalRecord, ArchiveRecord, FenceRecord, fence_record::Phase};
 use mainstay_backup::archive::Archive;
-use mainstay_backup::standby::{Promotion, PromotionMode};
-use mainstay_base::Failpoint;
+use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
+use mainstay_base::{Failpoint, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use mainstay_storage::StateStore;
@@ -18,7 +22,7 @@ use tonic::Status;
 use super::overtaken;
 use super::traffic::{self, RUN_TIMEOUT_MAX, Traffic};
 use crate::client::{CALL_TIMEOUT, Client, insist};
-use crate::conventions::key;
+use crate::conventions::{key, key_file};
 use crate::scenario::standby;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
@@ -45,6 +49,9 @@ pub(super) struct Primary<'a> {
     pub(super) standby_failpoint: Failpoint,
     /// Whether nothing fails but what the story says.
     pub(super) is_calm: bool,
+    level: u32,
+    /// Whether the archive's last part names a lease.
+    has_lease: Cell<bool>,
 }
 
 pub(super) async fn sleep_millis(millis: u64) {
@@ -69,7 +76,32 @@ impl<'a> Primary<'a> {
             traffic: Traffic::begin(world),
             standby_failpoint: Failpoint::default(),
             is_calm,
+            level: shape.level,
+            has_lease: Cell::new(false),
         }
+    }
+
+    pub(super) fn knows_leases(&self) -> bool {
+        self.level >= features::ARCHIVE_LEASE
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.has_lease.get()
+    }
+
+    /// Gives expired histories a location.
+    pub(super) async fn start_archival(&self) {
+        let request = PutArchivalRequest {
+            archival: Some(ArchivalRecord {
+                address: "sim://histories".into(),
+                key_file: key_file(),
+                every_s: 3,
+            }),
+        };
+        let put =
+            async |operator: Client| insist!(operator.admin, CALL_TIMEOUT, put_archival, request);
+        let started = operate(self.world, "the start of archival", put).await;
+        started.expect("the request is valid");
     }
 
     /// Changes the settings of continuous backup, with retries until the answer stands.
@@ -85,11 +117,15 @@ impl<'a> Primary<'a> {
 
     /// The settings of continuous backup, if it is on.
     pub(super) async fn archive_record(&self) -> Option<ArchiveRecord> {
+        self.status().await?.archive
+    }
+
+    async fn status(&self) -> Option<GetClusterStatusResponse> {
         let ask = async |operator: Client| {
             let request = GetClusterStatusRequest {};
             insist!(operator.admin, CALL_TIMEOUT, get_cluster_status, request)
         };
-        operate(self.world, "the status", ask).await.ok()?.archive
+        operate(self.world, "the status", ask).await.ok()
     }
 
     pub(super) async fn fence(&self) -> FenceRecord {
@@ -134,6 +170,7 @@ impl<'a> Primary<'a> {
                 && let Ok(Some(end)) = archive.end().await
                 && end.lease_s.unwrap_or_default() == lease_s
             {
+                self.has_lease.set(lease_s != 0);
                 if lease_s != 0 {
                     let lease = Duration::from_secs(lease_s);
                     self.contract.expect(Promise::Lease(lease));
@@ -261,7 +298,10 @@ impl<'a> Primary<'a> {
 
     /// Promotes a standby whose process may be killed on the way. Nothing may stand in its way.
     pub(super) async fn promote(&self, site: &Site, mode: PromotionMode) -> Promotion {
-        let promoted = site.promote(mode, draw(0..3)).await;
+        Self::expect_promoted(site.promote(mode, draw(0..3)).await)
+    }
+
+    pub(super) fn expect_promoted(promoted: Result<Promotion, StandbyError>) -> Promotion {
         promoted.unwrap_or_else(|error| {
             violated(
                 Invariant::StandbyFollows,
@@ -361,6 +401,23 @@ impl<'a> Primary<'a> {
         };
         let when = "after a release beside its successor";
         self.resume_by(releasing, when).await;
+
+        // The successor archives runs with the same ids. Amid faults the status may come from a node that is behind.
+        let archival = self.status().await.and_then(|status| status.archival);
+        ensure(
+            archival.is_none() || !self.is_calm,
+            Invariant::OnePrimary,
+            || format!("{when}, the primary still moves histories to {archival:?}"),
+        );
+
+        // A backup to the closed archive never begins, and must not stop the cluster.
+        if draw(0..2) == 0 {
+            let record = ArchiveRecord {
+                address: ADDRESS.into(),
+                ..ArchiveRecord::default()
+            };
+            let _may_be_refused = self.put_archive(record).await;
+        }
         self.check_works_for(Duration::from_secs(3), when).await;
     }
 }

@@ -22,6 +22,14 @@ pub(super) async fn check(primary: &Primary<'_>, site: &Site, promotion: &Promot
     let successor = promotion.cluster_id.as_str();
     let clusters = [successor, "restored-a", "restored-b"];
 
+    // A standby for the failback picks the archive that is open, which is the successor's once that has one.
+    let open = Archive::open_clusters(Arc::new(primary.bucket.copy())).await;
+    ensure(
+        open.as_ref().is_ok_and(Vec::is_empty),
+        Invariant::OnePrimary,
+        || format!("after a promotion, these archives are taken for open: {open:?}"),
+    );
+
     // Requests that take no time would not interleave.
     primary.bucket.resume_failing();
     let releases = clusters.map(|own| release(&site.archive, own, archive_end));
@@ -46,6 +54,14 @@ pub(super) async fn check(primary: &Primary<'_>, site: &Site, promotion: &Promot
             format!("of {clusters:?}, two are released unaware of each other: {warned_of:?}")
         });
     }
+
+    // The successor is the one cluster that the archive itself gives no warning.
+    let known = release(&site.archive, successor, archive_end).await;
+    ensure(
+        known.iter().eq(&clusters[1..]),
+        Invariant::OnePrimary,
+        || format!("after the release of {clusters:?}, the successor is warned of {known:?}"),
+    );
 
     // A cluster that comes later learns of them all, also after one of them has repeated its release.
     release(&site.archive, clusters[draw(0..3) as usize], archive_end).await;

@@ -6,21 +6,23 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join3, select};
 use mainstay_api::admin::{FenceClusterRequest, PutArchiveRequest, ReleaseClusterRequest};
-use mainstay_api::record::ArchiveRecord;
-use mainstay_api::temporal::taskqueue::v1::TaskQueue;
+use mainstay_api::record::{ArchiveRecord, fence_record::Phase};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_backup::standby::{Promotion, PromotionMode, StandbyError};
 use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw, trace};
+use mainstay_shard::Shard;
+use mainstay_sim_runtime::{SimRuntime, delays, draw, marks, trace};
 use tonic::Status;
 
 use super::losses::{self, Loss};
-use super::overtaken;
 use super::primary::{Primary, sleep_millis};
-use super::traffic::start_request;
-use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, POLL_TIMEOUT, call, insist};
+use super::waiting_task::WaitingTask;
+use super::{interruptions, overtaken, split};
+use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, call, insist};
 use crate::scenario::standby;
 use crate::violation::{Invariant, ensure, violated};
+use crate::world::World;
+use crate::world::bucket::Bucket;
 use crate::world::fence::contract::Promise;
 use crate::world::fence::straggler::Straggler;
 use crate::world::fence::{self, operate};
@@ -40,17 +42,22 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         "a cluster without a backup accepts a fence".into()
     });
 
-    let lease_s = if draw(0..4) == 0 { draw(5..8) } else { 0 };
+    let has_lease = primary.knows_leases() && draw(0..4) == 0;
+    let lease_s = if has_lease { draw(5..8) } else { 0 };
     let archive = primary.start_backup(lease_s).await;
     let mut site = primary.follow(archive).await;
     primary
         .check_planned_is_refused(&site, "beside a primary that works")
         .await;
 
+    if draw(0..3) == 0 {
+        split::begin(primary).await;
+    }
+
     match draw(0..6) {
         0 => cancel_during_drain(primary).await,
         1 | 2 => site = cancel_behind_fence(primary, site).await,
-        3 => return promote_despite_loss(primary, site).await,
+        3 | 4 => return promote_despite_loss(primary, site).await,
         _ => {}
     }
 
@@ -59,6 +66,7 @@ pub(super) async fn play(primary: &Primary<'_>) -> (Site, Promotion) {
         if draw(0..2) == 0 {
             site = standby::catch_up(site).await;
         }
+        interruptions::check(primary, &site, PromotionMode::Planned).await;
 
         if draw(0..3) == 0 {
             begin_lift_without_bucket(primary).await;
@@ -82,6 +90,10 @@ async fn promote_despite_loss(primary: &Primary<'_>, site: Site) -> (Site, Promo
     }
 
     primary.check_planned_is_refused(&site, "with a loss").await;
+    for mode in [PromotionMode::AcceptLoss, PromotionMode::WithoutArchive] {
+        interruptions::check(primary, &site, mode).await;
+    }
+
     let promotion = primary.promote(&site, PromotionMode::AcceptLoss).await;
     losses::check_is_reported(&promotion, loss);
     (site, promotion)
@@ -115,6 +127,8 @@ async fn raise(primary: &Primary<'_>) {
         straggler = Straggler::begin(primary.world).await;
     } else if primary.is_calm && draw(0..2) == 0 {
         check_drain(primary).await;
+    } else if primary.is_calm {
+        delay_copies_of_fence();
     }
 
     // The fence is not complete while a straggler leads a shard.
@@ -129,6 +143,9 @@ async fn raise(primary: &Primary<'_>) {
     primary
         .contract
         .expect(Promise::Stopped("behind its fence"));
+    if primary.is_calm {
+        check_every_shard_has_fence(primary.world);
+    }
 
     if let Some(mut straggler) = straggler {
         straggler.contend().await;
@@ -138,9 +155,33 @@ async fn raise(primary: &Primary<'_>) {
     overtaken::check_is_refused(primary.world);
 }
 
+/// The task that ends the drain also copies the fence into the shards that its node leads. It hangs between the two.
+fn delay_copies_of_fence() {
+    let lasts = Duration::from_millis(draw(1_000..3_000));
+    marks::break_at("fence: drain ends", move |_| {
+        delays::hang_running_task(trace::now() + lasts);
+        true
+    });
+}
+
+/// Only a fence in its log keeps a shard's next leader, which may be behind, from acknowledging what the archive lacks.
+fn check_every_shard_has_fence(world: &World) {
+    for group in 1..world.groups() {
+        let is_fenced = world.disks().iter().any(|disk| {
+            let fence = Shard::new(group, disk.state()).fence();
+            fence.is_ok_and(|fence| fence.phase() == Phase::Fenced)
+        });
+
+        ensure(is_fenced, Invariant::FenceHolds, || {
+            format!("the fence is said to be complete, and no replica of shard {group} has it")
+        });
+    }
+}
+
 /// A worker that has a task when the fence begins can report it until the drain ends, and soon after that the archive has everything.
 async fn check_drain(primary: &Primary<'_>) {
-    let task_token = operate(primary.world, "a worker's poll", take_task).await;
+    let task = WaitingTask::create(primary.world).await;
+    let task_token = task.take(primary.world).await;
     let drain_ms = draw(1_500..3_000);
     let began = trace::now();
     if let Err(refusal) = request_fence(primary, drain_ms).await {
@@ -181,38 +222,6 @@ async fn check_drain(primary: &Primary<'_>) {
     );
 }
 
-/// Starts a workflow on a task queue of its own, and returns the token of its first task.
-async fn take_task(worker: Client) -> bytes::Bytes {
-    let name = format!("drained-{}", trace::now().as_millis());
-    let task_queue = Some(TaskQueue {
-        name: name.clone(),
-        ..TaskQueue::default()
-    });
-    let start = api::StartWorkflowExecutionRequest {
-        task_queue: task_queue.clone(),
-        ..start_request(name)
-    };
-    insist!(worker.stub, CALL_TIMEOUT, start_workflow_execution, start).expect("it is valid");
-
-    let poll = api::PollWorkflowTaskQueueRequest {
-        namespace: NAMESPACE.into(),
-        task_queue,
-        ..Default::default()
-    };
-    loop {
-        let task = insist!(
-            worker.stub,
-            POLL_TIMEOUT,
-            poll_workflow_task_queue,
-            poll.clone()
-        );
-        let task_token = task.expect("it is valid").task_token;
-        if !task_token.is_empty() {
-            return task_token;
-        }
-    }
-}
-
 /// Without its backup a fenced cluster would not learn of a promotion.
 async fn check_backup_stays(primary: &Primary<'_>) {
     let stop = async |Client { mut admin, .. }: Client| {
@@ -232,6 +241,7 @@ async fn check_backup_stays(primary: &Primary<'_>) {
 
 /// That needs no bucket, since no standby can have taken the archive for complete.
 async fn cancel_during_drain(primary: &Primary<'_>) {
+    let task = WaitingTask::create(primary.world).await;
     let too_long = request_fence(primary, DRAIN_MAX_MS + 1).await;
     let longest = request_fence(primary, DRAIN_MAX_MS).await;
     ensure(
@@ -239,6 +249,7 @@ async fn cancel_during_drain(primary: &Primary<'_>) {
         Invariant::OnePrimary,
         || format!("a drain of an hour gave {longest:?}, and a longer one {too_long:?}"),
     );
+    let taking = task.take(primary.world);
     sleep_millis(draw(0..2_000)).await;
 
     let cancel = async {
@@ -247,12 +258,19 @@ async fn cancel_during_drain(primary: &Primary<'_>) {
         primary.reconnect();
     };
     primary.resume_by(cancel, "after a cancelled drain").await;
+    primary.in_time("a poll behind the drain", taking).await;
 }
 
 /// A standby that has seen the fence must not take itself for complete afterwards.
 async fn cancel_behind_fence(primary: &Primary<'_>, site: Site) -> Site {
+    let task = WaitingTask::create(primary.world).await;
     raise(primary).await;
     let site = standby::catch_up(site).await;
+    let first_new_part = primary.bucket.log_names().len();
+    check_drill_reports_loss(primary, &site).await;
+
+    // Nodes and shards hear of the lift one after the other, so some of these polls are matched with the task and then refused.
+    let taking = task.take(primary.world);
 
     // An operator who changes their mind twice.
     if draw(0..3) == 0 {
@@ -283,6 +301,7 @@ async fn cancel_behind_fence(primary: &Primary<'_>, site: Site) -> Site {
         primary.reconnect();
     };
     primary.resume_by(cancel, "after a lifted fence").await;
+    primary.in_time("a poll behind the fence", taking).await;
 
     // With the flag, the operator answers for it that no standby is promoted.
     if request.without_archive {
@@ -291,7 +310,18 @@ async fn cancel_behind_fence(primary: &Primary<'_>, site: Site) -> Site {
     primary
         .check_planned_is_refused(&site, "after the fence was lifted")
         .await;
+    losses::check_gap_behind_lifted_fence(primary, &site, first_new_part).await;
     site
+}
+
+/// A promotion without the archive needs no bucket. It cannot know whether the fence that it has seen is lifted, as this one will be.
+async fn check_drill_reports_loss(primary: &Primary<'_>, site: &Site) {
+    let drill = site.copy_with_bucket(Bucket::calm([].into()));
+    let promotion = primary.promote(&drill, PromotionMode::WithoutArchive).await;
+
+    ensure(!promotion.is_lossless, Invariant::FenceHolds, || {
+        format!("a promotion without the archive reports {promotion:?}")
+    });
 }
 
 async fn await_unmarked_part(site: &Site) {
