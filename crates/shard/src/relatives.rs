@@ -81,7 +81,7 @@ pub(crate) fn last_of_chain(
 
     // Another workflow has the id now. A reset of an earlier run makes a chain branch, so all branches are followed.
     let mut pending = Vec::from_iter(read(first)?);
-    let mut last: Option<(RunId, RunRecord)> = None;
+    let mut runs = Vec::new();
     let mut visited = BTreeSet::new();
 
     while let Some((id, record)) = pending.pop() {
@@ -94,13 +94,13 @@ pub(crate) fn last_of_chain(
         for next in [details.successor_run_id, details.reset_run_id] {
             pending.extend(next.parse().map_or(Ok(None), read)?);
         }
-
-        let latest_ns = last.as_ref().map(|(_, last)| open_until_ns(last));
-        if Some(open_until_ns(&record)) >= latest_ns {
-            last = Some((id, record));
-        }
+        runs.push((id, record));
     }
-    Ok(last)
+
+    // Of two runs that have closed at the same time, this takes the one that came of the other.
+    Ok(runs
+        .into_iter()
+        .max_by_key(|(_, record)| open_until_ns(record)))
 }
 
 /// When a run has closed, by its shard's clock. For an open run that is later than any other time.
