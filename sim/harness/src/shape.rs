@@ -197,6 +197,8 @@ pub enum Focus {
     Splits,
     /// Shards that a quorum loss has left at different points.
     Reconcile,
+    /// Parents, children and schedules of which a quorum loss leaves one side only.
+    LostRelatives,
     /// A primary that is fenced while its standby is promoted.
     Fence,
     /// Nodes whose clocks disagree.

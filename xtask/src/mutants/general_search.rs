@@ -33,6 +33,7 @@ const SPECIAL_SCENARIOS: [&str; 19] = [
     "low-water-marks",
     "splits",
     "reconcile",
+    "lost-relatives",
     "fence",
     "clock-check",
     "due-times",

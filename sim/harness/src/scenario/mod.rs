@@ -98,6 +98,8 @@ pub enum Scenario {
     Splits,
     /// Shards that a quorum loss has left at different points.
     Reconcile,
+    /// Parents, children and schedules of which a quorum loss leaves one side only.
+    LostRelatives,
     /// A primary that is fenced while its standby is promoted.
     Fence,
     /// Nodes whose clocks disagree.
@@ -151,6 +153,7 @@ impl Shape {
             Scenario::LowWaterMarks => focus::low_water_marks::draw_shape,
             Scenario::Splits => focus::splits::draw_shape,
             Scenario::Reconcile => focus::reconcile::draw_shape,
+            Scenario::LostRelatives => focus::reconcile::draw_lost_relatives,
             Scenario::Fence => focus::fence::draw_shape,
             Scenario::ClockCheck => focus::clock_check::draw_shape,
             Scenario::DueTimes => focus::due_times::draw_shape,

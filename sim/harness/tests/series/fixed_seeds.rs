@@ -148,6 +148,7 @@ fn our_own_mechanisms_keep_their_invariants() {
         Scenario::LowWaterMarks,
         Scenario::Splits,
         Scenario::Reconcile,
+        Scenario::LostRelatives,
         Scenario::Fence,
         Scenario::ClockCheck,
     ] {

@@ -7,12 +7,14 @@
 use std::collections::BTreeSet;
 
 use mainstay_api::record::{
-    ChildRecord, EntityMessage, RunningAction, ScheduleRecord, ScheduleStop, entity_message::Body,
+    ChildRecord, EntityMessage, RunningAction, ScheduleRecord, ScheduleStop, StartScheduled,
+    entity_message::Body,
 };
 use mainstay_api::temporal::enums::v1::{
     ParentClosePolicy as Policy, WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
+use mainstay_base::EntityKind;
 use mainstay_engine::{RESETTER, last_sequence_of_entry};
 use mainstay_node::SurvivingReplicas;
 use mainstay_shard::{Placement, Reconciliation, RecoveredShard, Shard};
@@ -25,8 +27,9 @@ const OUTCOME_SPACE: u8 = 9;
 const LOW_WATER_MARK_SPACE: u8 = 10;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// A recovery allows for clocks that are five minutes apart. Beyond that it must tell a deletion from a loss.
-const DELETION_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
+/// A recovery allows for clocks that are five minutes apart. Beyond that it must know which of two things came first, and
+/// tell a deletion from a loss.
+const ORDER_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
 
 /// Reconciles the workflows of `remains`, and checks the result. `deleted`: the workflows that clients tried to delete.
 ///
@@ -45,8 +48,13 @@ pub(crate) fn reconcile_and_check(
         .collect();
     let before = Workflows::read(shards.iter().collect(), table);
     let used_before: Vec<u64> = remains.groups.iter().map(last_used_index).collect();
+    let held_before = messages_of_held_namespaces(&shards);
 
     let reported = remains.reconcile().expect("memory can be read");
+
+    must(messages_of_held_namespaces(&shards) == held_before, || {
+        format!("what a migration has not copied yet is taken for lost: {reported:?}")
+    });
 
     let check = Check {
         surviving,
@@ -65,6 +73,30 @@ pub(crate) fn reconcile_and_check(
 /// The highest log index from which a shard has made sequences.
 fn last_used_index(recovered: &RecoveredShard) -> u64 {
     slots_of(&recovered.shard).sequence_base() + recovered.applied
+}
+
+/// What is in the outboxes of the namespaces into which a migration still copies. Nothing may run there.
+fn messages_of_held_namespaces(shards: &[Shard]) -> Vec<EntityMessage> {
+    let mut messages = Vec::new();
+    for shard in shards {
+        let mut held = Vec::new();
+        let read = shard.namespaces(&mut |namespace| {
+            if namespace.is_held() {
+                held.push(namespace.id);
+            }
+            true
+        });
+        read.expect("memory can be read");
+
+        let read = shard.messages(&mut |message| {
+            if held.contains(&message.source_namespace_id) {
+                messages.push(message);
+            }
+            true
+        });
+        read.expect("memory can be read");
+    }
+    messages
 }
 
 /// A sender uses the sequences behind the end of its log again, for other messages. A receiver that still had an outcome
@@ -177,6 +209,8 @@ impl Check<'_> {
                 format!("{} is started again twice", message.workflow_id)
             });
         }
+        self.request_ids();
+
         let named = BTreeSet::from_iter(&self.reported.started_again);
         must(started == named, || {
             format!("{started:?} begin again, and the operator is told of {named:?}")
@@ -188,6 +222,24 @@ impl Check<'_> {
                 format!("{workflow_id} is reported as missing, and was never deleted")
             });
         }
+    }
+
+    /// Two actions can have one workflow id. With one request id as well, the second would be taken for the first.
+    fn request_ids(&self) {
+        let mut request_ids = BTreeSet::new();
+        for message in self.repairs() {
+            if let Some(Body::StartScheduled(start)) = &message.body {
+                let request_id = start.request.as_ref().map(|request| &request.request_id);
+                must(request_ids.insert(request_id), || {
+                    format!("two actions begin again with the request id {request_id:?}")
+                });
+            }
+        }
+    }
+
+    /// Whether one log had both entities. Neither can have lost what the other knows then.
+    fn share_shard(&self, one_id: &str, other_id: &str) -> bool {
+        self.after.group_of(one_id) == self.after.group_of(other_id)
     }
 
     fn describe(&self, parent: &RunRows, child: &ChildRecord) -> String {
@@ -219,7 +271,7 @@ impl Check<'_> {
     /// Whether the surviving log of a workflow goes on so long after this time that it must have what happened then.
     fn has_survived_since(&self, workflow_id: &str, ns: i64) -> bool {
         let slot = self.after.slot_of(workflow_id);
-        ns + DELETION_IS_CERTAIN_NS < self.surviving.complete_until_ns(slot, self.table)
+        ns + ORDER_IS_CERTAIN_NS < self.surviving.complete_until_ns(slot, self.table)
     }
 
     fn is_started_again(&self, workflow_id: &str, run_id: &str) -> bool {
@@ -265,10 +317,9 @@ impl Check<'_> {
         let chain = self.chain_of(parent, child);
 
         if self.outlives(parent, child) {
-            // A start that is not recorded may have been refused or taken back.
             let is_accounted_for = !chain.is_empty()
-                || child.run_id.is_empty()
-                || child.closed.is_some()
+                || self.may_never_have_begun(parent, child)
+                || self.is_end_known(parent, child)
                 || self.deleted.contains(&child.workflow_id)
                 || self.is_started_again(&child.workflow_id, &child.run_id);
             return must(is_accounted_for, || {
@@ -285,7 +336,11 @@ impl Check<'_> {
             .any(|run| run.details.parent_run_id != parent.record.run_id);
         let is_close = |body: &Body| matches!(body, Body::CloseChild(_) | Body::WithdrawStart(_));
         let will_stop = is_inherited
-            || has_stopped(&chain, child.policy() == Policy::RequestCancel)
+            || has_stopped(
+                &chain,
+                child.policy() == Policy::RequestCancel,
+                parent.open_until_ns(),
+            )
             || self.after.has_message_to(&child.workflow_id, is_close);
         must(will_stop, || {
             format!(
@@ -295,23 +350,48 @@ impl Check<'_> {
         });
     }
 
-    /// Whether a child goes on although this run has closed. A reset leaves alone those whose start is recorded.
-    fn outlives(&self, parent: &RunRows, child: &ChildRecord) -> bool {
-        let last_event = || self.after.event(parent, parent.record.next_event_id - 1);
-        let is_ended_by_reset = || {
-            matches!(
-                last_event().and_then(|event| event.attributes),
-                Some(Event::WorkflowExecutionTerminatedEventAttributes(end)) if end.identity == RESETTER
-            )
-        };
-        child.policy() == Policy::Abandon || (!child.run_id.is_empty() && is_ended_by_reset())
+    /// Whether the start of a child may have been taken back by a reset, or refused for another workflow with its id.
+    fn may_never_have_begun(&self, parent: &RunRows, child: &ChildRecord) -> bool {
+        let is_id_taken = self.after.current.contains_key(&child.workflow_id);
+        let is_taken_back = self.after.has_message_to(&child.workflow_id, |body| {
+            matches!(body, Body::WithdrawStart(_))
+        });
+        child.run_id.is_empty() && (is_id_taken || is_taken_back || self.is_ended_by_reset(parent))
     }
 
-    /// Whether the run that a reset has made of this one has the same child.
+    fn is_ended_by_reset(&self, run: &RunRows) -> bool {
+        let last_event = self.after.event(run, run.record.next_event_id - 1);
+        matches!(
+            last_event.and_then(|event| event.attributes),
+            Some(Event::WorkflowExecutionTerminatedEventAttributes(end)) if end.identity == RESETTER
+        )
+    }
+
+    /// Whether a child goes on although this run has closed. A reset leaves alone those whose start is recorded.
+    fn outlives(&self, parent: &RunRows, child: &ChildRecord) -> bool {
+        child.policy() == Policy::Abandon
+            || (!child.run_id.is_empty() && self.is_ended_by_reset(parent))
+    }
+
+    /// The runs of the parent's workflow that have recorded the start of this child, each with its row of it.
+    fn holders_of(&self, parent: &RunRows, child: &ChildRecord) -> Vec<(&RunRows, &ChildRecord)> {
+        let runs = self.after.runs.values();
+        runs.filter(|run| run.workflow_id == parent.workflow_id)
+            .flat_map(|run| run.children.iter().map(move |row| (run, row)))
+            .filter(|(_, row)| !row.run_id.is_empty() && row.run_id == child.run_id)
+            .collect()
+    }
+
+    /// Whether resets have given the same child to a later run.
     fn is_handed_on(&self, parent: &RunRows, child: &ChildRecord) -> bool {
-        let heir = self.after.runs.get(&parent.details.reset_run_id);
-        let mut inherited = heir.iter().flat_map(|heir| &heir.children);
-        !child.run_id.is_empty() && inherited.any(|same| same.run_id == child.run_id)
+        let mut holders = self.holders_of(parent, child).into_iter();
+        holders.any(|(run, _)| run.open_until_ns() > parent.open_until_ns())
+    }
+
+    /// Whether any run of the parent's workflow has kept the end of this child.
+    fn is_end_known(&self, parent: &RunRows, child: &ChildRecord) -> bool {
+        let mut holders = self.holders_of(parent, child).into_iter();
+        child.closed.is_some() || holders.any(|(_, row)| row.closed.is_some())
     }
 
     /// The row that the parent has of a child.
@@ -350,7 +430,11 @@ impl Check<'_> {
             || self.deleted.contains(&child.workflow_id);
 
         let is_right = match details.is_orphan {
-            true => !is_known && !is_old,
+            true => {
+                !is_known
+                    && !is_old
+                    && !self.share_shard(&details.parent_workflow_id, &child.workflow_id)
+            }
             false => is_known || may_be_deleted,
         };
         let is_reported = self.reported.orphans.contains(&child.workflow_id);
@@ -431,8 +515,7 @@ impl Check<'_> {
             )
         });
 
-        let goes_on =
-            is_restarted_and_tracked || !has_stopped(&chain, action.stop() == ScheduleStop::Cancel);
+        let goes_on = is_restarted_and_tracked || !has_made_way(&chain, action.stop());
         if goes_on && action.stop() != ScheduleStop::Unspecified {
             let is_stop = |body: &Body| matches!(body, Body::StopScheduled(_));
             must(self.after.has_message_to(workflow_id, is_stop), || {
@@ -449,11 +532,26 @@ impl Check<'_> {
         let is_harmless = match &message.body {
             Some(Body::StartChild(_)) => self.may_start_child(message),
             Some(Body::CloseChild(_)) => self.may_close_child(message),
-            Some(Body::StartScheduled(start)) => self.may_start_action(message, start.number),
+            Some(Body::StartScheduled(start)) => self.may_start_action(message, start),
+            Some(Body::StopScheduled(stop)) => {
+                let chain = self.after.chain(&stop.first_run_id);
+                chain.is_empty() || !has_made_way(&chain, stop.stop())
+            }
+            Some(Body::ChildClosed(_) | Body::ScheduledClosed(_)) => self.is_from_last_run(message),
             // The others repeat what their sender's rows say, and their receiver ignores what it knows.
             _ => true,
         };
         must(is_harmless, || format!("a repair sends {message:?}"));
+    }
+
+    /// Only the last run of a chain knows how it has ended. One that a reset has terminated would report that instead.
+    fn is_from_last_run(&self, message: &EntityMessage) -> bool {
+        let sender = self.after.runs.get(&message.source_run_id);
+        sender.is_some_and(|sender| {
+            let chain = self.after.chain(&sender.details.first_execution_run_id);
+            let mut runs = chain.iter();
+            runs.all(|run| run.open_until_ns() <= sender.open_until_ns())
+        })
     }
 
     /// The run that has sent a message to a child, and its row of that child.
@@ -489,12 +587,17 @@ impl Check<'_> {
             .is_some_and(|time| {
                 self.has_survived_since(&child.workflow_id, (time.seconds + 1) * SECOND_NS)
             });
-        let is_lost = self.chain_of(parent, child).is_empty() && !was_deleted;
+        let is_lost = self.chain_of(parent, child).is_empty()
+            && !was_deleted
+            && !self.share_shard(&parent.workflow_id, &child.workflow_id);
 
         // The first start of an open parent's child is still in its outbox until the answer is recorded.
         let is_wanted = match parent.is_open() {
             true => !child.run_id.is_empty(),
-            false => self.outlives(parent, child) && child.closed.is_none(),
+            false => {
+                let is_withdrawn = child.run_id.is_empty() && self.is_ended_by_reset(parent);
+                self.outlives(parent, child) && !is_withdrawn && !self.is_end_known(parent, child)
+            }
         };
         is_lost && is_wanted
     }
@@ -507,22 +610,39 @@ impl Check<'_> {
 
         let is_revival =
             |run: &&RunRows| run.is_reset() && run.record.start_ns > parent.record.close_ns;
-        let was_revived = self.chain_of(parent, child).iter().any(is_revival);
+        let chain = self.chain_of(parent, child);
+        let was_revived = chain.iter().any(is_revival);
+
+        // A second cancel request would be a new one for the next run of a chain that has ignored the first.
+        let has_got_request = child.policy() == Policy::RequestCancel
+            && chain.iter().any(|run| {
+                run.record.cancel_requested && run.open_until_ns() > parent.open_until_ns()
+            });
 
         !parent.is_open()
             && !self.outlives(parent, child)
             && !self.is_handed_on(parent, child)
             && !was_revived
+            && !has_got_request
     }
 
-    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end.
-    fn may_start_action(&self, message: &EntityMessage, number: i64) -> bool {
+    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end. It reports to
+    /// the schedule, and gets the last result, only if it did so the first time.
+    fn may_start_action(&self, message: &EntityMessage, start: &StartScheduled) -> bool {
         let mut schedules = self.after.schedules.iter();
         let schedule = schedules.find(|it| it.run_id == message.source_run_id && it.close_ns == 0);
-        let action = schedule.and_then(|it| it.recent.iter().find(|it| it.number == number));
+        let Some(schedule) = schedule else {
+            return false;
+        };
+
+        let action = schedule.recent.iter().find(|it| it.number == start.number);
+        let is_awaited = schedule.running.iter().any(|it| it.number == start.number);
+        let entity_id = EntityKind::Schedule.entity_id(&schedule.schedule_id);
 
         action.is_some_and(|action| {
             action.status() == Status::Running
+                && start.by.is_some() == is_awaited
+                && !self.share_shard(&entity_id, &action.workflow_id)
                 && action.workflow_id == message.workflow_id
                 && self.after.chain(&action.run_id).is_empty()
                 && !self.has_survived_since(&action.workflow_id, action.actual_ns)
@@ -530,10 +650,17 @@ impl Check<'_> {
     }
 }
 
-/// Whether an order to stop has nothing left to do in a chain. A workflow may ignore a cancel request, and a reset may
-/// revive one that has stopped.
-fn has_stopped(chain: &[&RunRows], is_cancel_request: bool) -> bool {
+/// Whether a schedule's order to make way has nothing left to do in a chain. A schedule does not record when it gave it.
+fn has_made_way(chain: &[&RunRows], order: ScheduleStop) -> bool {
+    has_stopped(chain, order == ScheduleStop::Cancel, i64::MIN)
+}
+
+/// Whether an order to stop that was given at `sent_ns` has nothing left to do in a chain. A workflow may ignore a cancel
+/// request, and a later reset may revive one that has stopped.
+fn has_stopped(chain: &[&RunRows], is_cancel_request: bool, sent_ns: i64) -> bool {
+    let may_be_revival =
+        |run: &RunRows| run.is_reset() && run.record.start_ns + ORDER_IS_CERTAIN_NS > sent_ns;
     let may_have_got_it =
-        |run: &&RunRows| run.is_reset() || (is_cancel_request && run.record.cancel_requested);
+        |run: &&RunRows| may_be_revival(run) || (is_cancel_request && run.record.cancel_requested);
     chain.iter().all(|run| !run.is_open()) || chain.iter().any(may_have_got_it)
 }

@@ -8,7 +8,7 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_base::Slot;
-use mainstay_engine::{EntityKey, Table};
+use mainstay_engine::{EntityKey, Table, shard_ns};
 use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use prost::Message;
 
@@ -26,6 +26,15 @@ pub(crate) struct RunRows {
 impl RunRows {
     pub(crate) fn is_open(&self) -> bool {
         self.record.close_ns == 0
+    }
+
+    /// When it has closed, by its shard's clock. For an open run that is later than any other time.
+    pub(crate) fn open_until_ns(&self) -> i64 {
+        if self.is_open() {
+            i64::MAX
+        } else {
+            shard_ns(&self.record, self.record.close_ns)
+        }
     }
 
     /// Whether a reset has made this run.
@@ -132,7 +141,7 @@ impl<'a> Workflows<'a> {
         Slot::of(&self.namespace_id, workflow_id).get()
     }
 
-    fn group_of(&self, workflow_id: &str) -> u32 {
+    pub(crate) fn group_of(&self, workflow_id: &str) -> u32 {
         self.table.group_of(self.slot_of(workflow_id))
     }
 

@@ -35,6 +35,7 @@ pub(super) async fn alone(focus: Focus, shape: &Shape) -> Report {
         Focus::LowWaterMarks => low_water_marks::alone(shape).boxed_local(),
         Focus::Splits => splits::alone(shape).boxed_local(),
         Focus::Reconcile => reconcile::alone(shape).boxed_local(),
+        Focus::LostRelatives => reconcile::lost_relatives::alone(shape).boxed_local(),
         Focus::Fence => fence::alone(shape).boxed_local(),
         Focus::ClockCheck => clock_check::alone(shape).boxed_local(),
         Focus::DueTimes => due_times::alone(shape).boxed_local(),
@@ -59,6 +60,7 @@ pub(super) fn watch_from_boot(shape: &Shape, world: &World) {
             Focus::Divergence
             | Focus::Quarantine
             | Focus::Reconcile
+            | Focus::LostRelatives
             | Focus::Fence
             | Focus::DueTimes
             | Focus::Guards
@@ -84,6 +86,7 @@ pub(super) async fn after_recovery(shape: &Shape, world: &World) {
             Focus::CommitFloor
             | Focus::LowWaterMarks
             | Focus::Reconcile
+            | Focus::LostRelatives
             | Focus::Fence
             | Focus::DueTimes
             | Focus::Guards => ready(()).boxed_local(),

@@ -6,6 +6,7 @@
 
 mod cuts;
 mod families;
+pub(super) mod lost_relatives;
 mod past;
 mod stranger;
 mod successor;

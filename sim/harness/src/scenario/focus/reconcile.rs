@@ -1,4 +1,4 @@
-//! Scenario `reconcile`. Shards that a quorum loss has left at different points.
+//! Scenarios `reconcile` and `lost-relatives`. Shards that a quorum loss has left at different points.
 //!
 //! `swarm` checks the same contract in each run that loses its majority (`scenario::lost_majority`).
 
@@ -16,6 +16,13 @@ use crate::workload::tenants::Tenant;
 /// Faults and tenants begin within this time from the first workflows on.
 const SPAN: Duration = Duration::from_secs(2);
 
+/// The survivors are cut out of logs of which nothing is purged.
+const WHOLE_LOGS: Purges = Purges {
+    every: Duration::from_secs(30),
+    keep: 1 << 30,
+    hold: 0,
+};
+
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // A single node writes the same logs as a cluster, at a third of the cost. Only a deposed leader needs others.
     let nodes = if prng.below(4) == 0 { 3 } else { 1 };
@@ -31,12 +38,7 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
             pollers: 2,
             ..Habits::default()
         },
-        // The survivors are cut out of whole logs.
-        purges: Some(Purges {
-            every: Duration::from_secs(30),
-            keep: 1 << 30,
-            hold: 0,
-        }),
+        purges: Some(WHOLE_LOGS),
         ..Shape::default()
     }
     .on(prng, nodes);
@@ -73,6 +75,28 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     if prng.below(5) == 0 && !nexus.has_partner() {
         shape.tenants.push(nexus);
     }
+    shape
+}
+
+/// One calm node with two shards. The stories keep parents and schedules in one, and what they start in the other.
+pub(in crate::scenario) fn draw_lost_relatives(prng: &mut Prng, seed: u64) -> Shape {
+    let mut shape = Shape {
+        seed,
+        sole_focus: Some(Focus::LostRelatives),
+        shards: 2,
+        // A reset must be able to overtake the answer to the start of a child.
+        latency: Duration::from_millis(1),
+        disks: Some(Duration::from_millis(3)..Duration::from_millis(6 + prng.below(6))),
+        purges: Some(WHOLE_LOGS),
+        ..Shape::default()
+    }
+    .on(prng, 1);
+
+    // The source of a split still has the moved rows when the stories end.
+    shape.chosen_knobs.insert(
+        "split: time before moved rows are dropped".into(),
+        PRODUCTION_VALUE,
+    );
     shape
 }
 

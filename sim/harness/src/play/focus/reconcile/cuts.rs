@@ -104,6 +104,12 @@ pub(super) enum Cut {
     AtSplitSteps,
     /// Each log ends at any entry.
     Anywhere,
+    /// The log of one shard ends at one time, and all others at another.
+    Exactly {
+        shard: u32,
+        its_end: Duration,
+        other_ends: Duration,
+    },
 }
 
 impl Cut {
@@ -150,6 +156,8 @@ impl Cut {
                 None => pick(&landmarks.all),
             },
             Self::Anywhere => pick(&landmarks.all),
+            Self::Exactly { shard, its_end, .. } if group == shard => its_end,
+            Self::Exactly { other_ends, .. } => other_ends,
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::shape::Shape;
 use crate::world::{World, engine_bug, splits};
 
 /// Longer than the difference of clocks for which a recovery allows.
-const DOWNTIME: Duration = Duration::from_secs(400);
+pub(super) const DOWNTIME: Duration = Duration::from_secs(400);
 /// The workflow whose start fails in apply, in the runs that have a discarded entry.
 const POISONED: &str = "poisoned";
 
@@ -133,13 +133,31 @@ impl Past {
 
         let founded_at = patiently(shape, story.tell(shape)).await;
         if world.nodes.len() == 1 && draw(0..3) == 0 {
-            story.stay_down().await;
+            stay_down(world).await;
             patiently(shape, story.burst()).await;
         }
         Handle::current().kill(world.clients.id());
 
-        let mut interrupted_logs = story.interrupted_logs;
-        let mut applied_at = applied_at.take();
+        let founded_at = founded_at.expect("nothing is damaged");
+        let meddling = lock(&story.meddler.meddling).clone();
+        let interrupted_logs = story.interrupted_logs;
+        Self::take(
+            world,
+            applied_at.take(),
+            interrupted_logs,
+            founded_at,
+            meddling,
+        )
+    }
+
+    /// Takes the logs of a cluster whose work is over.
+    pub(super) fn take(
+        world: &World,
+        mut applied_at: ApplyTimes,
+        mut interrupted_logs: Vec<(u32, Log)>,
+        founded_at: Duration,
+        meddling: Meddling,
+    ) -> Self {
         let past_of = |group| {
             let committed = Log::committed(world, group);
             let overruled = interrupted_logs
@@ -156,17 +174,17 @@ impl Past {
         Self {
             landmarks: Landmarks::of(&groups, &slots::table(&world.nodes[0].disk, world.shards)),
             groups,
-            founded_at: founded_at.expect("nothing is damaged"),
+            founded_at,
             node_ids: world.nodes.iter().map(SimNode::id).collect(),
-            meddling: lock(&story.meddler.meddling).clone(),
+            meddling,
         }
     }
 }
 
 /// By group and index.
-type ApplyTimes = BTreeMap<u32, BTreeMap<u64, Duration>>;
+pub(super) type ApplyTimes = BTreeMap<u32, BTreeMap<u64, Duration>>;
 
-fn watch_applies() -> Rc<RefCell<ApplyTimes>> {
+pub(super) fn watch_applies() -> Rc<RefCell<ApplyTimes>> {
     let times = Rc::<RefCell<ApplyTimes>>::default();
     let noted = Rc::clone(&times);
 
@@ -293,21 +311,21 @@ impl Story<'_> {
             SimRuntime::sleep(Duration::from_millis(200)).await;
         }
     }
+}
 
-    /// Lets so much time pass that a recovery can tell what was deleted before from what is lost.
-    async fn stay_down(&self) {
-        self.world.kill_workers();
-        for node in &self.world.nodes {
-            node.crash(Crash::Process);
-        }
-
-        SimRuntime::sleep(DOWNTIME).await;
-
-        for node in &self.world.nodes {
-            node.restart().await;
-        }
-        self.world.restart_workers();
+/// Lets so much time pass that a recovery can tell what was deleted before from what is lost.
+pub(super) async fn stay_down(world: &World) {
+    world.kill_workers();
+    for node in &world.nodes {
+        node.crash(Crash::Process);
     }
+
+    SimRuntime::sleep(DOWNTIME).await;
+
+    for node in &world.nodes {
+        node.restart().await;
+    }
+    world.restart_workers();
 }
 
 /// Whether a node knows of a split that is not over. This is cheaper than the table of slots.

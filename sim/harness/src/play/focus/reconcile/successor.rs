@@ -71,7 +71,7 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::ShardsAreReconciled, detail);
 }
 
-fn read_rows<T>(world: &World, read: impl FnOnce(&Workflows<'_>) -> T) -> T {
+pub(super) fn read_rows<T>(world: &World, read: impl FnOnce(&Workflows<'_>) -> T) -> T {
     let disk = &world.nodes[0].disk;
     let table = slots::table(disk, world.shards);
     let shards = Vec::from_iter((0..=table.shards()).map(|group| Shard::new(group, disk.state())));

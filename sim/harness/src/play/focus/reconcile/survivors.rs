@@ -222,6 +222,15 @@ impl Loss {
         }
     }
 
+    /// One survivor with sound rows, whose logs end as the cut says.
+    pub(super) fn at(shape: &Shape, past: &Past, cut: Cut) -> Self {
+        Self {
+            survivors: vec![(1, draw_replicas(shape, past, cut))],
+            node_ids: past.node_ids.clone(),
+            first_shards: shape.shards,
+        }
+    }
+
     /// The stores of the survivors.
     pub(super) fn survivors(&self) -> Vec<Survivor> {
         let build = |(node, replicas): &(u64, Vec<Replica>)| {
