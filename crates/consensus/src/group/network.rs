@@ -489,7 +489,13 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         request: VoteRequest<T<R, M>>,
         _: RPCOption,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
-        self.ask_vote(Method::PreVote, request).await
+        let mut answer = self.ask_vote(Method::PreVote, request).await?;
+
+        // openraft ends a pre-vote at a refusal with a later vote, and adopts that vote as uncommitted. So a committed vote
+        // stays later, and a leader that cannot be followed would end every pre-vote that it is the first to answer.
+        answer.vote.committed = false;
+
+        Ok(answer)
     }
 
     async fn full_snapshot(

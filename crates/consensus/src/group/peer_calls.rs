@@ -596,10 +596,13 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if !has_later_vote && !self.may_follow(vote.leader_id) {
             return Err("this replica has just started, and cannot rule out a later leader".into());
         }
-        // Its commits are not those of this replica's side.
+        // Its commits are not those of this replica's side, and each further round of questions would tell them again.
         self.divergence
             .check(&self.log, self.known_commit(), vote.leader_id, named)
-            .inspect_err(|_| self.floor.forget())?;
+            .inspect_err(|_| {
+                self.floor.stop_asking();
+                self.floor.forget();
+            })?;
         if !has_later_vote {
             self.floor.stop_asking();
         }
