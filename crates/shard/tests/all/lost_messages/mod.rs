@@ -3,6 +3,7 @@
 
 mod healthy;
 mod late_starts;
+mod repeated_starts;
 mod world;
 
 use mainstay_api::log::{RepairRelation, command::Op, repair_relation::Kind};
@@ -228,6 +229,32 @@ fn a_parent_that_was_reset_gets_the_lost_result_without_its_base_run() {
     let lost = world.expect(Loss::ChildEnd, [&parent, &child]);
     world.repair(&lost);
     finish(&mut world, &parent, &child);
+}
+
+#[test]
+fn only_an_open_parent_asks_for_a_child_and_only_after_its_start() {
+    let (mut world, parent, _) = parent_and_child(Policy::Abandon);
+    world.level = features::OPERATION_REPAIR_RELATION;
+    let initiated = world.history(&parent).pop().expect("it has asked");
+    let inquiry = Op::RepairRelation(RepairRelation {
+        kind: Kind::AskChild as i32,
+        run_id: world.run_id(&parent),
+        number: initiated.event_id,
+        ..RepairRelation::default()
+    });
+
+    // An inquiry without a run id would find no child, which the parent would record as terminated.
+    world.try_at(&parent, inquiry.clone()).expect("is accepted");
+    world.deliver();
+    assert_eq!(
+        world.count(&parent, EventType::ChildWorkflowExecutionTerminated),
+        0
+    );
+
+    // The child would report to the run that has asked last, and not to one that waits.
+    world.work(&parent, [complete()]);
+    world.try_at(&parent, inquiry).expect("is accepted");
+    assert_eq!(world.next_message(), None);
 }
 
 #[test]
