@@ -24,10 +24,12 @@ use crate::client::{CALL_TIMEOUT, Client, NAMESPACE, insist};
 use crate::fault::{Fault, Kind};
 use crate::mutants::Mutant;
 use crate::oracle::Remembered;
+use crate::oracle::reconciled::operations::Operations;
 use crate::oracle::reconciled::{self, Surviving, relations};
 use crate::shape::Shape;
 use crate::worker::plan::{End, Plan, Step};
 use crate::workload::operation::{Action, Manner, Operation};
+use crate::workload::tenants::Tenant;
 use crate::world::{World, membership, splits};
 
 /// Entries that the survivor lacks of a group at most.
@@ -57,6 +59,12 @@ pub(super) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     }
     shape.loses_majority = true;
     shape.splits_at_loss = prng.below(3) == 0;
+
+    let nexus = Tenant::draw_nexus(prng, span, false);
+    if !nexus.has_partner() {
+        shape.tenants.push(nexus);
+        postpone_nexus(&mut shape);
+    }
     shape
 }
 
@@ -65,6 +73,16 @@ pub(super) fn add(shape: &mut Shape, prng: &mut Prng) {
     add_late_work(shape, prng);
     shape.loses_majority = true;
     shape.splits_at_loss = prng.below(2) == 0;
+    postpone_nexus(shape);
+}
+
+/// Nexus operations begin after the last fault, so that some are pending at the loss.
+fn postpone_nexus(shape: &mut Shape) {
+    let healed_at = shape.healed_at();
+
+    for tenant in shape.tenants.iter_mut().filter(|tenant| tenant.is_nexus()) {
+        tenant.at = healed_at;
+    }
 }
 
 /// Work that is in progress when the cluster is given up, after all other faults.
@@ -164,8 +182,15 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
     let mut remembered = Remembered::by(&remains);
     let reconciliation = match shape.mutant {
         Some(Mutant::LeaveShardsApart) => Reconciliation::default(),
-        // The workflows that clients delete have neither parents nor children.
-        _ => relations::reconcile_and_check(&surviving, &mut remains, &table, &BTreeSet::new()),
+        _ => {
+            // The workflows that clients delete have neither parents nor children.
+            let deleted = BTreeSet::new();
+            let operations = Operations::read(&remains, &table);
+            let reported =
+                relations::reconcile_and_check(&surviving, &mut remains, &table, &deleted);
+            operations.check_reconciled(&surviving, &remains, &table, &reported.operations);
+            reported
+        }
     };
     if shape.mutant == Some(Mutant::KeepMessageOutcomes) {
         state.write(kept).expect("memory can be written");
@@ -175,12 +200,13 @@ fn recover(node: &SimNode, shape: &Shape) -> Option<(Copy, Remembered)> {
         orphans,
         missing,
         messages,
-        ..
+        operations,
     } = &reconciliation;
     trace::event(format!(
         "what did not fit: Mended {{ started_again: {started_again:?}, orphans: {orphans:?}, missing: {missing:?}, \
          messages: {messages} }}"
     ));
+    trace::event(format!("Nexus operations: {operations:?}"));
     remembered.orphans = reconciliation.orphans;
     Some((copy_of(&remains), remembered))
 }

@@ -1,7 +1,9 @@
 //! After a quorum loss the shards fit each other, and have all that the survivors had.
 //!
-//! This file checks the rows and the splits. [`relations`] checks what workflows and schedules know of each other.
+//! This file checks the rows and the splits. [`relations`] checks what workflows and schedules know of each other, and
+//! [`operations`] what the callers and handlers of Nexus operations do.
 
+pub(crate) mod operations;
 pub(crate) mod relations;
 pub(crate) mod workflows;
 
@@ -11,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstay_api::record::SplitRecord;
-use mainstay_base::SLOT_COUNT;
+use mainstay_base::{SLOT_COUNT, features};
 use mainstay_consensus::{Entry, offline};
 use mainstay_node::SurvivingReplicas;
 use mainstay_shard::{METADATA_GROUP, Placement, ServedSlots, Shard, confirmed_by, dropped_for};
@@ -130,6 +132,19 @@ pub(crate) fn check_groups(surviving: &Surviving, remains: &SurvivingReplicas, t
         });
     }
 
+    // Below that level no restore accepts the backup, and by then the survivors are given up.
+    must(remains.level >= features::LOST_MAJORITIES, || {
+        format!("a cluster of level {} is recovered", remains.level)
+    });
+
+    // The metadata group finds a split's record by this number, and would refuse each further step.
+    let metadata = &remains.groups[METADATA_GROUP as usize].shard;
+    let record = metadata.splits().expect("memory can be read");
+    must(
+        record.splits.is_empty() || record.shards == table.first_shards(),
+        || format!("the splits would never end: {record:?}"),
+    );
+
     for split in table.splits() {
         check_split(surviving, remains, table, split);
     }
@@ -244,7 +259,34 @@ fn check_split(
     );
     if was_filled {
         check_filled_target(remains, split);
+        check_end_of_filled_target(surviving, remains, split);
     }
+}
+
+/// The time up to which a shard counts as complete tells a lost workflow from a deleted one. If it is too late, a lost one
+/// does not begin again. If it is too early, a deleted one does.
+fn check_end_of_filled_target(
+    surviving: &Surviving,
+    remains: &SurvivingReplicas,
+    split: &SplitRecord,
+) {
+    let end_ns = |group: u32| remains.groups[group as usize].end_ns;
+    let surviving_source = surviving.group(split.source);
+    let was_frozen = surviving_source.is_some_and(|it| slots_of(it).has_left_to(split.target));
+
+    let is_right = if was_frozen {
+        // The target may have served the slots from the end of its log on.
+        end_ns(split.target) <= surviving.group(split.target).map_or(0, time_of)
+    } else {
+        // The source has served them up to the end of its log.
+        end_ns(split.target) == end_ns(split.source)
+    };
+    must(is_right, || {
+        format!(
+            "the rows of {split:?} count as complete until {}",
+            end_ns(split.target)
+        )
+    });
 }
 
 /// Time, sequences and the feature level do not go back for the rows that a recovery has moved.

@@ -25,7 +25,7 @@ mod migration;
 pub(crate) mod models;
 pub(super) mod moving_slots;
 pub(crate) mod namespace;
-mod nexus;
+pub(crate) mod nexus;
 mod overload;
 mod priorities;
 mod rate_limits;
@@ -414,6 +414,12 @@ impl Tenant {
     #[must_use]
     pub fn is_model(&self) -> bool {
         matches!(self.kind, Kind::Model(_))
+    }
+
+    /// Whether it is the tenant of Nexus.
+    #[must_use]
+    pub fn is_nexus(&self) -> bool {
+        matches!(self.kind, Kind::Nexus(_))
     }
 
     /// Whether it needs a second cluster.

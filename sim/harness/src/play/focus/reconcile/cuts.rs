@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{self, DeliverMessages};
+use mainstay_api::record::SplitRecord;
 use mainstay_api::record::entity_message::Body;
 use mainstay_api::wire::decode_stored;
-use mainstay_shard::Placement;
+use mainstay_shard::{METADATA_GROUP, Placement};
 use mainstay_sim_runtime::draw;
 
 use super::past::GroupPast;
@@ -21,17 +22,22 @@ type Entries = BTreeMap<&'static str, Vec<(u32, Duration)>>;
 /// The entries of a cluster next to which a log may end.
 #[derive(Default)]
 pub(super) struct Landmarks {
-    /// Those that deliver a message from another shard.
+    /// Those that deliver a message from another shard, or a call between the caller and the handler of a Nexus operation.
     deliveries: Entries,
     /// Those that take a split one step further, by group.
     split_steps: BTreeMap<u32, Entries>,
+    /// The splits, in order.
+    splits: Vec<SplitRecord>,
     /// The times of all entries.
     all: Vec<Duration>,
 }
 
 impl Landmarks {
     pub(super) fn of(groups: &[GroupPast], table: &Placement) -> Self {
-        let mut landmarks = Self::default();
+        let mut landmarks = Self {
+            splits: table.splits().to_vec(),
+            ..Self::default()
+        };
 
         for (group, past) in (0..).zip(groups) {
             for (entry, _) in &past.committed.entries {
@@ -50,6 +56,9 @@ impl Landmarks {
 
     fn add(&mut self, op: &Op, group: u32, time: Duration, table: &Placement) {
         self.all.push(time);
+        if let Some(kind) = nexus_call(op) {
+            return self.deliveries.entry(kind).or_default().push((group, time));
+        }
 
         let step = match op {
             Op::DeliverMessages(delivery) => {
@@ -91,6 +100,33 @@ impl Landmarks {
             self.deliveries.entry(kind).or_default().push((group, time));
         }
     }
+
+    /// The times at which a group has taken a step, in any split.
+    fn times_of(&self, group: u32, step: &str) -> Vec<Duration> {
+        let entries = self.split_steps.get(&group).and_then(|it| it.get(step));
+        entries
+            .into_iter()
+            .flatten()
+            .map(|(_, time)| *time)
+            .collect()
+    }
+}
+
+/// What an entry is to a Nexus operation, if it is the effect of a call from another shard.
+fn nexus_call(op: &Op) -> Option<&'static str> {
+    let has_callbacks = |start: &log::StartWorkflow| {
+        let request = start.request.as_ref();
+        request.is_some_and(|request| !request.completion_callbacks.is_empty())
+    };
+
+    match op {
+        Op::StartWorkflow(start) if has_callbacks(start) => Some("start of a handler"),
+        Op::StartStandaloneActivity(_) => Some("start of a handler's activity"),
+        Op::CompleteWorkflowTask(task) if !task.sent_updates.is_empty() => Some("update"),
+        Op::RequestCancel(_) => Some("cancellation of a handler"),
+        Op::CompleteNexusOperation(_) => Some("result of an operation"),
+        _ => None,
+    }
 }
 
 /// How the logs of one loss end.
@@ -102,6 +138,8 @@ pub(super) enum Cut {
     LostCause(u32, Duration),
     /// Each log ends next to any step that its group has taken in a split.
     AtSplitSteps,
+    /// The groups of the first split end far apart.
+    InFirstSplit(Disagreement),
     /// Each log ends at any entry.
     Anywhere,
     /// The log of one shard ends at one time, and all others at another.
@@ -112,10 +150,57 @@ pub(super) enum Cut {
     },
 }
 
+/// Which groups alone go on beyond the beginning of a split. Ends that are drawn for each group alone rarely meet in these ways.
+#[derive(Clone, Copy)]
+pub(super) enum Disagreement {
+    /// Its three groups end before its freeze, and the other shards may know of a later split.
+    OthersGoOn,
+    /// The metadata group ends before the split, and the shards have all of it and of later ones.
+    ShardsGoOn,
+    /// The source has its abort or has deleted rows, and the other two end before its freeze.
+    SourceGoesOn,
+    /// The metadata group has all of it, and the shards end before its freeze.
+    MetadataGoesOn,
+}
+
+impl Disagreement {
+    const ALL: [Self; 4] = [
+        Self::OthersGoOn,
+        Self::ShardsGoOn,
+        Self::SourceGoesOn,
+        Self::MetadataGoesOn,
+    ];
+
+    fn draw_end(self, landmarks: &Landmarks, group: u32) -> Duration {
+        let split = &landmarks.splits[0];
+        let is_of_split = [METADATA_GROUP, split.source, split.target].contains(&group);
+
+        let first_time = |group, step| landmarks.times_of(group, step).first().copied();
+        let begun_at = first_time(METADATA_GROUP, "phase").unwrap_or(Duration::MAX);
+        let frozen_at = first_time(split.source, "freeze").unwrap_or(begun_at);
+        let before_freeze = just_before(frozen_at).max(begun_at);
+
+        match self {
+            Self::OthersGoOn if is_of_split => before_freeze,
+            Self::ShardsGoOn if group == METADATA_GROUP => just_before(begun_at),
+            Self::SourceGoesOn if group == split.source => {
+                let first_drop = first_time(group, "drop").unwrap_or(Duration::MAX);
+                pick(&[first_drop, Duration::MAX])
+            }
+            Self::SourceGoesOn => before_freeze,
+            Self::MetadataGoesOn if group != METADATA_GROUP => before_freeze,
+            _ => Duration::MAX,
+        }
+    }
+}
+
 impl Cut {
     pub(super) fn draw(landmarks: &Landmarks) -> Self {
         if !landmarks.split_steps.is_empty() && draw(0..5) < 3 {
-            return Self::AtSplitSteps;
+            return match draw(0..3) {
+                0 if !landmarks.splits.is_empty() => Self::InFirstSplit(pick(&Disagreement::ALL)),
+                _ => Self::AtSplitSteps,
+            };
         }
         if landmarks.deliveries.is_empty() {
             return Self::Anywhere;
@@ -132,7 +217,6 @@ impl Cut {
     /// A log has the entries that were applied by the returned time.
     pub(super) fn draw_end(self, landmarks: &Landmarks, group: u32) -> Duration {
         let millis = |range| Duration::from_millis(draw(range));
-        let just_before = |time: Duration| time - Duration::from_nanos(1);
         let well_after = |time: Duration| match draw(0..3) {
             0 => time + millis(5..40),
             1 => time + millis(40..500),
@@ -155,11 +239,16 @@ impl Cut {
                 ]),
                 None => pick(&landmarks.all),
             },
+            Self::InFirstSplit(disagreement) => disagreement.draw_end(landmarks, group),
             Self::Anywhere => pick(&landmarks.all),
             Self::Exactly { shard, its_end, .. } if group == shard => its_end,
             Self::Exactly { other_ends, .. } => other_ends,
         }
     }
+}
+
+fn just_before(time: Duration) -> Duration {
+    time - Duration::from_nanos(1)
 }
 
 fn pick<T: Copy>(values: &[T]) -> T {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstay_base::features;
 use mainstay_consensus::offline;
 use mainstay_node::{RecoveryError, SurvivingReplicas, Survivor, follow_log, range_of};
 use mainstay_shard::{METADATA_GROUP, Shard, confirmed_by, dropped_for};
@@ -36,7 +37,7 @@ struct Replica {
     purged: usize,
     /// Its log says that so many are committed.
     known_committed: usize,
-    /// Then it is quarantined, dormant or amid a snapshot, and its rows are wrong.
+    /// Then it is quarantined, dormant or amid a snapshot, and its rows must not be used.
     is_set_aside: bool,
 }
 
@@ -87,8 +88,8 @@ impl Replica {
         self.store_log(&*survivor.log);
 
         if self.is_set_aside {
-            // It claims a position, and has none of the rows.
-            let shard = Shard::new(self.group, Arc::clone(&survivor.state));
+            // It claims a position. It has none of the rows, or rows that only look sound.
+            let shard = self.apply(&survivor.state, [0, self.applied][between(0, 1)]);
             if let Some(position) = self.position_after(self.applied) {
                 shard.apply(&[], position).expect("memory can be written");
             }
@@ -204,12 +205,19 @@ impl Loss {
         let draw_survivor = |id| (id, draw_replicas(shape, past, cut));
         let mut survivors: Vec<_> = (1..=count as u64).map(draw_survivor).collect();
 
-        // A group mostly keeps one replica with sound rows.
+        // A group mostly keeps one replica with sound rows. A new shard can do without, since its source has them.
         for (number, (_, replicas)) in survivors.iter_mut().enumerate() {
-            let one_in = if number + 1 < count { 2 } else { 100 };
             for replica in replicas {
+                let one_in = match replica.group {
+                    _ if number + 1 < count => 2,
+                    group if group > shape.shards => 10,
+                    _ => 100,
+                };
                 replica.is_set_aside = draw(0..one_in) == 0;
             }
+        }
+        if draw(0..4) == 0 {
+            add_log_without_rows(&mut survivors, past);
         }
         if draw(0..2) == 0 {
             survivors.reverse();
@@ -322,7 +330,12 @@ impl Loss {
                         .groups()
                         .any(|group| is_frozen_for(group, first_target))
             }
-            RecoveryError::Level { .. } | RecoveryError::Store(_) => false,
+            RecoveryError::Level { .. } => {
+                let metadata = surviving.group(METADATA_GROUP);
+                let level = metadata.and_then(|metadata| metadata.level().ok());
+                level.is_some_and(|level| level < features::LOST_MAJORITIES)
+            }
+            RecoveryError::Store(_) => false,
         }
     }
 
@@ -381,6 +394,46 @@ impl Loss {
                 replica.group
             )
         });
+    }
+}
+
+/// Where a sole survivor is a deposed leader, adds another one with the log that has overruled it, and without usable rows.
+///
+/// That log begins near the entry from which the two differ. What it has purged must come from the deposed leader's log,
+/// and none of that one's uncommitted entries may.
+fn add_log_without_rows(survivors: &mut Vec<(u64, Vec<Replica>)>, past: &Past) {
+    let [(_, replicas)] = survivors.as_slice() else {
+        return;
+    };
+
+    let better_replica = |deposed: &Replica| {
+        let log = &past.groups[deposed.group as usize].committed;
+        let length = log.entries.len();
+        let agreed = deposed.log.committed;
+        let purged = match draw(0..2) {
+            0 => between(
+                deposed.applied,
+                deposed.applied.max(deposed.known_committed),
+            ),
+            _ => between(agreed, deposed.length.min(length)),
+        };
+
+        Replica {
+            group: deposed.group,
+            log: Rc::clone(log),
+            length,
+            applied: purged,
+            purged,
+            known_committed: length,
+            is_set_aside: true,
+        }
+    };
+
+    // A better log of the metadata group could name new shards of which neither survivor has a replica.
+    let is_deposed = |it: &&Replica| it.group != METADATA_GROUP && it.length > it.log.committed;
+    let better = Vec::from_iter(replicas.iter().filter(is_deposed).map(better_replica));
+    if !better.is_empty() {
+        survivors.push((2, better));
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod operation_kinds;
 mod oracle;
+pub(crate) mod quorum_loss;
 mod workers;
 
 use std::net::SocketAddr;
@@ -47,7 +48,7 @@ enum Behaviour {
     AwaitsCancellation,
     /// All such operations of a caller attach their callbacks to one workflow.
     Shares,
-    /// It starts and is never heard of again, so it times out.
+    /// It starts and is never heard of again, so it times out. It may start a workflow that has no callback.
     Vanishes,
     /// The system endpoint signals a workflow.
     Signals,

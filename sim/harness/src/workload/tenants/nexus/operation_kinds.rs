@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mainstay_api::temporal::common::v1::{ActivityType, Callback, Payloads, WorkflowType};
+use mainstay_api::temporal::common::v1::{ActivityType, Callback, Link, Payloads, WorkflowType};
 use mainstay_api::temporal::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
-use mainstay_api::temporal::update::v1::{Input, Meta, Outcome, Request, WaitPolicy};
+use mainstay_api::temporal::update::v1::{Input, Meta, Request, WaitPolicy};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_sim_runtime::draw;
 
@@ -15,13 +15,13 @@ use crate::conventions::payloads;
 use crate::coverage;
 use crate::worker::updates::Wish;
 
-/// Returns the outcome if the update has one already. Then no callback comes.
+/// If the response has an outcome already, no callback comes.
 pub(super) async fn update(
     namespace: &Namespace,
     workflow_id: &str,
     update_id: String,
     completion_callbacks: Vec<Callback>,
-) -> Option<Outcome> {
+) -> api::UpdateWorkflowExecutionResponse {
     coverage::met("update-callback");
     let workflow_type = Some(WorkflowType {
         name: Behaviour::Updates.name(),
@@ -57,17 +57,18 @@ pub(super) async fn update(
     loop {
         let response = succeed!(namespace, stub.update_workflow_execution, request.clone());
         if response.stage() >= Stage::Accepted {
-            return response.outcome;
+            return response;
         }
     }
 }
 
+/// Returns the link to the activity.
 pub(super) async fn start_activity(
     namespace: &Namespace,
     activity_id: String,
     result: String,
     completion_callbacks: Vec<Callback>,
-) {
+) -> Option<Link> {
     coverage::met("activity-callback");
     let request = api::StartActivityExecutionRequest {
         namespace: namespace.name.into(),
@@ -84,7 +85,7 @@ pub(super) async fn start_activity(
         completion_callbacks,
         ..Default::default()
     };
-    succeed!(namespace, stub.start_activity_execution, request);
+    succeed!(namespace, stub.start_activity_execution, request).link
 }
 
 /// Completes each activity with its input. Never returns.

@@ -229,6 +229,18 @@ fn starts(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
     matches!(&event.attributes, Some(Event::NexusOperationStartedEventAttributes(it)) if it.scheduled_event_id == scheduled_event_id)
 }
 
+fn answers_cancellation(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
+    match &event.attributes {
+        Some(Event::NexusOperationCancelRequestCompletedEventAttributes(it)) => {
+            it.scheduled_event_id == scheduled_event_id
+        }
+        Some(Event::NexusOperationCancelRequestFailedEventAttributes(it)) => {
+            it.scheduled_event_id == scheduled_event_id
+        }
+        _ => false,
+    }
+}
+
 /// `was_reset`: then its operations may have ended in the next run instead.
 fn check_caller(events: &[HistoryEvent], was_reset: bool) {
     let mut outcomes = BTreeMap::<i64, Vec<Outcome>>::new();
@@ -238,6 +250,16 @@ fn check_caller(events: &[HistoryEvent], was_reset: bool) {
         .for_each(|(id, outcome)| outcomes.entry(id).or_default().push(outcome));
     for event in events {
         if let Some(Event::NexusOperationScheduledEventAttributes(it)) = &event.attributes {
+            // The state machines of SDKs fail on a second event of either kind.
+            for is_of_kind in [starts, answers_cancellation] {
+                let alike = events
+                    .iter()
+                    .filter(|other| is_of_kind(other, event.event_id));
+                must(alike.count() <= 1, || {
+                    format!("the start or the cancellation of {it:?} is recorded twice")
+                });
+            }
+
             let own = outcomes.remove(&event.event_id).unwrap_or_default();
             if !(own.is_empty() && was_reset) {
                 check_outcome(&it.operation, &text(it.input.as_ref()), &own);

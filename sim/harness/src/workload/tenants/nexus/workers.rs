@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, join3};
 use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as Order};
 use mainstay_api::temporal::common::v1::{
-    Callback, Payload, Payloads, WorkflowExecution, WorkflowType, callback,
+    Callback, Link, Payload, Payloads, WorkflowExecution, WorkflowType, callback,
 };
 use mainstay_api::temporal::enums::v1::{
     CommandType, EventType, WorkflowIdConflictPolicy, WorkflowIdReusePolicy,
@@ -22,13 +22,13 @@ use mainstay_api::temporal::nexus::v1::{
 use mainstay_api::temporal::workflow::v1::OnConflictOptions;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_nexus::failure::{INTERNAL, handler_error};
-use mainstay_nexus::{header, system};
+use mainstay_nexus::{header, link, system};
 use mainstay_sim_runtime::draw;
 use tonic::Code;
 
 use super::super::namespace::{Namespace, json, once, retry, succeed};
 use super::oracle::{ended, result_of, text};
-use super::{Behaviour, Call, Side};
+use super::{Behaviour, CALLERS, Call, Side};
 use crate::client::{TASK_QUEUE, decode, task_queue};
 use crate::coverage;
 use crate::worker::progress::Progress;
@@ -147,13 +147,9 @@ fn decide(workflow_id: &str, kind: &str, events: &[HistoryEvent]) -> Vec<Command
     }
     let has = |kind| events.iter().any(|event| event.event_type() == kind);
     match Behaviour::named(kind) {
-        Behaviour::AwaitsCancellation if has(EventType::WorkflowExecutionCancelRequested) => {
-            vec![of(
-                CommandType::CancelWorkflowExecution,
-                Order::CancelWorkflowExecutionCommandAttributes(Default::default()),
-            )]
+        Behaviour::AwaitsCancellation if !has(EventType::WorkflowExecutionCancelRequested) => {
+            Vec::new()
         }
-        Behaviour::AwaitsCancellation => Vec::new(),
         // Otherwise the completion often overtakes the response to the start.
         _ if !has(EventType::TimerStarted) && draw(0..3) != 0 => {
             let start_to_fire_timeout = Duration::from_millis(draw(1..4_000)).try_into().ok();
@@ -167,6 +163,10 @@ fn decide(workflow_id: &str, kind: &str, events: &[HistoryEvent]) -> Vec<Command
             )]
         }
         _ if has(EventType::TimerStarted) && !has(EventType::TimerFired) => Vec::new(),
+        Behaviour::AwaitsCancellation => vec![of(
+            CommandType::CancelWorkflowExecution,
+            Order::CancelWorkflowExecutionCommandAttributes(Default::default()),
+        )],
         Behaviour::ContinuesAsNew if started.continued_execution_run_id.is_empty() => {
             let next = command::ContinueAsNewWorkflowExecutionCommandAttributes {
                 input: started.input.clone(),
@@ -340,7 +340,8 @@ async fn run_handlers(namespace: Namespace) {
     }
 }
 
-/// As SDKs do it: the workflow is started with the task's request id, so a repeated task finds the same one.
+/// As SDKs do it: the workflow is started with the task's request id, so a repeated task finds the same one. The
+/// answer links to what was started.
 async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> Started {
     let (behaviour, label) = (
         Behaviour::named(&start.operation),
@@ -359,10 +360,13 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
     } else {
         start.request_id.clone()
     };
-    let started = Started::AsyncSuccess(Async {
-        operation_token: workflow_id.clone(),
-        ..Async::default()
-    });
+    let started = |work: Option<Link>| {
+        Started::AsyncSuccess(Async {
+            operation_token: workflow_id.clone(),
+            links: work.iter().filter_map(link::to_url).collect(),
+            ..Async::default()
+        })
+    };
     match behaviour {
         Behaviour::Answers => return answer(),
         Behaviour::Fails => {
@@ -371,7 +375,7 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
                 ..Failure::default()
             });
         }
-        Behaviour::Vanishes => return started,
+        Behaviour::Vanishes => return started(start_without_callback(namespace, &start).await),
         _ => {}
     }
     let mut target = callback::Nexus {
@@ -387,24 +391,27 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
     }];
     match behaviour {
         Behaviour::Updates => {
-            return super::operation_kinds::update(
+            let updated = super::operation_kinds::update(
                 namespace,
                 &workflow_id,
                 label,
                 completion_callbacks,
             )
-            .await
-            .map_or(started, |_| answer());
+            .await;
+            return match updated.outcome {
+                Some(_) => answer(),
+                None => started(updated.link),
+            };
         }
         Behaviour::RunsActivity => {
-            super::operation_kinds::start_activity(
+            let activity = super::operation_kinds::start_activity(
                 namespace,
-                workflow_id,
+                workflow_id.clone(),
                 result,
                 completion_callbacks,
             )
             .await;
-            return started;
+            return started(activity);
         }
         _ => {}
     }
@@ -424,6 +431,27 @@ async fn handle_start(namespace: &Namespace, start: StartOperationRequest) -> St
         }),
         ..namespace.start_request(&workflow_id)
     };
-    succeed!(namespace, stub.start_workflow_execution, request);
-    started
+    started(succeed!(namespace, stub.start_workflow_execution, request).link)
+}
+
+/// A handler that completes its operations by other means may link to a workflow too, also in another namespace.
+async fn start_without_callback(
+    handlers: &Namespace,
+    start: &StartOperationRequest,
+) -> Option<Link> {
+    // A repeated task must make the same choice.
+    let namespace = match start.request_id.bytes().last().unwrap_or_default() % 3 {
+        0 => return None,
+        1 => handlers.clone(),
+        _ => handlers.sibling(CALLERS),
+    };
+
+    let request = api::StartWorkflowExecutionRequest {
+        workflow_type: Some(WorkflowType {
+            name: start.operation.clone(),
+        }),
+        request_id: start.request_id.clone(),
+        ..namespace.start_request(&start.request_id)
+    };
+    succeed!(namespace, stub.start_workflow_execution, request).link
 }
