@@ -3,10 +3,13 @@
 //! A cluster does some work, and its logs are kept (`past`). Then several sets of survivors are cut out of these logs
 //! (`cuts`, `survivors`). Each is recovered and checked offline, which is cheap. The one that needed the most repairs becomes a
 //! new cluster, in which everything must complete (`successor`).
+//!
+//! A quarter of the seeds have Nexus operations in place of parents and schedules (`operations`).
 
 mod cuts;
 mod families;
 pub(super) mod lost_relatives;
+mod operations;
 mod past;
 mod stranger;
 mod successor;
@@ -17,6 +20,7 @@ use mainstay_shard::Reconciliation;
 use mainstay_sim_runtime::{draw, trace};
 
 use crate::fault::recent;
+use crate::oracle::reconciled::operations::Operations;
 use crate::oracle::reconciled::{self, relations};
 use crate::play::{Report, boot};
 use crate::scenario::lost_majority;
@@ -29,6 +33,10 @@ use survivors::Loss;
 const LOSSES: usize = 16;
 
 pub(super) async fn alone(shape: &Shape) -> Report {
+    if operations::is_story_of(shape.seed) {
+        return operations::alone(shape).await;
+    }
+
     let booted = boot(shape);
     let _loss = recent::begin("lost-disk");
     let past = Past::play(shape, &booted.world).await;
@@ -73,7 +81,9 @@ fn recover(shape: &Shape, past: &Past, loss: &Loss) -> Option<(SurvivingReplicas
     reconciled::check_groups(&surviving, &remains, &table);
 
     let deleted = &past.meddling.deleted;
+    let operations = Operations::read(&remains, &table);
     let reported = relations::reconcile_and_check(&surviving, &mut remains, &table, deleted);
+    operations.check_reconciled(&surviving, &remains, &table, &reported.operations);
     trace::event(format!("{reported:?}"));
     Some((remains, reported))
 }
