@@ -611,7 +611,10 @@ impl Check<'_> {
         let is_revival =
             |run: &&RunRows| run.is_reset() && run.record.start_ns > parent.record.close_ns;
         let chain = self.chain_of(parent, child);
-        let was_revived = chain.iter().any(is_revival);
+        let was_revived = chain.iter().any(is_revival)
+            || chain
+                .iter()
+                .any(|run| is_terminated_since(run, parent.open_until_ns()));
 
         // A second cancel request would be a new one for the next run of a chain that has ignored the first.
         let has_got_request = child.policy() == Policy::RequestCancel
@@ -650,6 +653,11 @@ impl Check<'_> {
     }
 }
 
+/// A chain that goes on behind such a run was revived, even if the run that the reset has made is deleted.
+fn is_terminated_since(run: &RunRows, ns: i64) -> bool {
+    run.record.status() == Status::Terminated && run.open_until_ns() > ns
+}
+
 /// Whether a schedule's order to make way has nothing left to do in a chain. A schedule does not record when it gave it.
 fn has_made_way(chain: &[&RunRows], order: ScheduleStop) -> bool {
     has_stopped(chain, order == ScheduleStop::Cancel, i64::MIN)
@@ -660,7 +668,10 @@ fn has_made_way(chain: &[&RunRows], order: ScheduleStop) -> bool {
 fn has_stopped(chain: &[&RunRows], is_cancel_request: bool, sent_ns: i64) -> bool {
     let may_be_revival =
         |run: &RunRows| run.is_reset() && run.record.start_ns + ORDER_IS_CERTAIN_NS > sent_ns;
-    let may_have_got_it =
-        |run: &&RunRows| may_be_revival(run) || (is_cancel_request && run.record.cancel_requested);
+    let may_have_got_it = |run: &&RunRows| {
+        may_be_revival(run)
+            || is_terminated_since(run, sent_ns)
+            || (is_cancel_request && run.record.cancel_requested)
+    };
     chain.iter().all(|run| !run.is_open()) || chain.iter().any(may_have_got_it)
 }

@@ -144,10 +144,10 @@ impl Calls {
         settle().await;
     }
 
-    pub(super) async fn delete(&self, workflow_id: &str) {
+    pub(super) async fn delete(&self, run: WorkflowExecution) {
         let request = api::DeleteWorkflowExecutionRequest {
             namespace: self.0.name.into(),
-            workflow_execution: Some(current_run(workflow_id)),
+            workflow_execution: Some(run),
         };
         succeed!(self.0, stub.delete_workflow_execution, request);
         settle().await;

@@ -86,6 +86,13 @@ async fn child_is_revived(stage: Stage) {
         .calls
         .reset(&current_run(&child), FIRST_TASK_COMPLETED)
         .await;
+
+    // Then no run of the chain says that a reset has made it.
+    if draw(0..2) == 0 {
+        let revived = stage.calls.run_of(&child).await;
+        stage.calls.continue_as_new(&child).await;
+        stage.delete_run(revived).await;
+    }
 }
 
 /// A reset long before the parent's end has not revived the child, which must be stopped.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::sync::lock;
 use mainstay_base::{EntityKind, Slot};
@@ -139,8 +140,12 @@ impl Stage {
     }
 
     pub(super) async fn delete(&self, workflow_id: &str) {
-        lock(&self.meddling).deleted.insert(workflow_id.into());
-        self.calls.delete(workflow_id).await;
+        self.delete_run(calls::current_run(workflow_id)).await;
+    }
+
+    pub(super) async fn delete_run(&self, run: WorkflowExecution) {
+        lock(&self.meddling).deleted.insert(run.workflow_id.clone());
+        self.calls.delete(run).await;
     }
 }
 
