@@ -2,7 +2,7 @@
 //!
 //! Replicas share their mistakes in batches and caches, and so agree. The replay also shows the states between two batches to the oracles of rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +62,22 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
             format!("group {group}: {replayed:?}")
         });
     }
+}
+
+/// The commands of a group by their index, from the first of these nodes that has purged none of them.
+pub fn whole_log(nodes: &[&SimNode], group: u32) -> Option<BTreeMap<u64, Entry>> {
+    nodes.iter().find_map(|node| {
+        let mut log = BTreeMap::new();
+        let replayed = offline::replay(&*node.disk.log(), group, None, &mut |entries, _| {
+            let commands = entries.into_iter().filter_map(|entry| {
+                let command = Entry::decode(entry.data?).ok()?;
+                Some((entry.index, command))
+            });
+            log.extend(commands);
+            Ok(())
+        });
+        (replayed.is_ok() && !log.is_empty()).then_some(log)
+    })
 }
 
 /// What `mainstay data check` would find wrong with a replica's log.

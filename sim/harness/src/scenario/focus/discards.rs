@@ -16,19 +16,51 @@ const DELAYS_UNTIL: Duration = Duration::from_secs(12);
 /// Longer than a removal waits for a silent voter.
 const LONG_ABSENCE: Duration = Duration::from_secs(345);
 
+/// What a run plays. The seeds of each story are fixed, so that a series can leave out those that take long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Story {
+    /// One bug, around which all is drawn.
+    Drawn,
+    /// The only replica of a shard is moved, and its leader may die between the steps.
+    SoleReplica,
+    /// A bug reaches the leader one entry later than its followers.
+    SpreadingBug,
+    /// The quarantined replicas restart before the only sound one has caught up.
+    RestartInQuarantine,
+    /// A call stands still at a leader that has discarded it, until that leader is rebuilt.
+    LateAnswer,
+    /// The only sound replica is away twice, with a long time between. It costs as much as ten other runs.
+    SecondAbsence,
+    /// The only sound replica is away for longer than a removal waits. It costs as much.
+    LongAbsence,
+}
+
+impl Story {
+    pub(crate) fn of(seed: u64) -> Self {
+        match seed % 100 {
+            ..77 => Self::Drawn,
+            77..85 => Self::SoleReplica,
+            85..88 => Self::SpreadingBug,
+            88..91 => Self::RestartInQuarantine,
+            91..94 => Self::LateAnswer,
+            94..96 => Self::SecondAbsence,
+            96.. => Self::LongAbsence,
+        }
+    }
+}
+
 fn pick<T: Copy>(prng: &mut Prng, values: &[T]) -> T {
     values[prng.below(values.len() as u64) as usize]
 }
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
-    // A run with the long absence costs as much as ten others. Its seeds are fixed, so that a series can leave them out.
-    let has_long_absence = seed % 100 >= 96;
+    let story = Story::of(seed);
 
     // With four nodes one has no replica, and can take the place of another.
-    let nodes = if has_long_absence {
-        4
-    } else {
-        pick(prng, &[1, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5])
+    let nodes = match story {
+        Story::Drawn => pick(prng, &[1, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5]),
+        Story::SpreadingBug | Story::RestartInQuarantine | Story::LateAnswer => 3,
+        Story::SoleReplica | Story::SecondAbsence | Story::LongAbsence => 4,
     };
     let mut shape = Shape {
         seed,
@@ -37,10 +69,14 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         } else {
             1
         },
-        replicas: if nodes == 5 { 5 } else { 3 },
+        replicas: match story {
+            Story::SoleReplica => 1,
+            _ if nodes == 5 => 5,
+            _ => 3,
+        },
         latency: Duration::from_millis(pick(prng, &[1, 3, 15])),
         habits: Habits::default(),
-        rest: if has_long_absence {
+        rest: if matches!(story, Story::SecondAbsence | Story::LongAbsence) {
             LONG_ABSENCE
         } else {
             Duration::ZERO
@@ -52,7 +88,11 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     .on(prng, nodes);
 
     // Where the log is purged at once, only the pin of a discard keeps what a returning replica needs.
-    let kept = pick(prng, &[0, 1_000]);
+    let kept = if story == Story::RestartInQuarantine {
+        0
+    } else {
+        pick(prng, &[0, 1_000])
+    };
     shape.purges = Some(Purges {
         every: Duration::from_millis(pick(prng, &[500, 1_000, 3_000])),
         keep: kept,
@@ -66,7 +106,9 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         "apply: time between batches of a follower".into(),
         pick(prng, &[0, 0, 1, 2]),
     );
-    if prng.below(4) == 0 {
+
+    // The other stories need their steps in order.
+    if matches!(story, Story::Drawn | Story::LongAbsence) && prng.below(4) == 0 {
         shape.delays = Some(delays::draw(prng, DELAYS_UNTIL));
     }
     shape

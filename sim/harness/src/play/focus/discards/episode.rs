@@ -13,14 +13,14 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 
 use super::callers::{Callers, Target, Told, VICTIM};
 use super::plan::{Absence, Fix, Intervention, Moment, Plan};
-use super::replicas;
+use super::{replays, replicas};
 use crate::client::Client;
 use crate::conventions::workflow_id;
 use crate::fault::timeline::Scope;
-use crate::fault::{Fault, Kind, recent};
+use crate::fault::{Kind, recent};
 use crate::play::focus::driving::{await_no_lack, elections, next_reach, on_clients, within};
 use crate::scenario::backup;
-use crate::violation::{Invariant, ensure};
+use crate::violation::{Invariant, ensure, violated};
 use crate::workload::tenants::namespace::pick;
 use crate::world::{World, engine_bug, membership};
 
@@ -228,15 +228,7 @@ impl Episode<'_> {
     }
 
     async fn inject(&self, kind: Kind, node: usize, lasts: Duration) {
-        let at = Duration::ZERO;
-        Fault {
-            at,
-            lasts,
-            node,
-            kind,
-        }
-        .strike(self.world)
-        .await;
+        super::inject(self.world, kind, node, lasts).await;
     }
 
     async fn stay_away(&self, absence: Absence) {
@@ -393,6 +385,9 @@ impl Episode<'_> {
             }
         })
         .await;
+        if let Some(effect) = replays::effect_of_discarded_signal(world) {
+            violated(Invariant::VerdictsAgree, effect);
+        }
         if !plan.has_background_work {
             return;
         }

@@ -3,11 +3,17 @@
 mod callers;
 mod contract;
 mod episode;
+mod late_answer;
 mod plan;
+mod replays;
 mod replicas;
+mod second_absence;
+mod sole_replica;
+mod sound_leader;
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use mainstay_api::admin::alarm::Kind as AlarmKind;
 use mainstay_base::Slot;
 use mainstay_runtime::AsyncRuntime;
@@ -16,9 +22,10 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use super::driving::{await_no_lack, limit_entries, on_clients, within};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
-use crate::fault::{Kind, recent};
+use crate::fault::{Fault, Kind, recent};
 use crate::oracle::{replicas_agree, slots, voters};
 use crate::play::{PATIENCE, Report, boot};
+use crate::scenario::focus::discards::Story;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
 use crate::world::{World, engine_bug, membership};
@@ -32,6 +39,8 @@ const AGREED_WITHIN: Duration = Duration::from_secs(60);
 const RUN_WITHIN: Duration = PATIENCE.saturating_mul(3);
 /// Several times what a run needs, with all retries of the work that fails.
 const ENTRIES_MAX: u64 = 2_500;
+/// By then the leaders of a new cluster have handed their groups to the nodes that should lead them.
+const LEADERS_SETTLE_WITHIN: Duration = Duration::from_secs(7);
 /// A follower applies an entry within this time.
 const FOLLOWER_LAG: Duration = Duration::from_millis(1_200);
 
@@ -42,11 +51,20 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     limit_entries(world, ENTRIES_MAX);
 
     let flush_every = shape.purges.expect("the scenario draws them").every;
-    if shape.rest.is_zero() && draw(0..12) == 0 {
-        within_run(play_new_release(world)).await;
-    } else {
-        within_run(play_bug(shape, world, Some(flush_every))).await;
-    }
+    let playing = match Story::of(shape.seed) {
+        Story::Drawn if draw(0..12) == 0 => play_new_release(world).boxed_local(),
+        Story::Drawn | Story::LongAbsence => {
+            play_bug(shape, world, Some(flush_every)).boxed_local()
+        }
+        Story::SoleReplica => sole_replica::play(world).boxed_local(),
+        Story::SpreadingBug => sound_leader::play_spreading_bug(world).boxed_local(),
+        Story::RestartInQuarantine => {
+            sound_leader::play_restart_in_quarantine(world, flush_every).boxed_local()
+        }
+        Story::LateAnswer => late_answer::play(world).boxed_local(),
+        Story::SecondAbsence => second_absence::play(world, shape.rest).boxed_local(),
+    };
+    within_run(playing).await;
     Report::default()
 }
 
@@ -110,10 +128,7 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
     }
     SimRuntime::sleep(FOLLOWER_LAG).await;
     if flush_every.is_some() {
-        await_no_lack(AGREED_WITHIN, Invariant::EverythingCompletes, || {
-            replicas::unflushed(world)
-        })
-        .await;
+        await_flush(world).await;
     }
 
     let earlier_waits = replicas::alarms(world, AlarmKind::VerdictWaits);
@@ -126,25 +141,13 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
     };
     let is_victim_deleted = episode.play().await;
 
-    recover(world).await;
-    let mut targets = vec![Target::Namesake, Target::Neighbour];
-    targets.extend((!is_victim_deleted).then_some(Target::Victim));
-    let timers = on_clients(world, callers.clone().await_timers(targets.clone()));
-    promptly("a timer does not fire after the fix", timers).await;
-
-    let answers = callers
-        .clone()
-        .check_answers(targets, plan.may_lose_acknowledged());
-    on_clients(world, answers).await;
-    let finishing = callers
-        .clone()
-        .finish(is_victim_deleted, plan.may_lose_acknowledged());
-    on_clients(world, finishing).await;
-    replicas_agree::check(&world.running_machines(), world.groups()).await;
-    engine_bug::check_no_other(world);
-    if let Some(refusal) = replicas::refusal_of_repeated_verdict(world) {
-        violated(Invariant::VerdictsAgree, refusal);
-    }
+    check_outcome(
+        world,
+        &callers,
+        is_victim_deleted,
+        plan.may_lose_acknowledged(),
+    )
+    .await;
 
     // A verdict waits only for a node that is away.
     if plan.absence.is_none() && !matches!(plan.fix, Fix::Restart(_)) && shape.delays.is_none() {
@@ -155,6 +158,119 @@ async fn play_bug(shape: &Shape, world: &World, flush_every: Option<Duration>) {
     }
 }
 
+/// After the fix all work goes on, each caller has been told the truth, and the replicas are equal.
+async fn check_outcome(
+    world: &World,
+    callers: &Callers,
+    is_victim_deleted: bool,
+    may_lose_acknowledged: bool,
+) {
+    recover(world).await;
+    let mut targets = vec![Target::Namesake, Target::Neighbour];
+    targets.extend((!is_victim_deleted).then_some(Target::Victim));
+    let timers = on_clients(world, callers.clone().await_timers(targets.clone()));
+    promptly("a timer does not fire after the fix", timers).await;
+
+    let answers = callers
+        .clone()
+        .check_answers(targets, may_lose_acknowledged);
+    on_clients(world, answers).await;
+    let finishing = callers
+        .clone()
+        .finish(is_victim_deleted, may_lose_acknowledged);
+    on_clients(world, finishing).await;
+
+    replicas_agree::check(&world.running_machines(), world.groups()).await;
+    engine_bug::check_no_other(world);
+    if let Some(refusal) = replays::refusal_of_repeated_verdict(world) {
+        violated(Invariant::VerdictsAgree, refusal);
+    }
+}
+
+/// The workflows and the replicas of a story, before anything fails.
+struct Stage<'a> {
+    world: &'a World,
+    callers: Callers,
+    namespace_id: String,
+    /// The victim's shard.
+    group: u32,
+    roles: Roles,
+}
+
+impl<'a> Stage<'a> {
+    /// Starts the workflows. Afterwards no replica has an entry to apply, or to apply again, on which a bug could strike.
+    async fn set(world: &'a World) -> Self {
+        let callers = Callers::new(world.member_addresses());
+        let namespace_id = on_clients(world, callers.clone().begin()).await;
+        SimRuntime::sleep(LEADERS_SETTLE_WITHIN).await;
+        await_flush(world).await;
+
+        let (group, roles) = find_roles(world, &namespace_id).await;
+        trace::event(format!("node {} leads shard {group}", roles.leader));
+        Self {
+            world,
+            callers,
+            namespace_id,
+            group,
+            roles,
+        }
+    }
+
+    /// From now on the engines of these nodes fail for the victim, too.
+    fn break_engines(&self, nodes: &[usize]) {
+        trace::event(format!("the engines of the nodes {nodes:?} begin to fail"));
+        engine_panic::record(VICTIM);
+        for node in nodes {
+            self.world.failpoints[*node].set(Some(workflow_id(VICTIM)));
+        }
+    }
+
+    /// Sends a signal once, through this node.
+    async fn signal(&self, target: Target, node: usize) -> Told {
+        on_clients(self.world, self.callers.clone().signal(target, node)).await
+    }
+
+    /// Waits until no replica of the victim's shard is to be moved.
+    async fn await_placement(&self) {
+        await_no_lack(AGREED_WITHIN, Invariant::GroupsHaveAllVoters, || {
+            replicas::unplaced(self.world, self.group)
+        })
+        .await;
+    }
+
+    /// Fixes the bug, and checks the outcome. Nothing that was acknowledged may be lost.
+    async fn finish(self) {
+        engine_bug::set_everywhere(self.world, None);
+        check_outcome(self.world, &self.callers, false, false).await;
+    }
+}
+
+/// Injects a fault now, and returns when it is over.
+async fn inject(world: &World, kind: Kind, node: usize, lasts: Duration) {
+    let fault = Fault {
+        at: Duration::ZERO,
+        lasts,
+        node,
+        kind,
+    };
+    fault.strike(world).await;
+}
+
+async fn await_flush(world: &World) {
+    await_no_lack(AGREED_WITHIN, Invariant::EverythingCompletes, || {
+        replicas::unflushed(world)
+    })
+    .await;
+}
+
+/// Waits until all replicas are usable, and have the verdicts on their discards.
+async fn await_agreement(world: &World) {
+    await_no_lack(AGREED_WITHIN, Invariant::VerdictsAgree, || {
+        replicas::disagreement(world)
+    })
+    .await;
+}
+
 /// The leader alone fails on an entry, and is rebuilt. When it leads again, it must not take later discards for its own.
 async fn depose_by_discard(world: &World, callers: &Callers, leader: usize) {
     trace::event(format!("the engine of node {leader} fails for a moment"));
@@ -162,10 +278,7 @@ async fn depose_by_discard(world: &World, callers: &Callers, leader: usize) {
     on_clients(world, callers.clone().signal(Target::Victim, leader)).await;
     world.failpoints[leader].set(None);
 
-    await_no_lack(AGREED_WITHIN, Invariant::VerdictsAgree, || {
-        replicas::disagreement(world)
-    })
-    .await;
+    await_agreement(world).await;
 }
 
 /// Returns the victim's shard, and what each node is to it.
@@ -205,10 +318,7 @@ async fn find_roles(world: &World, namespace_id: &str) -> (u32, Roles) {
 
 /// After the fix all replicas come to agree, and an operator resumes what was set aside.
 async fn recover(world: &World) {
-    await_no_lack(AGREED_WITHIN, Invariant::VerdictsAgree, || {
-        replicas::disagreement(world)
-    })
-    .await;
+    await_agreement(world).await;
 
     let mut innocent = replicas::set_aside(world);
     innocent.remove(&workflow_id(VICTIM));

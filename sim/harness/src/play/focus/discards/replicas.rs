@@ -1,25 +1,21 @@
 //! What the disks of a cluster say about failed entries: discards, workflows that are set aside, and alarms.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use mainstay_api::admin::alarm::Kind;
-use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, ConfirmDiscards, Entry};
+use mainstay_api::record::ShardReplicas;
 use mainstay_consensus::offline;
 use mainstay_node::EvidenceStore;
-use mainstay_shard::Shard;
+use mainstay_shard::{METADATA_GROUP, Shard, replicas_of};
 use mainstay_sim_node::SimNode;
-use mainstay_sim_runtime::marks;
-use mainstay_storage::{MemoryState, StateBatch, StateStore, StorageError};
-use prost::Message;
+use mainstay_sim_runtime::Disk;
+use mainstay_storage::StorageError;
 
 use crate::oracle::{contracts, replicas_agree};
 use crate::world::World;
 
 /// Returns the first finding among the replicas of all shards on the running nodes.
-fn find(
+pub(super) fn find(
     world: &World,
     mut look: impl FnMut(u32, &Shard) -> Result<Option<String>, StorageError>,
 ) -> Option<String> {
@@ -88,47 +84,45 @@ pub(super) fn set_aside(world: &World) -> BTreeSet<String> {
     ids
 }
 
-/// Describes a replica that would not bear its last verdict a second time. A leader logs one again if it cannot tell whether
-/// the first was committed, which no run has been seen to reach. So this is tried on a copy of the rows.
-pub(super) fn refusal_of_repeated_verdict(world: &World) -> Option<String> {
-    find(world, |group, shard| {
-        let discards = shard.discards()?;
-        if discards.confirmed_through == 0 {
-            return Ok(None);
-        }
+/// Describes a replica that still has this entry of a shard in its log.
+pub(super) fn unpurged(world: &World, group: u32, index: u64) -> Option<String> {
+    let has_entry = |node: &&SimNode| {
+        let stand = offline::stand(&*node.disk.log(), group).unwrap_or_default();
+        stand.purged < Some(index)
+    };
+    let holders = replicas_agree::holders(group, &world.running_machines());
+    let holder = holders.into_iter().find(has_entry)?;
+    Some(format!(
+        "{} keeps entry {index} of shard {group}",
+        holder.name
+    ))
+}
 
-        let (store, from, to, _) = shard.range();
-        let mut rows = StateBatch::new();
-        store.scan(&from, &to, &mut |key, value| {
-            rows.put(key.to_vec(), value.to_vec());
-            true
-        })?;
-        let state = Arc::new(MemoryState::default());
-        state.write(rows)?;
-        let copy = Shard::new(group, state);
+/// Where the replicas of a shard are to be, as one node knows.
+pub(super) fn assignment(node: &SimNode, group: u32) -> Option<ShardReplicas> {
+    let record = Shard::new(METADATA_GROUP, node.disk.state()).replicas();
+    replicas_of(&record.ok()?, group).cloned()
+}
 
-        let verdict = ConfirmDiscards {
-            indexes: vec![discards.confirmed_through],
-            set_aside: Vec::new(),
-        };
-        let entry = Entry {
-            version: shard.level()?,
-            command: Some(Command {
-                op: Some(Op::ConfirmDiscards(verdict)),
-                ..Command::default()
-            }),
-            ..Entry::default()
-        };
-        let index = offline::applied(shard.applied()?)?
-            .index
-            .unwrap_or_default()
-            + 1;
-        marks::unobserved(|| copy.apply(&[(index, entry.encode_to_vec().into())], Bytes::new()))?;
-        Ok(
-            (copy.discards()? != discards)
-                .then(|| "a repeated verdict changes its discards".into()),
-        )
+/// Describes a node which has not heard that a shard's replicas are where they are to be.
+pub(super) fn unplaced(world: &World, group: u32) -> Option<String> {
+    world.running_machines().into_iter().find_map(|node| {
+        let assignment = assignment(node, group);
+        let is_placed = assignment.as_ref().is_some_and(|known| known.placed);
+        (!is_placed).then(|| format!("{} has {assignment:?} for shard {group}", node.name))
     })
+}
+
+/// The id of the node that a replica has voted for, or follows.
+pub(super) fn chosen_leader(disk: &Disk, group: u32) -> Option<u64> {
+    let (_, leader) = offline::stand(&*disk.log(), group).ok()?.vote?;
+    Some(leader)
+}
+
+/// Whether a node has stored that its replica is in quarantine.
+pub(super) fn is_quarantined(node: &SimNode, group: u32) -> bool {
+    let range = mainstay_node::range_of(&Shard::new(group, node.disk.state()));
+    offline::quarantined(group, &range).is_ok_and(|reason| reason.is_some())
 }
 
 /// The first entry without a verdict, if all running replicas of a shard but this node's have discarded it.

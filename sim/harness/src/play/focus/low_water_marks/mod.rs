@@ -1,5 +1,6 @@
 //! Messages between shards that are repeated and come late. `docs/internals/mechanisms/low-water-marks.md` has the design.
 
+mod batches;
 mod contract;
 mod traffic;
 
@@ -63,6 +64,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         check_marks_catch_up(world, &contract, &traffic).await;
         on_clients(world, traffic.clone().finish()).await;
         engine_bug::check_no_other(world);
+        batches::check_sizes(world);
     };
     patiently(shape, Box::pin(playing)).await;
 
