@@ -4,22 +4,20 @@
 //! would wait for ever.
 
 use mainstay_api::log::command::Op;
-use mainstay_base::knob;
 use prost::Message;
 
 use crate::oracle::log_replay;
+use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::world::World;
 
 const LIMIT_KNOB: &str = "outbox: bytes of a batch";
-const PRODUCTION_LIMIT: usize = 1 << 20;
+/// The alternatives of that knob, and production's value. A server that ignored its limit would not report what it has drawn.
+const LIMITS: [usize; 3] = [64, 1_024, 1 << 20];
 
 /// Checks the deliveries in the logs of all shards. A message that passes the limit by itself travels alone.
-pub(super) fn check_sizes(world: &World) {
-    let drawn_limit = knob::changed().remove(LIMIT_KNOB);
-    let limit = drawn_limit.map_or(PRODUCTION_LIMIT, |bytes| {
-        bytes.parse().expect("the knob is a number")
-    });
+pub(super) fn check_sizes(shape: &Shape, world: &World) {
+    let limit = LIMITS[shape.chosen_knobs[LIMIT_KNOB]];
 
     for group in 1..world.groups() {
         let log = log_replay::whole_log(&world.running_machines(), group);

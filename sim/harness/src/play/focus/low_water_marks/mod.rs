@@ -64,7 +64,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         check_marks_catch_up(world, &contract, &traffic).await;
         on_clients(world, traffic.clone().finish()).await;
         engine_bug::check_no_other(world);
-        batches::check_sizes(world);
+        batches::check_sizes(shape, world);
     };
     patiently(shape, Box::pin(playing)).await;
 
