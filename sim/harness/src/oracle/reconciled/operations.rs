@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use mainstay_api::log::NexusOperationReference;
 use mainstay_api::record::call_attempts::State;
+use mainstay_api::record::nexus_token_source::Source;
 use mainstay_api::record::{
     CallAttempts, CallbackRecord, NexusEndpointRecord, NexusOperationRecord,
     StandaloneActivityRecord, StandaloneOperationRecord,
@@ -446,9 +447,18 @@ impl Check<'_> {
 
         let endpoint = self.before.endpoint_of(pending);
         let target_id = endpoint.map_or("", |endpoint| &endpoint.namespace_id);
-        let source = mainstay_nexus::operation_token::may_return_to;
-        let is_same = endpoint.is_some_and(|it| source(pending.record.token_source.as_ref(), it));
-        self.require(key, is_same, "the start goes to another handler");
+        let source = pending
+            .record
+            .token_source
+            .clone()
+            .unwrap_or_default()
+            .source;
+        let is_same = source == Some(Source::NamespaceId(target_id.into()));
+        self.require(
+            key,
+            is_same,
+            "the start goes to another handler, or to one outside of the cluster",
+        );
 
         // A handler without a callback may have started a workflow in either namespace.
         let (caller_namespace_id, ..) = key;

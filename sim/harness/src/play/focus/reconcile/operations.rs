@@ -1,7 +1,7 @@
 //! A quorum loss amid Nexus operations, whose callers and handlers are in different shards.
 //!
 //! Most logs end next to a start, a cancellation or a result (`cuts`). `oracle::reconciled::operations` checks each
-//! recovery. The one with the most kinds of repair becomes a new cluster, in which each operation must end once, with its
+//! recovery. The one with the most repairs becomes a new cluster, in which each operation must end once, with its
 //! own result.
 //!
 //! Some of these runs are at an earlier feature level, where less is repaired or the recovery is refused.
@@ -195,10 +195,15 @@ fn undecided(findings: &[NexusFinding]) -> impl Iterator<Item = &NexusFinding> {
     all.filter(|finding| finding.verdict == NexusVerdict::Undecided)
 }
 
-/// How many kinds of findings there are, and then how many findings.
-fn difficulty(findings: &[NexusFinding]) -> (usize, usize) {
-    let kinds = findings.iter().map(|finding| finding.verdict as u8);
-    (BTreeSet::from_iter(kinds).len(), findings.len())
+/// Counts the repairs. The rarer a kind is, the more it weighs.
+fn difficulty(findings: &[NexusFinding]) -> usize {
+    let weight = |finding: &NexusFinding| match finding.verdict {
+        NexusVerdict::CancellationSentAgain => 5,
+        NexusVerdict::StartedAgain => 2,
+        NexusVerdict::ResultSentAgain => 1,
+        NexusVerdict::Undecided | NexusVerdict::Forgotten => 0,
+    };
+    findings.iter().map(weight).sum()
 }
 
 async fn complete(

@@ -12,7 +12,7 @@ use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::nexus::v1::EndpointTarget;
 use mainstay_api::temporal::nexus::v1::endpoint_target::{External, Variant, Worker};
 use mainstay_api::temporal::operatorservice::v1::{
-    ListNexusEndpointsRequest, UpdateNexusEndpointRequest,
+    DeleteNexusEndpointRequest, ListNexusEndpointsRequest, UpdateNexusEndpointRequest,
 };
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
@@ -21,7 +21,6 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use super::super::namespace::{Namespace, ids, succeed};
 use super::{Behaviour, CALLERS, Call, Caller, HANDLERS, LOCAL, REMOTE, Side, oracle, workers};
 use crate::client::TASK_QUEUE;
-use crate::conventions::PARTNER;
 
 /// The callers of one round.
 const CALLER_COUNT: usize = 5;
@@ -60,10 +59,10 @@ impl Users {
         })
     }
 
-    /// Makes the namespaces and the endpoints. No server is behind the external one.
+    /// Makes the namespaces and the endpoints. The external one leads back to this cluster, which no recovery can know.
     pub(crate) async fn set_up(&self) {
         let path = self.0.set_up().await;
-        let url = mainstay_sim_node::http_origin(&(PARTNER..=PARTNER)) + &path;
+        let url = mainstay_sim_node::http_origin(&(1..=self.0.callers.machines())) + &path;
         let external = Variant::External(External { url });
         self.0.callers.create_endpoint(REMOTE, external).await;
     }
@@ -108,12 +107,25 @@ impl Users {
         let mut listed = succeed!(callers, operator.list_nexus_endpoints, request);
         let endpoint = listed.endpoints.pop().expect("it was created");
 
+        let target = Variant::Worker(Worker {
+            namespace: CALLERS.into(),
+            task_queue: TASK_QUEUE.into(),
+        });
+
+        // A new endpoint takes over the operations of a deleted one with its name.
+        if draw(0..2) == 0 {
+            let request = DeleteNexusEndpointRequest {
+                id: endpoint.id,
+                version: endpoint.version,
+            };
+            succeed!(callers, operator.delete_nexus_endpoint, request);
+            callers.create_endpoint(LOCAL, target).await;
+            return;
+        }
+
         let mut spec = endpoint.spec.unwrap_or_default();
         spec.target = Some(EndpointTarget {
-            variant: Some(Variant::Worker(Worker {
-                namespace: CALLERS.into(),
-                task_queue: TASK_QUEUE.into(),
-            })),
+            variant: Some(target),
         });
         let request = UpdateNexusEndpointRequest {
             id: endpoint.id,
@@ -192,6 +204,9 @@ fn draw_caller() -> Caller {
     let is_remote = !is_standalone && draw(0..8) == 0;
     let behaviours: &[Behaviour] = if is_standalone {
         &OF_CLIENTS
+    } else if is_remote {
+        // A callback would have the URL of the lost cluster.
+        &[Behaviour::Vanishes]
     } else {
         &OF_WORKFLOWS
     };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
 use mainstay_api::temporal::command::v1::{self as command, Command, command::Attributes as Order};
+use mainstay_api::temporal::common::v1::link::{Variant as LinkVariant, Workflow as WorkflowLink};
 use mainstay_api::temporal::common::v1::{
     Callback, Link, Payload, Payloads, WorkflowExecution, WorkflowType, callback,
 };
@@ -440,10 +441,11 @@ async fn start_without_callback(
     start: &StartOperationRequest,
 ) -> Option<Link> {
     // A repeated task must make the same choice.
-    let namespace = match start.request_id.bytes().last().unwrap_or_default() % 3 {
+    let choice = start.request_id.bytes().last().unwrap_or_default() % 4;
+    let namespace = match choice {
         0 => return None,
-        1 => handlers.clone(),
-        _ => handlers.sibling(CALLERS),
+        1 => handlers.sibling(CALLERS),
+        _ => handlers.clone(),
     };
 
     let request = api::StartWorkflowExecutionRequest {
@@ -453,5 +455,19 @@ async fn start_without_callback(
         request_id: start.request_id.clone(),
         ..namespace.start_request(&start.request_id)
     };
-    succeed!(namespace, stub.start_workflow_execution, request).link
+    let started = succeed!(namespace, stub.start_workflow_execution, request);
+    if choice < 3 {
+        return started.link;
+    }
+
+    // This kind of link does not say what the handler has done to the workflow.
+    let workflow = WorkflowLink {
+        namespace: namespace.name.into(),
+        workflow_id: start.request_id.clone(),
+        run_id: started.run_id,
+        ..Default::default()
+    };
+    Some(Link {
+        variant: Some(LinkVariant::Workflow(workflow)),
+    })
 }
