@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mainstay_base::Prng;
+use mainstay_base::{Prng, features};
 use mainstay_sim_runtime::delays::{Places, Plan, Rule};
 
 use crate::fault::outbox_mistakes::{Fate, OutboxMistakes};
@@ -42,6 +42,12 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         ..Shape::default()
     }
     .on(prng, nodes);
+
+    // Before work was paced, only the outbox bounded the entries of a backfill. Such a run has no other work and no faults.
+    if seed % 100 == 99 {
+        shape.level = features::PACED_WORK - 1;
+        return shape;
+    }
 
     for knob in SIZE_KNOBS {
         // One beyond the last alternative is production's value.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, join5};
 use mainstay_api::admin::SplitShardRequest;
+use mainstay_base::features;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::delays::{self, Places};
 use mainstay_sim_runtime::{SimRuntime, draw, marks, trace};
@@ -44,6 +45,15 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     let world = &booted.world;
     let contract = Contract::watch(world);
     limit_entries(world, ENTRIES_MAX);
+    if shape.level < features::PACED_WORK {
+        patiently(
+            shape,
+            Box::pin(batches::play_unpaced_backfill(world, &contract)),
+        )
+        .await;
+        return Report::default();
+    }
+
     let traffic = Traffic::new(world.addresses());
 
     let playing = async {
