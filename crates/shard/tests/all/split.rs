@@ -772,6 +772,30 @@ fn digest_after_scan(shard: &Shard, split: &SplitRecord, session: u64) -> Digest
 }
 
 #[test]
+fn a_leader_can_tell_that_its_session_was_interrupted() {
+    let mut world = World::new(2);
+    (0..200).for_each(|_| world.step());
+    let split = world.begin();
+    let begin = |session| Op::BeginArrival(log::BeginArrival { session });
+    let has_taken = |world: &World, session, number| {
+        let serving = world.hosts[&TARGET].shard.serving().expect("reads");
+        serving.has_taken(session, number)
+    };
+
+    world.at(TARGET, begin(1)).expect("begins");
+    let mut number = 0;
+    world.copy_all(&split, 1, &mut number);
+    assert!(has_taken(&world, 1, number));
+
+    world.at(TARGET, begin(2)).expect("takes over");
+    assert!(!has_taken(&world, 1, 0), "another leader copies");
+
+    // A late repetition of its beginning brings the first session back, which then skips the imports that follow.
+    world.at(TARGET, begin(1)).expect("takes over");
+    assert!(!has_taken(&world, 1, number));
+}
+
+#[test]
 fn digest_that_follows_writes_is_that_of_a_scan_and_of_the_complete_copy() {
     let mut world = World::new(2);
     (0..200).for_each(|_| world.step());
