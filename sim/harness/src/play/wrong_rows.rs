@@ -219,6 +219,24 @@ pub(super) fn plant_uncopyable_row(world: &World, group: u32, slots: Range<u32>)
     }
 }
 
+/// Gives all replicas of a shard a row of a list that does not decode, though its checksum is right. It comes before all
+/// other rows of lists, and belongs to no namespace. Returns what removes it again.
+pub(super) fn plant_undecodable_row(world: &World, group: u32) -> impl FnOnce() {
+    let key = [&group.to_be_bytes()[..], &[LIST_SPACE, 0], PLANTED].concat();
+    for node in &world.nodes {
+        write_wrong_row(&node.disk, key.clone());
+    }
+
+    move || {
+        for node in &world.nodes {
+            let mut batch = StateBatch::new();
+            batch.delete(key.clone());
+            let written = node.disk.stored_state().write(batch);
+            written.expect("the disk is sound");
+        }
+    }
+}
+
 fn key(group: u32, slot: u32) -> Vec<u8> {
     let slot = (slot as u16).to_be_bytes();
     [&group.to_be_bytes()[..], &[ENTITY_SPACE], &slot, PLANTED].concat()
@@ -241,7 +259,9 @@ fn plant(wrong_row: WrongRow, holders: &[&SimNode], leader: Option<u64>, key: Ve
     let mut candidates = holders.iter().filter(is_victim);
 
     // The last follower mostly wins the election, and it is worst if the next leader has the row.
-    let victim = if loses_leader(wrong_row) {
+    let may_lead_next =
+        loses_leader(wrong_row) || (wrong_row == WrongRow::InFollower && draw(0..2) == 0);
+    let victim = if may_lead_next {
         candidates.next_back()
     } else {
         candidates.next()

@@ -149,6 +149,18 @@ pub async fn restore(
     source: &Source<'_>,
     ledger: &Arc<Ledger>,
 ) -> World {
+    let held = restore_held(old, shape, source).await;
+    held.release(shape, ledger).await
+}
+
+/// A restored cluster that no operator has released yet.
+pub(crate) struct HeldCluster {
+    pub(crate) node: SimNode,
+    config: Config,
+}
+
+/// The old cluster is gone with all workers. A new one is made, and started.
+pub(crate) async fn restore_held(old: &World, shape: &Shape, source: &Source<'_>) -> HeldCluster {
     old.kill_workers();
     old.nodes
         .iter()
@@ -195,35 +207,46 @@ pub async fn restore(
         }
     }
     node.restart().await;
-    let operator = Client::new(&[node.address], 0, "operator");
-    let clients = Handle::current()
-        .create_node()
-        .name("clients again")
-        .build_at([10, 0, 1, 4].into());
-    let released = clients.spawn(async move {
-        let request = ReleaseClusterRequest {
-            missed: MissedActions::Run as i32,
-            ..Default::default()
-        };
-        insist!(
-            operator.admin,
-            CALL_TIMEOUT,
-            release_cluster,
-            ReleaseClusterRequest {
-                dry_run: true,
-                ..request
-            }
-        )?;
-        check_is_held(&operator).await;
-        insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
-    });
-    let released = released
-        .await
-        .expect("the operator lives")
-        .expect("the cluster is released");
-    trace::event(format!("released: {released:?}"));
-    let workers = worker::boot([10, 0, 1, 3].into(), &[node.address], shape.habits, ledger);
-    World::of(vec![node], [workers, clients], cluster.config)
+    HeldCluster {
+        node,
+        config: cluster.config,
+    }
+}
+
+impl HeldCluster {
+    /// Releases the cluster, and starts its workers.
+    pub(crate) async fn release(self, shape: &Shape, ledger: &Arc<Ledger>) -> World {
+        let Self { node, config } = self;
+        let operator = Client::new(&[node.address], 0, "operator");
+        let clients = Handle::current()
+            .create_node()
+            .name("clients again")
+            .build_at([10, 0, 1, 4].into());
+        let released = clients.spawn(async move {
+            let request = ReleaseClusterRequest {
+                missed: MissedActions::Run as i32,
+                ..Default::default()
+            };
+            insist!(
+                operator.admin,
+                CALL_TIMEOUT,
+                release_cluster,
+                ReleaseClusterRequest {
+                    dry_run: true,
+                    ..request
+                }
+            )?;
+            check_is_held(&operator).await;
+            insist!(operator.admin, CALL_TIMEOUT, release_cluster, request)
+        });
+        let released = released
+            .await
+            .expect("the operator lives")
+            .expect("the cluster is released");
+        trace::event(format!("released: {released:?}"));
+        let workers = worker::boot([10, 0, 1, 3].into(), &[node.address], shape.habits, ledger);
+        World::of(vec![node], [workers, clients], config)
+    }
 }
 
 /// The old cluster may still work, so the new one takes no work before an operator releases it.

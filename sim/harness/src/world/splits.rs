@@ -25,6 +25,8 @@ use crate::violation::{Invariant, ensure};
 /// The mark between the copy of all rows and the freeze.
 pub(crate) const BEFORE_FREEZE: &str = "split: replicas scan their rows for a digest";
 pub(crate) const FROZEN: &str = "split: slots frozen";
+/// The mark between the verification of the copy and the commit.
+pub(crate) const BEFORE_COMMIT: &str = "split: about to commit";
 /// The mark between the commit and the entry that lets the new shard serve.
 pub(crate) const AFTER_COMMIT: &str = "split: about to hand over";
 

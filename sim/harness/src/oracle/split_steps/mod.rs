@@ -5,6 +5,7 @@
 //! and shares no judgement with the code under test.
 
 mod order;
+mod repeats;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use tokio::sync::oneshot;
 
 use super::{contracts, state_follows_history};
 use crate::violation::{Invariant, violated};
+use repeats::Repeats;
 pub(crate) use rows::PLANTED;
 use rows::Snapshot;
 
@@ -35,15 +37,7 @@ const SLOTS_KEY: &[u8] = b"\0slots";
 
 /// Checks each entry that these nodes apply from now on. `reporter` is a machine that outlives them.
 pub(crate) fn watch(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
-    // A node would take a panic in its apply for a bug of its own, so another task ends the run.
-    let (report, reported) = oneshot::channel::<String>();
-    drop(reporter.spawn(async move {
-        if let Ok(breach) = reported.await {
-            violated(Invariant::SplitsKeepRows, breach);
-        }
-    }));
-
-    let mut report = Some(report);
+    let mut report = reporting_through(reporter);
     let mut committed = Committed::default();
     contracts::listen(move |node, fact| {
         let Fact::Applied { group, index } = fact else {
@@ -55,12 +49,39 @@ pub(crate) fn watch(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
             checked == Ok(Checked::Copy),
             "split: copy compared with the committed rows"
         );
-        if let Err(breach) = checked
-            && let Some(report) = report.take()
-        {
-            let _is_awaited = report.send(breach);
+        if let Err(breach) = checked {
+            report(breach);
         }
     });
+}
+
+/// Checks from now on that no step of a split would act a second time. That copies a shard at each step, so it is for small ones.
+pub(crate) fn watch_repeats(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
+    let mut report = reporting_through(reporter);
+    let mut repeats = Repeats::default();
+    contracts::listen(move |node, fact| {
+        if let Fact::Applied { group, index } = fact
+            && let Err(breach) = marks::unobserved(|| repeats.follow(&disks[node], group, index))
+        {
+            report(breach);
+        }
+    });
+}
+
+/// Returns a function that ends the run with a breach. A node would take a panic in its apply for a bug of its own, so a task
+/// of another machine does that.
+fn reporting_through(reporter: &NodeHandle) -> impl FnMut(String) + use<> {
+    let (report, reported) = oneshot::channel::<String>();
+    drop(reporter.spawn(async move {
+        if let Ok(breach) = reported.await {
+            violated(Invariant::SplitsKeepRows, breach);
+        }
+    }));
+
+    let mut report = Some(report);
+    move |breach| {
+        let _is_awaited = report.take().map(|report| report.send(breach));
+    }
 }
 
 /// What an applied entry has allowed to check.

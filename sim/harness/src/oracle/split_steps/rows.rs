@@ -33,7 +33,7 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 
 /// The rows of a replica that concern a split.
 #[derive(Default)]
-struct Contents {
+pub(super) struct Contents {
     /// Those of the slots.
     owned: Rows,
     /// Those that belong to no slot, and go on changing during the freeze.
@@ -70,6 +70,16 @@ impl Snapshot {
 }
 
 impl Contents {
+    /// Reads the rows of all slots.
+    pub(super) fn read_all(shard: &Shard, group: u32) -> Result<Self, StorageError> {
+        Self::read(shard, group, 0..SLOT_COUNT.into())
+    }
+
+    /// Describes how the rows of slots differ in a later state, if they do.
+    pub(super) fn changes_to(&self, later: &Self) -> Option<String> {
+        (self.owned != later.owned).then(|| difference(&self.owned, &later.owned))
+    }
+
     fn read(shard: &Shard, group: u32, slots: Range<u32>) -> Result<Self, StorageError> {
         let (store, ..) = shard.range();
         let prefix = group.to_be_bytes();
@@ -134,7 +144,7 @@ pub(super) fn check_copy(
     slots: &SlotsRecord,
 ) -> Result<(), String> {
     // A damaged replica tells nothing.
-    let Ok(copy) = Contents::read(target, group, 0..SLOT_COUNT.into()) else {
+    let Ok(copy) = Contents::read_all(target, group) else {
         return Ok(());
     };
 
@@ -168,7 +178,7 @@ pub(super) fn check_remainder(
     source: &Shard,
     group: u32,
 ) -> Result<(), String> {
-    let remainder = Contents::read(source, group, 0..SLOT_COUNT.into());
+    let remainder = Contents::read_all(source, group);
     match (earliest(frozen), remainder) {
         (Some(earlier), Ok(remainder)) => check_shared(&earlier.contents, &remainder),
         _ => Ok(()),

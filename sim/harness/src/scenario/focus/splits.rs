@@ -83,6 +83,7 @@ fn draw_wrong_row(prng: &mut Prng, level: u32) -> WrongRow {
         WrongRow::InLeader,
         WrongRow::InLeader,
         WrongRow::InFollower,
+        WrongRow::InFollower,
         WrongRow::InFollowerOfLostLeader,
         WrongRow::InCopyOfLostLeader,
         WrongRow::Untracked,

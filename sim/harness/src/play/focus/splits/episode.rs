@@ -40,7 +40,7 @@ enum Response {
 pub(super) struct Episode<'a> {
     pub(super) world: &'a World,
     pub(super) turns: Turns,
-    source: u32,
+    pub(super) source: u32,
     /// Whether nothing but the troubles can hold the split up: no delays, and no usual work.
     is_timed: bool,
     level: u32,
@@ -200,6 +200,14 @@ impl<'a> Episode<'a> {
 
     pub(super) async fn await_end(&self) {
         let _closed = self.end.acquire().await;
+    }
+
+    /// Returns when some node knows that the split is published or aborted.
+    pub(super) async fn await_decision(&self) {
+        let is_decided = |split: SplitRecord| split.is_published() || split.is_aborted();
+        while !self.known_split().is_some_and(is_decided) {
+            SimRuntime::sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Asks for the abort of the split, if that has begun.

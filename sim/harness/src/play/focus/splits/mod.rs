@@ -4,6 +4,7 @@
 
 mod engine_bugs;
 mod episode;
+mod restored;
 mod troubles;
 
 use std::ops::Range;
@@ -33,6 +34,9 @@ use troubles::{Harm, Trouble};
 const TRACKED_BYTES: &str = "split: bytes of changed keys";
 /// The knob that shortens the timeout of a freeze to five seconds.
 const FREEZE_TIMEOUT: &str = "split: timeout of the freeze";
+/// How long a node may take to get its share of leaderships back.
+const LOOKS_FOR_LEADERSHIP: u32 = 4;
+const LOOK_FOR_LEADERSHIP_EVERY: Duration = Duration::from_secs(10);
 
 /// What a run has, beside the work and what its shape says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +50,10 @@ enum Plot {
     DiscardAtFollowers,
     /// One split whose only trouble is a row that cannot be copied, as by a bug of splits.
     UncopyableRow,
+    /// One split that meets a row which does not decode, until that is repaired.
+    UndecodableRow,
+    /// A split whose leader is replaced while it waits for digests, and then one that this node must lead.
+    FormerLeader,
 }
 
 pub(super) async fn alone(shape: &Shape) -> Report {
@@ -58,12 +66,18 @@ pub(super) async fn alone(shape: &Shape) -> Report {
     world.await_founding().await;
     membership::await_full_voters(world, 0).await;
 
+    if shape.wrong_row.is_none() && draw(0..10) == 0 {
+        let restored = restored::restore_amid_split(shape, world, &booted.ledger).await;
+        check_rows(&restored, &booted.ledger);
+        return Report::default();
+    }
+
     let plot = draw_plot(shape);
     let faults = split_amid_work(shape, world, plot).await;
     if shape.wrong_row.is_none() {
         check_rows(world, &booted.ledger);
     }
-    if shape.wrong_row.is_none() && matches!(plot, Plot::Splits(_)) {
+    if shape.wrong_row.is_none() && matches!(plot, Plot::Splits(_) | Plot::FormerLeader) {
         check_no_alarm(world).await;
     }
     engine_bug::check_no_other(world);
@@ -105,9 +119,12 @@ fn draw_plot(shape: &Shape) -> Plot {
 
     // Delays could change the leader, and then any two replicas might discard the entry.
     let has_steady_leader = shape.clocks.len() == 3 && shape.delays.is_none();
-    match draw(0..10) {
+    match draw(0..14) {
         0 => Plot::SetAside,
         1 | 2 if has_steady_leader => Plot::DiscardAtFollowers,
+        3 if has_steady_leader => Plot::FormerLeader,
+        // A snapshot that is on its way could bring the row back after its repair.
+        4 if shape.purges.is_none() => Plot::UndecodableRow,
         _ => Plot::Splits(troubles::pick(&[1, 1, 2, 2, 2, 3])),
     }
 }
@@ -115,23 +132,22 @@ fn draw_plot(shape: &Shape) -> Plot {
 /// Plays the splits of a plot, and checks the work. Returns the number of troubles.
 async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
     trace::event(format!("the plot of the splits: {plot:?}"));
-    let source = 1 + draw(0..world.shards.into()) as u32;
-    let table = slots::table(&world.nodes[0].disk, world.shards);
-    let (from, to) = table.half_of(source).expect("it has many slots");
-    let has_long_ids = shape.chosen_knobs.contains_key(TRACKED_BYTES) && draw(0..2) == 0;
-    let preparing = SplitWork::prepare(world.addresses(), from..to, has_long_ids);
-    let work = await_task(shape, world, preparing).await;
+    let (source, moving) = draw_source(world);
+    let work = prepare_work(shape, world, moving.clone()).await;
+    split_steps::watch_repeats(world.disks(), &world.clients);
 
     let played = match plot {
         Plot::Splits(count) => play_splits(shape, world, work, source, count).await,
         Plot::SetAside => {
-            let victim = engine_bugs::set_aside(shape, world, from..to).await;
+            let victim = engine_bugs::set_aside(shape, world, moving).await;
             let played = play_splits(shape, world, work, source, 1).await;
             engine_bugs::resume(shape, world, victim).await;
             played
         }
-        Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, from..to).await,
-        Plot::UncopyableRow => play_with_uncopyable_row(shape, world, work, source, from..to).await,
+        Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, moving).await,
+        Plot::UncopyableRow => play_with_uncopyable_row(shape, world, work, source, moving).await,
+        Plot::UndecodableRow => play_with_undecodable_row(shape, world, work, source).await,
+        Plot::FormerLeader => play_with_former_leader(shape, world, work, source).await,
     };
 
     await_rest(shape, world).await;
@@ -142,6 +158,20 @@ async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
         check_replicas(shape, world, &played.last_split).await;
     }
     played.trouble_count
+}
+
+/// Draws one of the first shards. Returns it with the slots that its split would move.
+fn draw_source(world: &World) -> (u32, Range<u32>) {
+    let source = 1 + draw(0..world.shards.into()) as u32;
+    let table = slots::table(&world.nodes[0].disk, world.shards);
+    let (from, to) = table.half_of(source).expect("it has many slots");
+    (source, from..to)
+}
+
+async fn prepare_work(shape: &Shape, world: &World, moving: Range<u32>) -> SplitWork {
+    let has_long_ids = shape.chosen_knobs.contains_key(TRACKED_BYTES) && draw(0..2) == 0;
+    let preparing = SplitWork::prepare(world.addresses(), moving, has_long_ids);
+    await_task(shape, world, preparing).await
 }
 
 /// What the splits of a run have come to.
@@ -252,6 +282,67 @@ async fn play_with_uncopyable_row(
     }
 }
 
+/// The split must not take that row for the end of the rows. The contract would miss those behind it in the new shard.
+async fn play_with_undecodable_row(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+) -> Played {
+    let damage = recent::begin("damage");
+    let repair = wrong_rows::plant_undecodable_row(world, source);
+    let repairing = async {
+        SimRuntime::sleep(Duration::from_millis(draw(1_000..5_000))).await;
+        repair();
+        drop(damage);
+    };
+
+    let episode = Episode::new(shape, world, source);
+    let playing = join(episode.play(work, &[], None), repairing);
+    let ((work, last_split), ()) = in_time(shape, playing).await;
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+/// A node leads one split at a time, so it must have given the first one up.
+async fn play_with_former_leader(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+) -> Played {
+    let former_leader = splits::leader_of(world, source).await;
+    let troubles = [Trouble::unanswered_leader()];
+    let episode = Episode::new(shape, world, source);
+    let (work, _) = in_time(shape, episode.play(work, &troubles, None)).await;
+
+    let next_source = await_shard_led_by(world, former_leader).await;
+    trace::event(format!("the former leader leads shard {next_source:?}"));
+    let episode = Episode::new(shape, world, next_source.unwrap_or(source));
+    let (work, last_split) = in_time(shape, episode.play(work, &[], None)).await;
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+/// Returns a shard with slots that this node leads. None if the balancing of leaders gives it none.
+async fn await_shard_led_by(world: &World, node_id: Option<u64>) -> Option<u32> {
+    for _ in 0..LOOKS_FOR_LEADERSHIP {
+        for shard in slots::table(&world.nodes[0].disk, world.shards).serving() {
+            if splits::leader_of(world, shard).await == node_id {
+                return Some(shard);
+            }
+        }
+        SimRuntime::sleep(LOOK_FOR_LEADERSHIP_EVERY).await;
+    }
+    None
+}
+
 async fn has_alarm(world: &World, group: u32) -> bool {
     loop {
         let status = membership::status(world).await;
@@ -273,6 +364,8 @@ fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
     match shape.wrong_row {
         // The loss of the leader is trouble enough, and another one could resume that leader before it is killed.
         Some(wrong_row) if wrong_rows::loses_leader(wrong_row) => return troubles,
+        // Without the leader's digest the others have no majority, so only its commit can end the freeze.
+        Some(WrongRow::InFollower) if draw(0..2) == 0 => return Trouble::late_commit(false),
         Some(_) if world.nodes.len() > 2 && draw(0..3) == 0 => {
             troubles.push(Trouble::outage_of_follower())
         }
@@ -282,6 +375,14 @@ fn draw_troubles(shape: &Shape, world: &World) -> Vec<Trouble> {
     // One run in ten is about nothing else, since two troubles must meet for it.
     if shape.seed % 10 == 5 && shape.wrong_row.is_none() && world.nodes.len() > 2 {
         return Trouble::overtaken_leader();
+    }
+
+    // Another trouble could take the majority that a deaf leader leaves.
+    let bears_deaf_leader = shape.wrong_row.is_none() && world.nodes.len() > 2;
+    match draw(0..12) {
+        0 if bears_deaf_leader => return Trouble::late_commit(draw(0..3) != 0),
+        1 if troubles.is_empty() => return Trouble::messages_across_freeze(),
+        _ => {}
     }
 
     let times_out_soon = shape.chosen_knobs.contains_key(FREEZE_TIMEOUT);

@@ -30,6 +30,12 @@ const DETOURS: [&str; 7] = [
 ];
 /// Replicas apply about so many batches between the request for a split and its publication.
 const APPLIES_OF_SPLIT: u64 = 80;
+/// The leader reads the new shard so often before the read with which it begins to verify the copy.
+const READS_BEFORE_VERIFICATION: u64 = 3;
+/// The mark at which a task of an outbox proposes messages to their receivers' shard.
+const DELIVERY: &str = "outbox: about to deliver";
+/// The turns of work that a trouble adds if it needs writes.
+const BUSY_TURNS: u64 = 24;
 const CUT_OFF: Kind = Kind::Partition {
     from: true,
     to: true,
@@ -51,6 +57,15 @@ pub(super) enum Harm {
     LateProposal(Duration),
     /// The stall outlasts the timeout of the freeze, which must have passed after so long.
     LongFreeze(Duration),
+    /// The node can call the others, but gets neither entries nor calls: for so long, and until the split is decided.
+    Deafness(Duration),
+    /// The other replicas of the old shard apply one more batch of writes, and then nothing for so long. They still store
+    /// entries, and answer calls.
+    LaggingFollowers(Duration),
+    /// Messages that are delivered from now on are acknowledged only after so long.
+    LateAcknowledgements(Duration),
+    /// The writers get many turns.
+    Rush,
 }
 
 /// The moment of a trouble.
@@ -99,10 +114,11 @@ fn draw_time(millis_max: u64) -> Duration {
 
 impl Trouble {
     pub(super) fn draw(nodes: usize) -> Self {
-        match draw(0..8) {
+        match draw(0..9) {
             0 => Self::abort_behind_leader(),
             1 if nodes > 1 => Self::stale_leader(),
             2 | 3 if nodes > 2 => Self::late_proposal(),
+            4 if nodes > 1 => Self::lagging_followers(),
             _ => Self::draw_any(nodes),
         }
     }
@@ -165,6 +181,66 @@ impl Trouble {
             delay: Duration::ZERO,
             victim_offset: 0,
             harm: Harm::LongFreeze(stall),
+        }
+    }
+
+    /// Writes and the freeze are committed, while the followers have the same rows from before them. They must not outvote
+    /// their leader with those.
+    fn lagging_followers() -> Self {
+        let lag = Duration::from_millis(draw(1_000..2_500));
+        Self {
+            stall: Duration::from_millis(draw(100..400)),
+            ..Self::at(splits::BEFORE_FREEZE, Harm::LaggingFollowers(lag))
+        }
+    }
+
+    /// The freeze comes between the delivery of messages and their acknowledgement. Then it lasts, while the workflows that
+    /// stay send messages to both sides.
+    pub(super) fn messages_across_freeze() -> Vec<Self> {
+        let stall = Duration::from_millis(draw(100..400));
+        let lateness = stall + Duration::from_millis(draw(20..600));
+        let before_freeze = Self {
+            stall,
+            ..Self::at(splits::BEFORE_FREEZE, Harm::LateAcknowledgements(lateness))
+        };
+        let during_freeze = Self {
+            stall: Duration::from_millis(draw(700..2_000)),
+            ..Self::at(splits::FROZEN, Harm::Rush)
+        };
+        vec![before_freeze, during_freeze]
+    }
+
+    /// The leader's commit arrives when the next leader counts digests, or after an abort. It gives no digest itself.
+    pub(super) fn late_commit(is_aborted: bool) -> Vec<Self> {
+        let lateness = Duration::from_millis(draw(1_800..2_800));
+        let mut harms = vec![Harm::LateProposal(lateness), Harm::Deafness(2 * lateness)];
+        if is_aborted {
+            harms.push(Harm::Abort);
+        }
+
+        let at_commit = |harm| Self::at(splits::BEFORE_COMMIT, harm);
+        harms.into_iter().map(at_commit).collect()
+    }
+
+    /// The leader has asked for the final digests, and gets no answer before the next leader has ended the split.
+    pub(super) fn unanswered_leader() -> Self {
+        let silence = Duration::from_millis(draw(4_000..6_000));
+        Self {
+            trigger: Trigger::LeaderReadsTarget,
+            passes: READS_BEFORE_VERIFICATION,
+            ..Self::at(splits::FROZEN, Harm::LateProposal(silence))
+        }
+    }
+
+    /// Harms the first node that reaches a mark, at once.
+    fn at(mark: &'static str, harm: Harm) -> Self {
+        Self {
+            trigger: Trigger::Mark(mark),
+            passes: 0,
+            stall: Duration::ZERO,
+            delay: Duration::ZERO,
+            victim_offset: 0,
+            harm,
         }
     }
 
@@ -403,6 +479,54 @@ impl Harm {
                 let _impairment = world.timeline.begin(Scope::Node(node));
                 SimRuntime::sleep(lasts).await;
             }
+            Self::Deafness(lasts) => deafen(episode, node, lasts).await,
+            Self::LaggingFollowers(lasts) => {
+                let _impairment = world.timeline.begin(Scope::Cluster);
+                hang_other_replicas(episode.source, node, trace::now() + lasts);
+                episode.turns.grant(BUSY_TURNS);
+                SimRuntime::sleep(lasts).await;
+            }
+            Self::LateAcknowledgements(lasts) => {
+                hang_deliveries(trace::now() + lasts);
+                episode.turns.grant(BUSY_TURNS);
+                SimRuntime::sleep(lasts).await;
+            }
+            Self::Rush => episode.turns.grant(BUSY_TURNS),
         }
     }
+}
+
+async fn deafen(episode: &Episode<'_>, node: usize, lasts: Duration) {
+    let victim = &episode.world.nodes[node];
+    let _impairment = episode.world.timeline.begin(Scope::Node(node));
+    let closed_port = net::add_rule(Rule {
+        to: Some(victim.handle.id()),
+        port: Some(victim.peer_address().port()),
+        ..Rule::all(Effect::Drop)
+    });
+
+    SimRuntime::sleep(lasts).await;
+    episode.await_decision().await;
+    net::remove_rule(closed_port);
+}
+
+/// Hangs the task that applies a group's entries at all nodes but one, after its next batch.
+fn hang_other_replicas(hung_group: u32, spared_node: usize, until: Duration) {
+    contracts::listen(move |node, fact| {
+        let is_of_group = matches!(fact, Fact::Applied { group, .. } if group == hung_group);
+        if is_of_group && node != spared_node && trace::now() < until {
+            delays::hang_running_task(until);
+        }
+    });
+}
+
+/// Hangs each task that delivers messages, once it has proposed them.
+fn hang_deliveries(until: Duration) {
+    marks::break_at(DELIVERY, move |_| {
+        let is_over = trace::now() >= until;
+        if !is_over {
+            delays::hang_running_task(until);
+        }
+        is_over
+    });
 }

@@ -29,7 +29,7 @@ const FILTERS: [&str; 3] = [
 ];
 
 pub(super) struct Bystanders {
-    site: Site,
+    pub(super) site: Site,
     workflows: Vec<WorkflowExecution>,
     schedule_id: String,
     job_id: String,

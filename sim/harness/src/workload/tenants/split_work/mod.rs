@@ -25,9 +25,10 @@ use bystanders::Bystanders;
 pub(crate) use victim::Victim;
 use writer::Writer;
 
-/// The writers whose workflows move, and those whose workflows stay.
+/// The writers whose workflows move, and those whose workflows stay. It takes two of the latter for a batch of
+/// messages of which a frozen shard takes only some.
 const MOVING_WRITERS: usize = 3;
-const STAYING_WRITERS: usize = 1;
+const STAYING_WRITERS: usize = 2;
 
 /// The turns that writers and the reader may take. Each is a few calls.
 #[derive(Clone)]
@@ -71,12 +72,16 @@ impl Site {
         };
         let described = succeed!(namespace, stub.describe_namespace, request);
 
-        let nodes = 0..namespace.machines();
         Self {
-            connections: nodes.map(|node| namespace.at_node(node)).collect(),
+            connections: connect_to_each_node(&namespace),
             namespace_id: described.namespace_info.unwrap_or_default().id,
             moving,
         }
+    }
+
+    fn reconnect(&mut self, addresses: &[SocketAddr]) {
+        let namespace = Namespace::new(self.any_node().name, addresses.to_vec());
+        self.connections = connect_to_each_node(&namespace);
     }
 
     /// Nodes learn of a split at different times, so each call goes to any of them.
@@ -88,6 +93,11 @@ impl Site {
         let slot = Slot::of(&self.namespace_id, entity_id).get();
         self.moving.contains(&slot.into())
     }
+}
+
+fn connect_to_each_node(namespace: &Namespace) -> Vec<Namespace> {
+    let nodes = 0..namespace.machines();
+    nodes.map(|node| namespace.at_node(node)).collect()
 }
 
 /// The workflows of this work, and what was acknowledged about them.
@@ -165,6 +175,14 @@ impl SplitWork {
 
         join3(join_all(writing), reading, deleting).await;
         self
+    }
+
+    /// Goes on in a cluster that was restored from a backup of this one.
+    pub(crate) fn reconnect(&mut self, addresses: &[SocketAddr]) {
+        self.bystanders.site.reconnect(addresses);
+        for writer in &mut self.writers {
+            writer.site.reconnect(addresses);
+        }
     }
 
     /// Waits for all timers and messages, checks that each had its effect once, and closes all workflows.

@@ -28,7 +28,7 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMER_MILLIS: [u64; 5] = [1, 10, 40, 200, 2_000];
 
 pub(super) struct Writer {
-    site: Site,
+    pub(super) site: Site,
     run: WorkflowExecution,
     /// The numbers of the other writers' workflows.
     receivers: Vec<u64>,
