@@ -1,4 +1,4 @@
-"""The figures of docs/using/testing.md.
+"""The figures of "Testing tools" in docs/using/performance.md.
 
     MAINSTAY_BIN=mainstay PYTHONPATH=tests tests/venv python tests/testing/speed.py
 """
