@@ -53,6 +53,7 @@ impl Kind {
             }
             14 => Self::NodeLink(1 + prng.below(4) as usize),
             15 => Self::WorkersDie,
+            16 if prng.below(3) == 0 => Self::HungLog,
             16 => Self::HungDisk,
             17 => Self::ClosedPort {
                 inbound: prng.below(3) != 0,

@@ -76,6 +76,8 @@ pub enum Kind {
     EngineBug(u64),
     /// No write or sync of a disk returns.
     HungDisk,
+    /// No write or sync of a node's log returns, while its state is written as usual.
+    HungLog,
     /// The apply of so many groups hangs on a node, whichever apply next. Their logs and heartbeats go on.
     HungApply(u64),
     /// A firewall drops what comes to a node's port for peers, or what the node sends to theirs.
@@ -267,7 +269,7 @@ impl Kind {
             Self::PlannedStop => "planned-stop",
             Self::Release(_) => "release",
             Self::EngineBug(_) => "engine-bug",
-            Self::HungDisk => "hung-disk",
+            Self::HungDisk | Self::HungLog => "hung-disk",
             Self::HungApply(_) => "hung-apply",
             Self::ClosedPort { .. } => "closed-port",
             Self::DistantNode(_) | Self::SlowLink(..) => "slow-link",

@@ -12,7 +12,7 @@ use mainstay_shard::Shard;
 use mainstay_sim_node::{RESERVE_BYTES, SimNode, USUAL_DISK};
 use mainstay_sim_runtime::net::{self, Effect, Rule};
 use mainstay_sim_runtime::{
-    Crash, Handle, NodeId, SimRuntime, delays, draw, fatals, hang_disk, marks, trace,
+    Crash, Handle, NodeId, SimRuntime, delays, draw, fatals, hang_disk, marks, stall_log, trace,
 };
 use tokio::sync::oneshot;
 
@@ -109,6 +109,7 @@ impl Fault {
             | Kind::PlannedStop
             | Kind::Release(_)
             | Kind::HungDisk
+            | Kind::HungLog
             | Kind::HungApply(_)
             | Kind::ClosedPort { .. }
             | Kind::NewAddress
@@ -193,6 +194,11 @@ impl Fault {
                 hang_disk(node.handle.id(), true);
                 lasting().await;
                 hang_disk(node.handle.id(), false);
+            }
+            Kind::HungLog => {
+                stall_log(node.handle.id(), true);
+                lasting().await;
+                stall_log(node.handle.id(), false);
             }
             Kind::HungApply(groups) => {
                 hang_applies(node.handle.id(), groups, trace::now() + self.lasts);
