@@ -249,6 +249,10 @@ fn check_split(
     } else {
         // The source goes on changing its rows, so no copy would ever have the digest of an earlier commit.
         require(split.verified_digest.is_none(), "the split would hang");
+        require(
+            !source.has_undone(split.target),
+            "the source would refuse its freeze",
+        );
     }
 
     let was_filled = is_published && !surviving.has_arrived(split.target);

@@ -152,8 +152,18 @@ impl Story {
 
     async fn without_operations(world: &World) -> Self {
         let client = Client::new(&world.addresses(), 0, "starter");
-        let start = async move { families::start(&client, "first", "t1!c").await };
-        world.clients.spawn(start).await.expect("the client lives");
+
+        // At the first level a shard has no entry before its first workflow.
+        let starting = async move {
+            for number in 0..16 {
+                families::start(&client, &format!("first-{number}"), "t1!c").await;
+            }
+        };
+        world
+            .clients
+            .spawn(starting)
+            .await
+            .expect("the client lives");
         SimRuntime::sleep(SETTLING).await;
 
         Self {
