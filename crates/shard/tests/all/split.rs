@@ -1082,6 +1082,7 @@ fn recovery_works_wherever_the_logs_of_an_aborted_split_end() {
 fn recovery_ignores_an_uncommitted_abort_of_a_split_that_went_on() {
     let (mut world, split, split_from) = copied_world();
     world.end(1);
+    let before_drop = world.hosts[&SOURCE].log.len();
     let some_rows = log::DropSlots {
         target: TARGET,
         rows_max: 5,
@@ -1098,15 +1099,19 @@ fn recovery_ignores_an_uncommitted_abort_of_a_split_that_went_on() {
 
     recover_everywhere(&world, &decisions, split_from);
 
-    let hosts = [
-        &decisions.host,
-        &world.hosts[&SOURCE],
-        &world.hosts[&TARGET],
-    ];
-    let mut groups = Vec::from(hosts.map(|host| host.recovered_at(host.log.len()).1));
-    let reconciled = reconcile_splits(&mut groups, 1).expect("reconciles");
-    let split = &reconciled.placement.splits()[0];
-    assert_eq!((split.phase(), &split.abort), (Phase::Served, &None));
+    // The target may have served the slots, whether or not the source has begun to delete them.
+    let (source, target) = (&world.hosts[&SOURCE], &world.hosts[&TARGET]);
+    for source_end in [before_drop, source.log.len()] {
+        let mut groups = vec![
+            decisions.host.recovered_at(decisions.host.log.len()).1,
+            source.recovered_at(source_end).1,
+            target.recovered_at(target.log.len()).1,
+        ];
+        let reconciled = reconcile_splits(&mut groups, 1).expect("reconciles");
+
+        let split = &reconciled.placement.splits()[0];
+        assert_eq!((split.phase(), &split.abort), (Phase::Served, &None));
+    }
 }
 
 #[test]
