@@ -3,8 +3,11 @@
 //! `docs/internals/mechanisms/commit-floor.md` has the invariant, and what each kind of run shows of it.
 
 mod committed_entries;
+mod deposed_leader;
+mod forgotten_term;
 mod informants;
 pub(super) mod old_copy;
+mod quiet_returns;
 mod sole_member;
 
 use std::time::Duration;
@@ -31,6 +34,14 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         sole_member::play().await;
     } else if one_in(10) {
         restart_without_minority(voters).await;
+    } else if one_in(8) {
+        forgotten_term::play().await;
+    } else if one_in(16) {
+        quiet_returns::empty_copy_stands_first(voters).await;
+    } else if one_in(16) {
+        quiet_returns::copy_returns_to_idle_leader(voters).await;
+    } else if one_in(16) {
+        deposed_leader::play().await;
     } else {
         return_of_old_copy(voters).await;
     }

@@ -3,6 +3,7 @@
 //! `docs/internals/mechanisms/divergence.md` has the invariant, and what each kind of run shows of it.
 
 mod logs;
+mod only_voter;
 mod rows;
 mod whole_nodes;
 
@@ -20,6 +21,8 @@ pub(super) async fn alone(shape: &Shape) -> Report {
         whole_nodes::play(shape).await;
     } else if one_in(3) {
         rows::play(voters).await;
+    } else if one_in(6) {
+        only_voter::play().await;
     } else {
         logs::play(voters).await;
     }

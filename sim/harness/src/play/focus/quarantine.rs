@@ -3,6 +3,7 @@
 //! `docs/internals/mechanisms/quarantine.md` has the invariant, and what each kind of run shows of it.
 
 mod sole_member;
+mod stalled_log;
 mod turmoil;
 mod whole_nodes;
 mod wrong_leader;
@@ -14,14 +15,15 @@ use crate::play::Report;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
 use crate::world::World;
-use crate::world::bare_group::Doubt;
+use crate::world::bare_group::{Doubt, one_in};
 
 pub(super) async fn alone(shape: &Shape) -> Report {
-    match draw(0..20) {
+    match draw(0..26) {
         0 => sole_member::play().await,
         1..4 => whole_nodes::play(shape).await,
         4..11 => wrong_leader::play().await,
-        _ => turmoil::play(shape.clocks.len() as u64).await,
+        11..20 => turmoil::play(shape.clocks.len() as u64).await,
+        _ => stalled_log::play().await,
     }
 
     Report::default()
@@ -41,4 +43,8 @@ fn convict(node: u64, group: &BareGroup, doubt: &Doubt) {
 pub(super) async fn after_recovery(_shape: &Shape, world: &World) {
     let group = draw(0..world.groups().into()) as u32;
     whole_nodes::restart_in_quarantine(world, group).await;
+
+    if one_in(2) {
+        whole_nodes::meet_damage_in_write(world).await;
+    }
 }

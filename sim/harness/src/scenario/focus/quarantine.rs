@@ -24,6 +24,10 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 
 pub(super) fn join_swarm(shape: &mut Shape, prng: &mut Prng, _span: Duration) {
     if shape.clocks.len() > 1 && may_plant_rows(shape) && prng.below(10) == 0 {
+        // The focus has a store answer writes with this damage.
+        shape
+            .stops_for
+            .push("a block that a compaction has read".into());
         shape.focuses.push(Focus::Quarantine);
     }
 }

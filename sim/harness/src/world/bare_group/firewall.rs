@@ -23,6 +23,15 @@ impl NetworkFault {
         Self { name, rules }
     }
 
+    /// Makes another fault a part of this one, so that both are healed together.
+    pub fn extend(&mut self, other: Self) {
+        if !self.name.is_empty() {
+            self.name += ", and ";
+        }
+        self.name += &other.name;
+        self.rules.extend(other.rules);
+    }
+
     /// Ends the fault, if it still lasts. What it has held back is retransmitted.
     pub fn heal(&mut self) {
         if !self.rules.is_empty() {

@@ -23,7 +23,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_node::USUAL_DISK;
 use mainstay_sim_node::bare_replica::BareGroup;
 use mainstay_sim_runtime::{
-    Attach, Crash, Disk, FATAL, Handle, NodeId, SimRuntime, draw, fatals, set_disk_delay, trace,
+    Attach, Crash, Disk, FATAL, Handle, NodeId, SimRuntime, draw, fatals, set_disk_delay,
+    stall_log, trace,
 };
 
 use crate::violation::{Invariant, ensure, violated};
@@ -94,6 +95,16 @@ pub fn draw_config() -> Config {
     }
 }
 
+/// The log of a node is stalled until this is dropped.
+#[must_use = "the stall ends when this is dropped"]
+pub struct LogStall(NodeId);
+
+impl Drop for LogStall {
+    fn drop(&mut self) {
+        stall_log(self.0, false);
+    }
+}
+
 /// The machines of a bare group, whose nodes are numbered from 1.
 pub struct BareCluster {
     /// What was committed and acknowledged.
@@ -137,6 +148,7 @@ impl BareCluster {
             is_switched_on: AtomicBool::new(false),
             may_open: AtomicBool::new(false),
             known_nodes: Mutex::new(known_nodes),
+            stands_first: Mutex::default(),
             process: Mutex::default(),
         });
 
@@ -228,6 +240,13 @@ impl BareCluster {
         *lock(&self.host(node).known_nodes) = known_nodes.into_iter().collect();
     }
 
+    /// Makes this node the only one whose later processes stand for election at once in a new group.
+    pub fn set_first_candidate(&self, node: u64) {
+        for (id, (_, host)) in &self.hosts {
+            *lock(&host.stands_first) = Some(*id == node);
+        }
+    }
+
     /// Sets whether a client beside each replica keeps proposing.
     pub fn set_writing(&self, is_writing: bool) {
         self.is_writing.store(is_writing, Ordering::Relaxed);
@@ -287,6 +306,14 @@ impl BareCluster {
         set_disk_delay(self.machine(node), USUAL_DISK);
     }
 
+    /// Stalls the writes and syncs of a node's log, while its rows are written as usual.
+    pub fn stall_log(&self, node: u64) -> LogStall {
+        trace::event(format!("node {node}: its log stalls"));
+        stall_log(self.machine(node), true);
+
+        LogStall(self.machine(node))
+    }
+
     /// Whether a node has ever stopped itself.
     pub fn has_stopped(&self, node: u64) -> bool {
         fatals()
@@ -338,12 +365,18 @@ impl BareCluster {
         }
     }
 
+    /// Proposes a command at a node, once. Returns its index if it was acknowledged in time.
+    pub async fn propose_at(&self, node: u64) -> Option<u64> {
+        let record = Arc::clone(&self.record);
+        let proposing = |group| async move { process::propose(&group, &record).await };
+
+        self.call(node, proposing).await?
+    }
+
     /// Has the leader among these nodes acknowledge a command, and returns its index.
     pub async fn commit(&self, nodes: &[u64]) -> u64 {
         let propose = async |leader| {
-            let record = Arc::clone(&self.record);
-            let proposing = |group| async move { process::propose(&group, &record).await };
-            let index = self.call(leader, proposing).await??;
+            let index = self.propose_at(leader).await?;
 
             self.check_is_durable(leader, index);
             Some(index)

@@ -41,6 +41,8 @@ pub struct Host {
     pub may_open: AtomicBool,
     /// The nodes whose addresses the next process knows.
     pub known_nodes: Mutex<BTreeSet<u64>>,
+    /// Whether its processes stand for election at once in a new group. None: each draws that.
+    pub stands_first: Mutex<Option<bool>>,
     pub process: Mutex<Process>,
 }
 
@@ -198,7 +200,8 @@ async fn open_replica(host: &Host, peers: Peers<SimRuntime>) -> BareGroup {
 /// Proposes wherever a replica believes that it leads, so that a leader which should not exist commits at once.
 async fn keep_writing(host: &Host, group: &BareGroup) {
     // Any node may be the one that is to stand first for a new group.
-    if draw(0..2) == 0 {
+    let stands_first = lock(&host.stands_first).unwrap_or_else(|| draw(0..2) == 0);
+    if stands_first {
         let _stopped = group.stand_first().await;
     }
 

@@ -4,10 +4,9 @@
 //! apply entries of both sides, which the [record](crate::world::bare_group::Record) would show.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::time::Duration;
 
-use futures_util::future::select;
-use mainstay_sim_runtime::{draw, trace};
+use mainstay_sim_runtime::draw;
 
 use crate::play::focus::commit_floor::old_copy::{self, CopyAge, Roles};
 use crate::violation::Invariant;
@@ -25,26 +24,18 @@ pub async fn play(voters: u64) {
         Invariant::DivergenceIsFound,
     );
 
-    let scenario = async {
-        let forking = pin!(fork_and_meet(&cluster, &roles));
-        select(forking, pin!(reused_term(&cluster, roles.copy))).await;
-    };
-    cluster.judge(scenario).await;
-}
-
-/// Resolves when the copy leads again in a term that it has forgotten, which ends the run. The entries of both sides
-/// then have the same ids, and only a comparison of rows can tell them apart.
-async fn reused_term(cluster: &BareCluster, copy: u64) {
-    while !cluster.record.has_led_a_term_twice(copy) {
-        sleep_millis(10..20).await;
-    }
-    trace::event("the copy has led again in a term that it had forgotten");
+    cluster.judge(fork_and_meet(&cluster, &roles)).await;
 }
 
 async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     let majority = roles.ignorant_majority();
 
-    let last_leader = pick(&roles.informed_majority());
+    // The witnesses call the majority only while one of them leads.
+    let last_leader = if one_in(2) {
+        pick(&roles.witnesses)
+    } else {
+        pick(&roles.informed_majority())
+    };
     let mut old_cut = old_copy::forget_commits(cluster, roles, last_leader).await;
     let acknowledged_before = cluster.record.acknowledged();
 
@@ -53,11 +44,16 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     old_cut.heal();
     cluster.start(&[roles.copy]).await;
 
-    // Either side may have the later term and the longer log.
-    cluster.commit(&majority).await;
-    old_copy::change_leaders(cluster, &majority).await;
-    old_copy::commit_durably(cluster, &majority).await;
+    commit_without_witnesses(cluster, roles).await;
     let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
+
+    // Entries of the two sides with the same id could not be told apart when the sides meet.
+    cluster.ensure(!cluster.record.has_led_a_term_twice(roles.copy), || {
+        format!(
+            "node {} has led again in a term that it had forgotten",
+            roles.copy
+        )
+    });
 
     if one_in(3) {
         meet_briefly(cluster, roles, &mut cut).await;
@@ -66,18 +62,31 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     // A node that starts asks for commits, and may be told those of the other side. Its rows may be ahead of the
     // commit position in its log.
     let mut restarted = roles.voters();
-    restarted.retain(|_| one_in(3));
+    if one_in(3) {
+        restarted.retain(|node| majority.contains(node));
+    } else {
+        restarted.retain(|_| one_in(3));
+    }
     cluster.kill(&restarted);
+
+    // While a node is down, those that have restarted ask all others again before each candidacy.
+    let (down, witnesses): (Vec<u64>, Vec<u64>) = roles
+        .witnesses
+        .iter()
+        .partition(|node| **node != last_leader && one_in(2));
+    cluster.kill(&down);
+    restarted.retain(|node| !down.contains(node));
+
+    let mut distance = NetworkFault::default();
+    if one_in(3) {
+        distance = spread_out(cluster, &majority);
+    }
+
     cut.heal();
     cluster.start(&restarted).await;
     cluster.set_writing(one_in(2));
 
-    let witnesses_have_stopped = || {
-        roles
-            .witnesses
-            .iter()
-            .all(|node| cluster.has_stopped(*node))
-    };
+    let witnesses_have_stopped = || witnesses.iter().all(|node| cluster.has_stopped(*node));
     cluster
         .until("the minority has stopped", witnesses_have_stopped)
         .await;
@@ -93,7 +102,40 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
         });
     }
 
+    distance.heal();
     check_lost_writes_are_kept(cluster, roles, &acknowledged_before).await;
+}
+
+/// The copy and the laggards commit. Either side may end up with the later term and the longer log.
+async fn commit_without_witnesses(cluster: &BareCluster, roles: &Roles) {
+    let majority = roles.ignorant_majority();
+
+    // The copy skips terms when it stands. So the witnesses keep the later term only if a laggard leads, which its log
+    // must allow.
+    if roles.age != CopyAge::AfterCut && one_in(2) {
+        let mut muted = cluster.mute(&[roles.copy]);
+        cluster.commit(&majority).await;
+        muted.heal();
+    } else {
+        cluster.commit(&majority).await;
+        old_copy::change_leaders(cluster, &majority).await;
+    }
+
+    old_copy::commit_durably(cluster, &majority).await;
+}
+
+/// These nodes are further from each other than from the rest. So a witness's refusal of a vote is always the first answer.
+fn spread_out(cluster: &BareCluster, nodes: &[u64]) -> NetworkFault {
+    let distance = Duration::from_millis(draw(20..60));
+    let mut delays = NetworkFault::default();
+
+    for from in nodes {
+        for to in nodes.iter().filter(|to| *to != from) {
+            delays.extend(cluster.delay(*from, *to, distance));
+        }
+    }
+
+    delays
 }
 
 /// The witnesses reach one node of the majority again and again, while that one cannot reach the rest of it. The network

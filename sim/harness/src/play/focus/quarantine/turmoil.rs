@@ -131,7 +131,7 @@ impl Round<'_> {
         let leader = self.cluster.leader_among(self.nodes).filter(|_| one_in(3));
         let node = leader.unwrap_or_else(|| pick(self.nodes));
 
-        match draw(0..18) {
+        match draw(0..20) {
             0..5 => self.quarantine(node),
             5 => self.damage(node),
             6 => self.delete_rows(node).await,
@@ -141,6 +141,7 @@ impl Round<'_> {
             12 => self.purge().await,
             13 => self.cluster.pause(node, 100..2_500).await,
             14 | 15 => self.cluster.slow_down_disk(node, 1_000..4_000).await,
+            16 | 17 => self.stall_log(node).await,
             _ => self.hand_over(node).await,
         }
     }
@@ -205,6 +206,17 @@ impl Round<'_> {
         self.cluster.kill(&[node]);
         sleep_millis(1..pick(&[100, 3_000])).await;
         self.cluster.start(&[node]).await;
+    }
+
+    /// The rows of a node can get ahead of its log, if nothing waits for that.
+    async fn stall_log(&self, node: u64) {
+        let _stall = self.cluster.stall_log(node);
+        sleep_millis(200..4_000).await;
+
+        if one_in(3) {
+            self.cluster.kill(&[node]);
+            self.cluster.start(&[node]).await;
+        }
     }
 
     /// The next node that reaches a drawn moment of a rebuild dies in one of its next writes.

@@ -44,6 +44,8 @@ pub async fn play(shape: &Shape) {
 
     if world.nodes.len() > 1 && one_in(3) {
         restart_in_quarantine(&world, draw(0..2) as u32).await;
+    } else if one_in(3) {
+        meet_damage_in_write(&world).await;
     } else {
         read_damaged_rows(&world).await;
     }
@@ -145,6 +147,31 @@ async fn read_damaged_rows(world: &World) {
     ensure(fatals().is_empty(), Invariant::QuarantineHolds, || {
         format!("a node has stopped though it has peers: {:?}", fatals())
     });
+}
+
+/// The store of a node answers every write with damage, while a client works through that node. No replica can be rebuilt
+/// in such a store, so the node must stop. Its next process has a store that works, and the client's work ends.
+pub async fn meet_damage_in_write(world: &World) {
+    let victim = pick(&holders(world, SHARD));
+    let number = world.nodes.iter().position(|node| node.name == victim.name);
+    let number = number.expect("it is a node of the world");
+
+    let _damage = recent::begin("damage");
+    let _crash = recent::begin("crash");
+    let _impairment = world.timeline.begin(Scope::Node(number));
+    let stops = fatals().len();
+    victim.disk.damage_writes();
+
+    let probe = Probe::new(number, victim.address, &world.timeline);
+    as_client_of(world, victim, |_| probe.run(|count| count < 1)).await;
+
+    let has_stopped = holds_within(SERVED_WITHIN, || fatals().len() > stops).await;
+    ensure(has_stopped, Invariant::QuarantineHolds, || {
+        format!("{} goes on with a store that it cannot write", victim.name)
+    });
+
+    let probe = Probe::new(number, victim.address, &world.timeline);
+    as_client_of(world, victim, |_| probe.run(|count| count < 1)).await;
 }
 
 /// A node starts with a replica that was quarantined for a wrong row, and a client works through it at once.
