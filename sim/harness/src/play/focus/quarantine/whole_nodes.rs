@@ -162,16 +162,24 @@ pub async fn meet_damage_in_write(world: &World) {
     let stops = fatals().len();
     victim.disk.damage_writes();
 
+    // A single workflow may be of a shard of which the node has no replica.
     let probe = Probe::new(number, victim.address, &world.timeline);
-    as_client_of(world, victim, |_| probe.run(|count| count < 1)).await;
+    let working = world
+        .clients
+        .spawn(probe.run(move |_| fatals().len() == stops));
 
     let has_stopped = holds_within(SERVED_WITHIN, || fatals().len() > stops).await;
     ensure(has_stopped, Invariant::QuarantineHolds, || {
         format!("{} goes on with a store that it cannot write", victim.name)
     });
 
-    let probe = Probe::new(number, victim.address, &world.timeline);
-    as_client_of(world, victim, |_| probe.run(|count| count < 1)).await;
+    let has_ended = SimRuntime::timeout(SERVED_WITHIN, working).await.is_ok();
+    ensure(has_ended, Invariant::QuarantineHolds, || {
+        format!(
+            "a client of {} gets no answer after its restart",
+            victim.name
+        )
+    });
 }
 
 /// A node starts with a replica that was quarantined for a wrong row, and a client works through it at once.
