@@ -170,6 +170,33 @@ async fn lose_leader(
     world.restart(leader).await;
 }
 
+/// Restarts the leader that has committed the next split, and meanwhile plants a row in all replicas of both shards. So none has
+/// the digest of the commit any more. The breakpoint is set at once.
+pub(super) fn change_all_rows_after_commit(world: &World) -> impl Future<Output = ()> {
+    let paused_leader = pause_leader_after_commit();
+
+    async move {
+        let last_split = || splits::known_splits(world).pop();
+        let is_aborted = || last_split().is_some_and(|split| split.is_aborted());
+        let is_paused_or_aborted = || paused_leader.get().is_some() || is_aborted();
+        await_condition("is neither committed nor aborted", is_paused_or_aborted).await;
+
+        let is_paused = |node: &SimNode| paused_leader.get() == Some(&node.handle.id());
+        let leader = world.nodes.iter().position(is_paused);
+        let (Some(leader), Some(split)) = (leader, last_split()) else {
+            return;
+        };
+
+        let _impairment = world.timeline.begin(Scope::Node(leader));
+        world.nodes[leader].crash(Crash::Process);
+        for node in &world.nodes {
+            write_wrong_row(&node.disk, key(split.source, split.from));
+            write_wrong_row(&node.disk, key(split.target, split.from));
+        }
+        world.restart(leader).await;
+    }
+}
+
 /// `failure` says what the split does if the condition never holds.
 async fn await_condition(failure: &str, holds: impl Fn() -> bool) {
     let deadline = trace::now() + SPLIT_TIMEOUT;

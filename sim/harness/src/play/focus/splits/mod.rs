@@ -50,6 +50,8 @@ enum Plot {
     DiscardAtFollowers,
     /// One split whose only trouble is a row that cannot be copied, as by a bug of splits.
     UncopyableRow,
+    /// One split after whose commit no replica has the committed digest.
+    LostDigest,
     /// One split that meets a row which does not decode, until that is repaired.
     UndecodableRow,
     /// A split whose leader is replaced while it waits for digests, and then one that this node must lead.
@@ -111,8 +113,13 @@ pub(super) async fn after_recovery(shape: &Shape, world: &World) {
 }
 
 fn draw_plot(shape: &Shape) -> Plot {
+    // Under delays, the next leader could hand the copy over before the rows are changed.
+    let has_timely_commit = shape.level >= features::ABORTABLE_SPLITS && shape.delays.is_none();
     match shape.wrong_row {
         Some(WrongRow::Untracked) if draw(0..2) == 0 => return Plot::UncopyableRow,
+        Some(WrongRow::Untracked) if has_timely_commit && draw(0..2) == 0 => {
+            return Plot::LostDigest;
+        }
         Some(_) => return Plot::Splits(1),
         None => {}
     }
@@ -146,6 +153,7 @@ async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
         }
         Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, moving).await,
         Plot::UncopyableRow => play_with_uncopyable_row(shape, world, work, source, moving).await,
+        Plot::LostDigest => play_with_lost_digest(shape, world, work, source).await,
         Plot::UndecodableRow => play_with_undecodable_row(shape, world, work, source).await,
         Plot::FormerLeader => play_with_former_leader(shape, world, work, source).await,
     };
@@ -273,6 +281,32 @@ async fn play_with_uncopyable_row(
         let has_alarm = in_time(shape, has_alarm(world, last_split.target)).await;
         ensure(!can_abort && has_alarm, Invariant::SplitsKeepRows, || {
             format!("a wrong copy is handed over; with an alarm: {has_alarm}; {last_split:?}")
+        });
+    }
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+/// No abort can end the freeze any more, so the majority's rows are handed over, with an alarm.
+async fn play_with_lost_digest(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+) -> Played {
+    let _damage = recent::begin("damage");
+    let changing = wrong_rows::change_all_rows_after_commit(world);
+    let episode = Episode::new(shape, world, source);
+    let playing = join(episode.play(work, &[], None), changing);
+    let ((work, last_split), ()) = in_time(shape, playing).await;
+
+    if last_split.is_published() {
+        let has_alarm = in_time(shape, has_alarm(world, last_split.target)).await;
+        ensure(has_alarm, Invariant::SplitsKeepRows, || {
+            format!("other rows than the committed ones are handed over in silence: {last_split:?}")
         });
     }
     Played {
