@@ -10,8 +10,10 @@ use mainstay_sim_runtime::{Crash, SimRuntime, delays, draw, marks, trace};
 use tokio::sync::oneshot;
 
 use super::await_task;
+use super::episode::Episode;
 use crate::conventions::workflow_id;
 use crate::engine_panic;
+use crate::fault::timeline::Scope;
 use crate::fault::{Fault, Kind, recent};
 use crate::oracle::replicas_agree;
 use crate::shape::Shape;
@@ -24,6 +26,9 @@ const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Followers have applied the victim's signal by then, also after an election.
 const BUG_LASTS: Duration = Duration::from_secs(5);
+/// A commit that was proposed has been applied by then.
+const COMMIT_LASTS: Duration = Duration::from_millis(200);
+const STALL_UNTIL_CRASH: Duration = Duration::from_secs(600);
 
 /// Has a workflow in the moving slots set aside. Its mark is a row that the split must move.
 pub(super) async fn set_aside(shape: &Shape, world: &World, moving: Range<u32>) -> Victim {
@@ -73,22 +78,14 @@ pub(super) fn discard_at_followers<'a>(
     world: &'a World,
     victim: &'a Victim,
 ) -> impl Future<Output = bool> + 'a {
-    let (tell, told) = oneshot::channel();
-    let mut tell = Some(tell);
     let stall = Duration::from_millis(draw(1..100));
-    marks::break_at(splits::BEFORE_FREEZE, move |machine| {
-        delays::hang_running_task(trace::now() + stall);
-        let _is_awaited = tell.take().map(|tell| tell.send(machine));
-        true
-    });
+    let stalled_leader = stall_leader_at(world, splits::BEFORE_FREEZE, stall);
 
     async move {
-        let leader = told.await.expect("the breakpoint stays until it acts");
+        let node = stalled_leader.await;
         let _bug = recent::begin("engine-bug");
         engine_panic::record(victim.number);
 
-        let is_leader = |node: &SimNode| node.handle.id() == leader;
-        let node = world.nodes.iter().position(is_leader).unwrap_or_default();
         engine_bug::set_everywhere(world, Some(&workflow_id(victim.number)));
         world.failpoints[node].set(None);
 
@@ -112,5 +109,55 @@ pub(super) fn discard_at_followers<'a>(
 
         engine_bug::set_everywhere(world, None);
         signal.expect("the client lives")
+    }
+}
+
+/// After the commit the leader acknowledges a signal to a workflow that stays, and dies. Both followers discard that signal, and
+/// their verdict waits for the dead node. No abort can end the freeze any more, so the hand-over must not wait for that verdict.
+pub(super) fn discard_after_commit<'a>(
+    episode: &'a Episode<'a>,
+    victim: Victim,
+) -> impl Future<Output = ()> + 'a {
+    let world = episode.world;
+    let stalled_leader = stall_leader_at(world, splits::BEFORE_COMMIT, STALL_UNTIL_CRASH);
+
+    async move {
+        let leader = stalled_leader.await;
+        let _bug = recent::begin("engine-bug");
+        let _crash = recent::begin("crash");
+        let _impairment = world.timeline.begin(Scope::Node(leader));
+        SimRuntime::sleep(COMMIT_LASTS).await;
+
+        engine_panic::record(victim.number);
+        engine_bug::set_everywhere(world, Some(&workflow_id(victim.number)));
+        world.failpoints[leader].set(None);
+        let signalling = world.clients.spawn(victim.signal(leader));
+        signalling.await.expect("the client lives");
+        world.nodes[leader].crash(Crash::Process);
+
+        episode.await_decision().await;
+        engine_bug::set_everywhere(world, None);
+        world.restart(leader).await;
+    }
+}
+
+/// Stalls the next task that reaches a mark, and returns its node. The breakpoint is set at once.
+fn stall_leader_at<'a>(
+    world: &'a World,
+    mark: &'static str,
+    stall: Duration,
+) -> impl Future<Output = usize> + 'a {
+    let (tell, told) = oneshot::channel();
+    let mut tell = Some(tell);
+    marks::break_at(mark, move |machine| {
+        delays::hang_running_task(trace::now() + stall);
+        let _is_awaited = tell.take().map(|tell| tell.send(machine));
+        true
+    });
+
+    async move {
+        let leader = told.await.expect("the breakpoint stays until it acts");
+        let is_leader = |node: &SimNode| node.handle.id() == leader;
+        world.nodes.iter().position(is_leader).unwrap_or_default()
     }
 }

@@ -48,6 +48,8 @@ enum Plot {
     SetAside,
     /// One split whose only trouble is an entry that both followers discard.
     DiscardAtFollowers,
+    /// One split whose leader dies after the commit, so that a discard gets no verdict.
+    DiscardAfterCommit,
     /// One split whose only trouble is a row that cannot be copied, as by a bug of splits.
     UncopyableRow,
     /// One split after whose commit no replica has the committed digest.
@@ -132,6 +134,7 @@ fn draw_plot(shape: &Shape) -> Plot {
         3 if has_steady_leader => Plot::FormerLeader,
         // A snapshot that is on its way could bring the row back after its repair.
         4 if shape.purges.is_none() => Plot::UndecodableRow,
+        5 if has_steady_leader && has_timely_commit => Plot::DiscardAfterCommit,
         _ => Plot::Splits(troubles::pick(&[1, 1, 2, 2, 2, 3])),
     }
 }
@@ -153,6 +156,9 @@ async fn split_amid_work(shape: &Shape, world: &World, plot: Plot) -> usize {
         }
         Plot::DiscardAtFollowers => play_with_discard(shape, world, work, source, moving).await,
         Plot::UncopyableRow => play_with_uncopyable_row(shape, world, work, source, moving).await,
+        Plot::DiscardAfterCommit => {
+            play_with_late_discard(shape, world, work, source, moving).await
+        }
         Plot::LostDigest => play_with_lost_digest(shape, world, work, source).await,
         Plot::UndecodableRow => play_with_undecodable_row(shape, world, work, source).await,
         Plot::FormerLeader => play_with_former_leader(shape, world, work, source).await,
@@ -255,6 +261,31 @@ async fn play_with_discard(
     if is_acknowledged {
         await_task(shape, world, victim.check_signal()).await;
     }
+    Played {
+        work,
+        last_split,
+        trouble_count: 1,
+    }
+}
+
+async fn play_with_late_discard(
+    shape: &Shape,
+    world: &World,
+    work: SplitWork,
+    source: u32,
+    moving: Range<u32>,
+) -> Played {
+    let table = slots::table(&world.nodes[0].disk, world.shards);
+    let staying = table.slots_of(source).start..moving.start;
+    let starting = Victim::start(world.addresses(), staying, None);
+    let victim = await_task(shape, world, starting).await;
+
+    let episode = Episode::new(shape, world, source);
+    let discarding = engine_bugs::discard_after_commit(&episode, victim);
+    let playing = join(episode.play(work, &[], None), discarding);
+    let ((work, last_split), ()) = in_time(shape, playing).await;
+
+    membership::await_full_voters(world, 0).await;
     Played {
         work,
         last_split,
