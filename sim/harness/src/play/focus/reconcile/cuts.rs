@@ -154,22 +154,17 @@ pub(super) enum Cut {
 #[derive(Clone, Copy)]
 pub(super) enum Disagreement {
     /// Its three groups end before its freeze, and the other shards may know of a later split.
-    OthersGoOn,
+    Others,
     /// The metadata group ends before the split, and the shards have all of it and of later ones.
-    ShardsGoOn,
+    Shards,
     /// The source has its abort or has deleted rows, and the other two end before its freeze.
-    SourceGoesOn,
+    Source,
     /// The metadata group has all of it, and the shards end before its freeze.
-    MetadataGoesOn,
+    Metadata,
 }
 
 impl Disagreement {
-    const ALL: [Self; 4] = [
-        Self::OthersGoOn,
-        Self::ShardsGoOn,
-        Self::SourceGoesOn,
-        Self::MetadataGoesOn,
-    ];
+    const ALL: [Self; 4] = [Self::Others, Self::Shards, Self::Source, Self::Metadata];
 
     fn draw_end(self, landmarks: &Landmarks, group: u32) -> Duration {
         let split = &landmarks.splits[0];
@@ -181,14 +176,14 @@ impl Disagreement {
         let before_freeze = just_before(frozen_at).max(begun_at);
 
         match self {
-            Self::OthersGoOn if is_of_split => before_freeze,
-            Self::ShardsGoOn if group == METADATA_GROUP => just_before(begun_at),
-            Self::SourceGoesOn if group == split.source => {
+            Self::Others if is_of_split => before_freeze,
+            Self::Shards if group == METADATA_GROUP => just_before(begun_at),
+            Self::Source if group == split.source => {
                 let first_drop = first_time(group, "drop").unwrap_or(Duration::MAX);
                 pick(&[first_drop, Duration::MAX])
             }
-            Self::SourceGoesOn => before_freeze,
-            Self::MetadataGoesOn if group != METADATA_GROUP => before_freeze,
+            Self::Source => before_freeze,
+            Self::Metadata if group != METADATA_GROUP => before_freeze,
             _ => Duration::MAX,
         }
     }
