@@ -68,7 +68,7 @@ async fn return_of_old_copy(voters: u64) {
 
     let scenario = async {
         let comeback = Comeback {
-            cut: old_copy::forget_commits(cluster, &roles, last_leader).await,
+            cut: old_copy::forget_commits(cluster, &roles, last_leader, 0).await,
             cluster,
             roles: &roles,
         };

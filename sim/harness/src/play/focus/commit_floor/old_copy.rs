@@ -87,10 +87,13 @@ impl Roles {
 
 /// Plays a group up to the moment at which the copy's node is dead with its old disk. Each witness has stored a commit
 /// that neither the copy nor a laggard has. Returns the cut around the laggards, which still lasts.
+///
+/// With `more_terms`, the informed majority goes through about so many more terms, with two commands in each.
 pub async fn forget_commits(
     cluster: &BareCluster,
     roles: &Roles,
     last_leader: u64,
+    more_terms: u64,
 ) -> NetworkFault {
     trace::event(format!("{roles:?}"));
     let mut image = cluster.disk(roles.copy).image();
@@ -118,6 +121,11 @@ pub async fn forget_commits(
         image = cluster.disk(roles.copy).image();
     }
     change_leaders(cluster, &majority).await;
+    for _ in 0..more_terms {
+        cluster.make_leader(pick(&majority), &majority).await;
+        cluster.commit(&majority).await;
+        cluster.commit(&majority).await;
+    }
     cluster.make_leader(last_leader, &majority).await;
     commit_durably(cluster, &majority).await;
 

@@ -36,7 +36,10 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     } else {
         pick(&roles.informed_majority())
     };
-    let mut old_cut = old_copy::forget_commits(cluster, roles, last_leader).await;
+
+    // If the witnesses are far ahead, their leader's first append fits the majority's log, and only a later one is refused.
+    let more_terms = pick(&[0, 8]);
+    let mut old_cut = old_copy::forget_commits(cluster, roles, last_leader, more_terms).await;
     let acknowledged_before = cluster.record.acknowledged();
 
     cluster.record.allow_fork();

@@ -149,16 +149,17 @@ impl Trio<'_> {
         sleep_millis(1_000..3_000).await;
         cluster.kill(&[deposed]);
         stall_log(cluster.machine(deposed), false);
-
-        // The first start finishes the install. Only the second one reads the end of the log that this has left.
-        let mut cut = cluster.isolate(&[deposed]);
-        for _ in 0..2 {
-            cluster.kill(&[deposed]);
-            cluster.start(&[deposed]).await;
-            sleep_millis(300..600).await;
-        }
-        cut.heal();
         muted.heal();
+        cluster.start(&[deposed]).await;
+
+        // Old entries that were left would hide the end of the new ones from the next start.
+        for _ in 0..2 {
+            cluster.commit_everywhere(&cluster.nodes()).await;
+        }
+        let flushed = cluster.rows(deposed).0.flush();
+        flushed.expect("the rows are writable");
+        cluster.kill(&[deposed]);
+        cluster.start(&[deposed]).await;
     }
 
     /// Stalls the log of a node as soon as it has stored another vote. The cell is set then.
