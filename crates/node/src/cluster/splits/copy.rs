@@ -54,7 +54,9 @@ pub(super) async fn move_slots<R: Runtime>(
         sometimes!("split: resumed after all rows were imported");
         return Ok(());
     }
-    if session.finds_committed_copy().await? {
+
+    let committed_digest = session.read_committed_digest().await?;
+    if session.finds_committed_copy(committed_digest).await? {
         sometimes!("split: copy of an earlier leader's commit handed over");
         session.hand_over().await?;
         tracing::info!(
@@ -65,13 +67,62 @@ pub(super) async fn move_slots<R: Runtime>(
         return Ok(());
     }
 
+    // An earlier leader's commit can still arrive. No abort is possible then, and the copy may be waiting for a verdict or a
+    // digest of that lost leader. So this attempt ends, and the next one goes by the commit.
+    let verifier = session.verifier();
+    let late_commit = async {
+        while verifier.committed_digest() == committed_digest {
+            R::sleep(LOOK_EVERY.get()).await;
+        }
+    };
+    let Select2::First(copied) =
+        select2(Box::pin(copy_and_verify(&mut session)), late_commit).await
+    else {
+        return Err(Error::Moved);
+    };
+    let VerifiedCopy {
+        digest,
+        frozen,
+        last_rows,
+    } = copied?;
+
+    sometimes!("split: about to commit");
+    abort::commit(node, split, digest).await?;
+    session.hand_over().await?;
+
+    let frozen_ms = frozen.elapsed().as_millis() as u64;
+    tracing::info!(
+        component = "splits",
+        "shard-id" = split.target,
+        frozen_ms,
+        last_rows,
+        "all rows are imported"
+    );
+    Ok(())
+}
+
+/// A copy of the frozen slots that is ready for the commit.
+struct VerifiedCopy<R: Runtime> {
+    digest: u64,
+    /// When this attempt began to freeze the slots.
+    frozen: R::Instant,
+    /// How many rows were copied during the freeze.
+    last_rows: usize,
+}
+
+/// Copies the rows of the slots, freezes them, and has the copy verified.
+async fn copy_and_verify<R: Runtime>(
+    session: &mut Session<'_, R>,
+) -> Result<VerifiedCopy<R>, Error> {
     session.await_verdicts().await?;
     session.begin().await?;
-    let source = node.shard(split.source)?;
+
+    // An earlier attempt may have frozen the slots already. Otherwise most rows are copied while they are served.
+    let source = session.node.shard(session.split.source)?;
     let is_frozen = source
         .serving()
         .map_err(unreadable)?
-        .has_left_to(split.target);
+        .has_left_to(session.split.target);
     let changes = (!is_frozen)
         .then(|| source.track_changes(session.slots()))
         .transpose()
@@ -79,11 +130,13 @@ pub(super) async fn move_slots<R: Runtime>(
     if let Some(changes) = &changes {
         session.copy_ahead(changes).await?;
     }
+
     let frozen = R::Instant::now();
     session.freeze().await?;
     // Tracking ends here. The other slots go on writing, and must not make a frozen split begin again.
     let last_keys = changes.and_then(|changes| changes.take());
     session.await_verdicts().await?;
+
     let compares_all = last_keys.is_none();
     sometimes!(compares_all, "split: all rows compared during the freeze");
     let last_rows = match last_keys {
@@ -94,20 +147,14 @@ pub(super) async fn move_slots<R: Runtime>(
         last_rows > 0,
         "split: changed rows copied during the freeze"
     );
+
     session.ensure_imported().await?;
-    let verified_digest = session.verify(compares_all).await?;
-    sometimes!("split: about to commit");
-    abort::commit(node, split, verified_digest).await?;
-    session.hand_over().await?;
-    let frozen_ms = frozen.elapsed().as_millis() as u64;
-    tracing::info!(
-        component = "splits",
-        "shard-id" = split.target,
-        frozen_ms,
+    let digest = session.verify(compares_all).await?;
+    Ok(VerifiedCopy {
+        digest,
+        frozen,
         last_rows,
-        "all rows are imported"
-    );
-    Ok(())
+    })
 }
 
 /// Sequences are made from log indexes. Returns the highest index that the source can have used, which the new shard adds
@@ -167,29 +214,37 @@ impl<'a, R: Runtime> Session<'a, R> {
         self.ensure_imported().await
     }
 
+    /// The digest with which an earlier leader has committed the split, if one has.
+    async fn read_committed_digest(&self) -> Result<Option<u64>, Error> {
+        // Only frozen slots can be committed. This node may not have applied that commit yet.
+        let SplitRecord { source, target, .. } = *self.split;
+        let serving = self.node.shard(source)?.serving().map_err(unreadable)?;
+        if serving.has_left_to(target) && self.split.is_abortable {
+            reads::catch_up(self.node, METADATA_GROUP).await?;
+        }
+
+        Ok(self.verifier().committed_digest())
+    }
+
     /// Whether the split is committed, and the target still has the rows that were verified for that.
     ///
     /// Such a copy must not be compared again: this replica may be the one that was outvoted, and a voter of the majority may
     /// be gone. No abort could end a wait for that voter, or for a verdict.
-    async fn finds_committed_copy(&self) -> Result<bool, Error> {
+    async fn finds_committed_copy(&self, committed_digest: Option<u64>) -> Result<bool, Error> {
         let SplitRecord { source, target, .. } = *self.split;
+        let Some(committed_digest) = committed_digest else {
+            return Ok(false);
+        };
+
+        // The digest says nothing of rows that are not frozen.
         let serving = self.node.shard(source)?.serving().map_err(unreadable)?;
         if !serving.has_left_to(target) {
             return Ok(false);
         }
 
-        // This node may not have applied the commit of the last leader yet.
-        if self.split.is_abortable {
-            reads::catch_up(self.node, METADATA_GROUP).await?;
-        }
-        let verifier = self.verifier();
-        let Some(committed_digest) = verifier.committed_digest() else {
-            return Ok(false);
-        };
-
         self.begin().await?;
         let copy_digest = self
-            .while_leading(verifier.await_digest_here(target))
+            .while_leading(self.verifier().await_digest_here(target))
             .await?;
         Ok(copy_digest == committed_digest)
     }

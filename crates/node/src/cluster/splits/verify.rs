@@ -223,18 +223,16 @@ impl<R: Runtime> Verifier<'_, R> {
     /// Collects the voters' digests until they are enough, or all have answered.
     async fn await_votes(&self, stage: Stage) -> Votes {
         loop {
-            // A lost voter never answers, so the count begins again when it is replaced, or an earlier leader's commit arrives.
+            // A lost voter never answers, so the count begins again when it is replaced.
             let voters = self.voters();
-            let committed = self.committed_digest();
-            let rules_change = async {
-                while self.voters() == voters && self.committed_digest() == committed {
+            let voters_change = async {
+                while self.voters() == voters {
                     R::sleep(LOOK_EVERY.get()).await;
                 }
             };
 
-            if let Select2::First(votes) =
-                select2(self.collect(&voters, committed, stage), rules_change).await
-            {
+            let counting = self.collect(&voters, self.committed_digest(), stage);
+            if let Select2::First(votes) = select2(counting, voters_change).await {
                 return votes;
             }
         }
