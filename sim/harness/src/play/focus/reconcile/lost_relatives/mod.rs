@@ -77,6 +77,11 @@ pub(in crate::play::focus) async fn alone(shape: &Shape) -> Report {
     let (remains, reported) = recovered.expect("the survivor has all groups");
     sequel::play(shape, world, &remains, &reported).await;
 
+    // A child has been created, and its parent has not heard of that. It must go on waiting for its first workflow task.
+    for delivery in starts.unanswered.iter().filter_map(start_of) {
+        recover(shape, &past, &Loss::at(shape, &past, all_end_at(delivery)));
+    }
+
     Report::default()
 }
 
@@ -130,6 +135,14 @@ fn elders_end_at(time: Duration) -> Cut {
     Cut::Exactly {
         shard: JUNIORS,
         its_end: Duration::MAX,
+        other_ends: time,
+    }
+}
+
+fn all_end_at(time: Duration) -> Cut {
+    Cut::Exactly {
+        shard: JUNIORS,
+        its_end: time,
         other_ends: time,
     }
 }
