@@ -20,7 +20,7 @@ const SEEDS: u64 = 500;
 const MANY: usize = 20;
 
 /// Few runs of `swarm` have what these have, and much code depends on it.
-const SPECIAL_SCENARIOS: [&str; 19] = [
+const SPECIAL_SCENARIOS: [&str; 20] = [
     "archive",
     "engine-bug",
     "lost-majority",
