@@ -455,13 +455,17 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             };
         }
         // openraft remembers a commit also from an append that does not match, and would apply it to the log of the
-        // next leader if this one turns out to have diverged.
+        // next leader if this one turns out to have diverged. The same holds for the append of a deposed leader, which it rejects.
         let may_match = {
             let tail = self.log.tail();
-            prev <= tail.last()
+            let is_deposed = tail
+                .vote()
+                .is_some_and(|held| held.leader_id > vote.leader_id);
+            let fits = prev <= tail.last()
                 || tail
                     .committed()
-                    .is_none_or(|own| self.confirmed.has(vote.leader_id, own))
+                    .is_none_or(|own| self.confirmed.has(vote.leader_id, own));
+            !is_deposed && fits
         };
         let is_passed = may_match
             && self
