@@ -251,7 +251,13 @@ impl<'a, R: Runtime> Session<'a, R> {
 
     /// Lets the target serve the slots.
     async fn hand_over(&self) -> Result<(), Error> {
+        // Before the freeze the source still makes sequences, so its time and its index would be too low for the target.
         let source = self.node.shard(self.split.source)?;
+        let serving = source.serving().map_err(unreadable)?;
+        if !serving.has_left_to(self.split.target) {
+            return Err(Error::Moved);
+        }
+
         let end = EndArrival {
             session: self.id,
             now_ns: source.now().map_err(unreadable)?,
