@@ -8,6 +8,8 @@ mod forgotten_term;
 mod informants;
 pub(super) mod old_copy;
 mod quiet_returns;
+mod silent_node;
+mod slow_disks;
 mod sole_member;
 
 use std::time::Duration;
@@ -30,7 +32,16 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(12);
 pub(super) async fn alone(shape: &Shape) -> Report {
     let voters = shape.clocks.len() as u64;
 
-    if one_in(8) {
+    // Some stories have a fixed share of the seeds, so that any sixteen seeds in a row play each of them.
+    let turn = shape.seed % 16;
+
+    if turn == 10 {
+        slow_disks::play().await;
+    } else if turn == 12 {
+        silent_node::play().await;
+    } else if turn == 13 {
+        forgotten_term::play_race_with_skip().await;
+    } else if one_in(8) {
         sole_member::play().await;
     } else if one_in(10) {
         restart_without_minority(voters).await;
