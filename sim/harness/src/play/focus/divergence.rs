@@ -17,7 +17,10 @@ use crate::world::bare_group::one_in;
 pub(super) async fn alone(shape: &Shape) -> Report {
     let voters = shape.clocks.len() as u64;
 
-    if voters == 3 && one_in(6) {
+    // This story has a fixed share of the seeds, since the other draws hardly ever come to it.
+    if shape.seed.is_multiple_of(16) {
+        logs::play_restart_beside_later_leader().await;
+    } else if voters == 3 && one_in(6) {
         whole_nodes::play(shape).await;
     } else if one_in(3) {
         rows::play(voters).await;

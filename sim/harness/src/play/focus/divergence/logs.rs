@@ -27,6 +27,72 @@ pub async fn play(voters: u64) {
     cluster.judge(fork_and_meet(&cluster, &roles)).await;
 }
 
+/// The whole majority restarts while the witnesses have the later term, their leader runs, and the other witness is down.
+/// Each round of questions then tells the majority a floor that none of its logs reaches.
+pub async fn play_restart_beside_later_leader() {
+    let roles = &Roles::draw(5, CopyAge::BeforeCut);
+    let majority = roles.ignorant_majority();
+    let (leader, down) = (roles.witnesses[0], roles.witnesses[1]);
+    let cluster = &BareCluster::new(
+        5,
+        &roles.founders(),
+        &draw_config(),
+        Invariant::DivergenceIsFound,
+    );
+
+    let scenario = async {
+        let mut old_cut = old_copy::forget_commits(cluster, roles, leader, 8).await;
+        let acknowledged_before = cluster.record.acknowledged();
+
+        cluster.record.allow_fork();
+        let mut cut = cluster.isolate(&roles.witnesses);
+        old_cut.heal();
+
+        // The copy would skip terms, so a laggard must lead.
+        let mut muted = cluster.mute(&[roles.copy]);
+        cluster.start(&[roles.copy]).await;
+        let mut last = cluster.commit(&majority).await;
+
+        // If the majority has the longer log, it refuses the very first append of the other side.
+        let is_longer = one_in(2);
+        while is_longer && Some(last) <= stored_log(cluster.disk(leader)).last {
+            last = cluster.commit(&majority).await;
+        }
+
+        // A replica defends only the entries that it knows to be committed, and stores that with later ones.
+        let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
+        old_copy::commit_durably(cluster, &majority).await;
+        muted.heal();
+
+        // A leader would lead again after its restart, and ask no more. Without the copy its successor lacks a vote.
+        if !one_in(4) {
+            cluster.kill(&[roles.copy]);
+            begin_transfer(cluster, &roles.laggards).await;
+        }
+
+        cluster.kill(&majority);
+        cluster.kill(&[down]);
+        cut.heal();
+        cluster.start(&majority).await;
+        cluster.set_writing(one_in(2));
+
+        check_majority_goes_on(cluster, &majority, &[leader], &acknowledged_after).await;
+        check_lost_writes_are_kept(cluster, roles, &acknowledged_before).await;
+    };
+    cluster.judge(scenario).await;
+}
+
+/// The leader among these nodes, if there is one, asks another of them to stand.
+async fn begin_transfer(cluster: &BareCluster, nodes: &[u64]) {
+    let Some(leader) = cluster.leader_among(nodes) else {
+        return;
+    };
+
+    if let Some(successor) = nodes.iter().find(|node| **node != leader) {
+        cluster.try_transfer(leader, *successor).await;
+    }
+}
+
 async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     let majority = roles.ignorant_majority();
 
@@ -89,6 +155,19 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
     cluster.start(&restarted).await;
     cluster.set_writing(one_in(2));
 
+    check_majority_goes_on(cluster, &majority, &witnesses, &acknowledged_after).await;
+
+    distance.heal();
+    check_lost_writes_are_kept(cluster, roles, &acknowledged_before).await;
+}
+
+/// The sides have met. The witnesses that run must stop, and the majority must keep all that it has acknowledged.
+async fn check_majority_goes_on(
+    cluster: &BareCluster,
+    majority: &[u64],
+    witnesses: &[u64],
+    acknowledged: &BTreeSet<u64>,
+) {
     let witnesses_have_stopped = || witnesses.iter().all(|node| cluster.has_stopped(*node));
     cluster
         .until("the minority has stopped", witnesses_have_stopped)
@@ -96,17 +175,12 @@ async fn fork_and_meet(cluster: &BareCluster, roles: &Roles) {
 
     // Their supervisors start them again, which must not stop the majority either.
     sleep_millis(0..pick(&[1_000, 15_000])).await;
-    cluster
-        .check_nothing_is_lost(&majority, &acknowledged_after)
-        .await;
-    for node in &majority {
+    cluster.check_nothing_is_lost(majority, acknowledged).await;
+    for node in majority {
         cluster.ensure(!cluster.has_stopped(*node), || {
             format!("node {node} has stopped, though it is of the majority")
         });
     }
-
-    distance.heal();
-    check_lost_writes_are_kept(cluster, roles, &acknowledged_before).await;
 }
 
 /// The copy and the laggards commit. Either side may end up with the later term and the longer log.
