@@ -7,18 +7,20 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// What a leader is told.
+/// The reason with which a leader's entries or snapshot are refused.
 const FULL: &str = "this node's disk is full";
 
 /// Guards the reserve of a node's disk: counts the bytes that all its replicas may still fill.
 #[derive(Debug)]
 pub struct DiskReserve {
+    /// The bytes that may still be written before the next sample of the disk.
     left: AtomicI64,
+    /// The bytes of all [`StagedBytes`].
     staged: AtomicU64,
     has_garbage: AtomicBool,
 }
 
-/// The parts of one snapshot that are stored, until it is installed or discarded.
+/// Counts the stored parts of one snapshot that is arriving. Drop it when the snapshot is installed or discarded.
 pub(crate) struct StagedBytes {
     reserve: Arc<DiskReserve>,
     bytes: u64,
@@ -29,9 +31,10 @@ impl StagedBytes {
         Self { reserve, bytes: 0 }
     }
 
-    /// Counts a part, or refuses it.
+    /// Counts a part of the snapshot. It fails if the disk has no room for it.
     pub fn add(&mut self, bytes: usize) -> Result<(), String> {
         self.reserve.take(bytes)?;
+
         self.reserve
             .staged
             .fetch_add(bytes as u64, Ordering::Relaxed);
@@ -67,7 +70,7 @@ impl DiskReserve {
             .store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
-    /// What the snapshots that are arriving will write when they are installed. That must stay free.
+    /// The bytes that the arriving snapshots will write when they are installed. As much must stay free.
     pub fn staged_bytes(&self) -> u64 {
         self.staged.load(Ordering::Relaxed)
     }
@@ -81,13 +84,17 @@ impl DiskReserve {
         self.has_garbage.store(true, Ordering::Relaxed);
     }
 
-    /// Counts bytes that are about to be stored, or refuses them. Each is written twice: entries to the log and the
-    /// state, parts of a state where they are gathered and where they belong.
+    /// Takes bytes that are about to be stored from the budget. It fails if they do not fit.
     pub(crate) fn take(&self, bytes: usize) -> Result<(), String> {
-        let wanted = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
-        let less = |left: i64| (left > 0 && left >= wanted).then(|| left - wanted);
+        // Everything is written twice: an entry to the log and to the state, and a part of a snapshot where it is staged and where it belongs.
+        let needed = i64::try_from(bytes.saturating_mul(2)).unwrap_or(i64::MAX);
+        let subtract = |left: i64| {
+            let fits = left > 0 && left >= needed;
+            fits.then(|| left - needed)
+        };
+
         self.left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
             .map(drop)
             .map_err(|_| FULL.to_owned())
     }

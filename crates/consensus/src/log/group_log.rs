@@ -33,9 +33,9 @@ use crate::wire::types::{
     Address, LeaderId, LogEntry, LogId, Membership, Payload, Types, Vote, size,
 };
 
-/// Entries read at once.
+/// The most entries in one chunk. Apply and replication read the log in chunks.
 const CHUNK: Knob<u64> = Knob::new("log: entries read at once", 256, &[3, 16]);
-/// A read ends with the entry that reaches so many bytes.
+/// A chunk ends with the entry that reaches so many bytes.
 const CHUNK_BYTES: Knob<usize> =
     Knob::new("replication: bytes of an append", 1 << 20, &[1_024, 8_192]);
 
@@ -50,13 +50,14 @@ pub(crate) struct GroupLog {
     position: Mutex<AppliedPosition>,
     /// Notified whenever more of the log is durable.
     progress: Notify,
-    /// The last entry of an earlier process, and the node's permits for reading those.
+    /// The index of the last entry that an earlier process wrote. The sizes of the entries up to it are unknown.
     last_old: Option<u64>,
+    /// The node's permits for reading such entries.
     old_reads: Arc<Semaphore>,
 }
 
 impl GroupLog {
-    /// Reads where the log stands. Blocks. Earlier operations of the group must be in the store.
+    /// Reads the log's bounds, vote and commit index from the store. It blocks. All earlier operations of the group must have been written.
     pub fn open(
         id: u32,
         store: Arc<dyn LogStore>,
@@ -72,6 +73,7 @@ impl GroupLog {
                 bounds.purged
             )));
         }
+
         let last = match (bounds.first, bounds.last) {
             (Some(_), Some(last)) => read_stored(&*store, id, last..last + 1, 0)?
                 .pop()
@@ -80,18 +82,16 @@ impl GroupLog {
         };
         let vote = store.vote(id)?.map(codec::read_vote).transpose()?;
         let committed = store.committed(id)?.map(codec::read_log_id).transpose()?;
-        let tail = Mutex::new(Tail::new(purged, last, vote, committed));
-        let (position, progress, last_old) =
-            (Mutex::default(), Notify::new(), last.map(|last| last.index));
+
         Ok(Arc::new(Self {
             id,
             store,
             queue,
             health,
-            tail,
-            position,
-            progress,
-            last_old,
+            tail: Mutex::new(Tail::new(purged, last, vote, committed)),
+            position: Mutex::default(),
+            progress: Notify::new(),
+            last_old: last.map(|last| last.index),
             old_reads,
         }))
     }
@@ -108,15 +108,16 @@ impl GroupLog {
         lock(&self.tail)
     }
 
-    /// The writer made everything up to this number durable.
-    pub fn done(&self, number: u64) {
+    /// The writer calls this when all operations up to this sequence number are durable.
+    pub fn mark_durable(&self, number: u64) {
         self.tail().done(number);
         self.progress.notify_waiters();
     }
 
-    /// Returns when this node's own log has the entry at `index` durable.
+    /// Waits until the entry at `index` is durable in this node's own log.
     pub async fn durable(&self, index: u64) {
         loop {
+            // Registered before the check, so that no notification is missed.
             let progress = self.progress.notified();
             if self.tail().is_durable(index) {
                 return;
@@ -125,7 +126,7 @@ impl GroupLog {
         }
     }
 
-    /// The first entries of a range that the log has: few enough to hold in memory, and at least one. May block.
+    /// Reads a chunk: the first entries of a range, few enough to hold in memory, and at least one if the log has any. It may block.
     pub fn read_chunk(
         &self,
         range: Range<u64>,
@@ -134,7 +135,7 @@ impl GroupLog {
         self.read(first_chunk(range), CHUNK_BYTES.get().min(wanted_bytes))
     }
 
-    /// The same for a task: only what is in memory is read on its thread.
+    /// Reads a chunk without blocking: entries that are not in the tail are read on a disk thread.
     pub async fn load_chunk<R: Runtime>(
         self: Arc<Self>,
         range: Range<u64>,
@@ -144,6 +145,8 @@ impl GroupLog {
             return Ok(within(parts.held, CHUNK_BYTES.get()));
         }
         drop(parts);
+
+        // The sizes of old entries are unknown, so only the number of such reads can be bounded.
         let _permit = if Some(range.start) <= self.last_old {
             self.old_reads.clone().acquire_owned().await.ok()
         } else {
@@ -152,29 +155,35 @@ impl GroupLog {
         R::disk(move || self.read_chunk(range, usize::MAX)).await
     }
 
-    /// The same for a follower. A large entry comes alone, as a [placeholder](super::large_entries).
+    /// Reads a chunk for a follower. A large entry comes alone, and as a [placeholder](super::large_entries).
     async fn load_for_follower<R: Runtime>(
         self: Arc<Self>,
         range: Range<u64>,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        let (large, removals) = {
+        let (next_large, removals) = {
             let tail = self.tail();
             (tail.large.next(range.start), tail.removals())
         };
-        let end = match large {
+        let end = match next_large {
             Some((id, _)) if id.index == range.start => return Ok(vec![placeholder(id)]),
             Some((id, _)) => id.index.min(range.end),
             None => range.end,
         };
         let mut entries = self.clone().load_chunk::<R>(range.start..end).await?;
-        if Some(range.start) <= self.last_old {
+
+        // An entry of an earlier process turns out to be large only now. If entries were removed during the read, it may
+        // no longer be in the log, and must not be recorded.
+        let has_old_entries = Some(range.start) <= self.last_old;
+        if has_old_entries {
             let mut tail = self.tail();
-            match entries
+            let is_current = tail.removals() == removals;
+            let first_large = entries
                 .iter()
-                .position(|entry| tail.removals() == removals && tail.large.note(entry))
-            {
+                .position(|entry| is_current && tail.large.note(entry));
+
+            match first_large {
                 Some(0) => return Ok(vec![placeholder(entries[0].log_id)]),
-                Some(large) => entries.truncate(large),
+                Some(offset) => entries.truncate(offset),
                 None => {}
             }
         }
@@ -187,6 +196,7 @@ impl GroupLog {
         if range.is_empty() {
             return;
         }
+
         R::disk(move || {
             let mut sizes = EntrySizes::default();
             // Entries that cannot be read count as empty, and are purged by their number.
@@ -199,13 +209,15 @@ impl GroupLog {
         .await;
     }
 
-    /// The entries of a range that the log has, up to the one that reaches `bytes_max`.
+    /// Reads the entries of a range that the log has, up to the one that reaches `bytes_max`. It may block.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, StorageError> {
         loop {
             let parts = self.tail().read(range.clone());
             if parts.stored.is_empty() {
                 return Ok(within(parts.held, bytes_max));
             }
+
+            // The store is read without the tail's lock, so a purge or a truncation can get in between.
             sometimes!("log: entries read from the store behind the tail cache");
             let wanted = parts.stored.end - parts.stored.start;
             match read_stored(&*self.store, self.id, parts.stored, bytes_max) {
@@ -220,7 +232,7 @@ impl GroupLog {
                     );
                     return Ok(within(entries, bytes_max));
                 }
-                // Removed meanwhile, so look again.
+                // Entries are missing or wrong because they were removed meanwhile, so look again.
                 _ if self.tail().removals() != parts.removals => {}
                 Ok(entries) => {
                     let reason = format!(
@@ -235,7 +247,7 @@ impl GroupLog {
         }
     }
 
-    /// Changes the tail and queues the operation that does the same to the store.
+    /// Changes the tail, and queues the operation that does the same to the store. `change` returns the operation and its sequence number.
     async fn submit(
         self: Arc<Self>,
         bytes: usize,
@@ -243,6 +255,8 @@ impl GroupLog {
         change: impl FnOnce(&mut Tail) -> (u64, LogOp) + Send,
     ) -> Result<(), StorageError> {
         let slot = self.queue.slot(bytes).await?;
+
+        // The tail stays locked until the operation is queued, so that both have the same order.
         let mut tail = self.tail();
         let (number, op) = change(&mut tail);
         slot.send(Item {
@@ -253,6 +267,7 @@ impl GroupLog {
         Ok(())
     }
 
+    /// Appends entries. They can be read at once, and `done` is notified when they are durable.
     async fn append(
         self: Arc<Self>,
         mut entries: Vec<LogEntry>,
@@ -265,9 +280,10 @@ impl GroupLog {
             "membership: joint configuration entered"
         );
         let Some(first) = entries.first().map(|entry| entry.log_id.index) else {
-            done.tell();
+            done.notify();
             return Ok(());
         };
+
         let bytes = entries.iter().map(size).sum();
         let encoded = entries.iter_mut().map(encode_and_share).collect();
         let op = LogOp::Append {
@@ -279,7 +295,7 @@ impl GroupLog {
             .await
     }
 
-    /// Whether nothing was ever written here but perhaps a vote.
+    /// Whether the log has never had an entry. It may have a vote.
     pub fn is_new(&self) -> bool {
         let tail = self.tail();
         tail.last().is_none() && tail.purged().is_none()
@@ -299,6 +315,7 @@ impl GroupLog {
             "group {} has a log and was to be founded",
             self.id
         );
+
         let addresses: BTreeMap<_, _> = founders
             .iter()
             .map(|(id, at)| (*id, Address(at.clone())))
@@ -307,41 +324,44 @@ impl GroupLog {
             .map_err(|error| {
                 StorageError::Corrupt(format!("founders of group {}: {error}", self.id))
             })?;
-        let log_id = LogId::new(LeaderId::new(0, *first).to_committed(), 0);
-        let (tell, told) = oneshot::channel();
-        self.append(
-            vec![LogEntry {
-                log_id,
-                payload: Payload::Membership(members),
-            }],
-            SyncWaiter::Signal(tell),
-        )
-        .await?;
-        told.await.map_err(|_| Queue::closed())
+
+        // Term 0 has no election, and each founder must make the very same id.
+        let entry = LogEntry {
+            log_id: LogId::new(LeaderId::new(0, *first).to_committed(), 0),
+            payload: Payload::Membership(members),
+        };
+        let (sender, synced) = oneshot::channel();
+        self.append(vec![entry], SyncWaiter::Signal(sender)).await?;
+        synced.await.map_err(|_| Queue::closed())
     }
 
+    /// Persists a vote, and returns when it is durable.
     async fn save_vote(self: Arc<Self>, vote: Vote) -> Result<(), StorageError> {
         let op = LogOp::Vote {
             group: self.id,
             value: codec::vote(&vote),
         };
-        let (tell, told) = oneshot::channel();
-        self.submit(0, SyncWaiter::Signal(tell), |tail| {
+
+        let (sender, synced) = oneshot::channel();
+        self.submit(0, SyncWaiter::Signal(sender), |tail| {
             (tail.set_vote(vote), op)
         })
         .await?;
-        told.await.map_err(|_| Queue::closed())
+        synced.await.map_err(|_| Queue::closed())
     }
 
+    /// Records the commit index. It is written with the next sync, and a crash may lose it.
     async fn save_committed(self: Arc<Self>, committed: LogId) -> Result<(), StorageError> {
         let op = LogOp::Committed {
             group: self.id,
             value: codec::log_id(&committed),
         };
+
         let slot = self.queue.slot(0).await?;
         let mut tail = self.tail();
         tail.set_committed(committed);
-        // Nobody asks whether it is durable; and the writer may hold it for long, which must not keep the queue open.
+
+        // The item does not name this log: the writer may hold it for long, and a reference would keep the queue open.
         slot.send(Item {
             op: Some(op),
             group: None,
@@ -350,11 +370,13 @@ impl GroupLog {
         Ok(())
     }
 
+    /// Removes the entries after `last`, which conflict with the leader's.
     async fn truncate_after(self: Arc<Self>, last: Option<LogId>) -> Result<(), StorageError> {
         sometimes!(
             last < self.tail().last(),
             "log: conflicting entries truncated"
         );
+
         let op = LogOp::Truncate {
             group: self.id,
             from: last.map_or(0, |last| last.index + 1),
@@ -365,7 +387,7 @@ impl GroupLog {
         .await
     }
 
-    /// The log may be purged up to this position from now on.
+    /// Records how far the state has applied the log. The next purge stores this position.
     pub fn note_position(&self, position: &AppliedPosition) {
         let mut known = lock(&self.position);
         // A rebuilt state may be behind the one that it replaced.
@@ -374,6 +396,7 @@ impl GroupLog {
         }
     }
 
+    /// Removes the entries up to and including `upto`.
     pub async fn purge(self: Arc<Self>, upto: LogId) -> Result<(), StorageError> {
         let position = codec::position(&lock(&self.position));
         let op = LogOp::Purge {
@@ -401,12 +424,15 @@ fn encode_and_share(entry: &mut LogEntry) -> Bytes {
     stored
 }
 
+/// Cuts the entries after the one that reaches `bytes_max`.
 fn within(mut entries: Vec<LogEntry>, bytes_max: usize) -> Vec<LogEntry> {
     let mut bytes = 0;
-    if let Some(last) = entries.iter().position(|entry| {
+    let reaching_limit = entries.iter().position(|entry| {
         bytes += size(entry);
         bytes >= bytes_max
-    }) {
+    });
+
+    if let Some(last) = reaching_limit {
         sometimes!(
             last + 1 < entries.len(),
             "replication: append cut at its byte limit"
@@ -416,16 +442,18 @@ fn within(mut entries: Vec<LogEntry>, bytes_max: usize) -> Vec<LogEntry> {
     entries
 }
 
-/// Entries of the store up to the one that reaches `bytes_max`, checked to be where they say they are.
+/// Reads entries from the store, up to the one that reaches `bytes_max`. It fails on a gap, or an entry under another's index.
 fn read_stored(
     store: &dyn LogStore,
     group: u32,
     range: Range<u64>,
     bytes_max: usize,
 ) -> Result<Vec<LogEntry>, StorageError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     let mut first_error = None;
     let mut expected = range.start;
+
     store.scan(group, range, &mut |index, stored: Bytes| {
         let entry = codec::read_entry(stored).and_then(|entry| match entry.log_id.index {
             found if found == index && index == expected => Ok(entry),
@@ -434,6 +462,7 @@ fn read_stored(
             ))),
         });
         expected += 1;
+
         bytes += entry.as_ref().map_or(0, size);
         match entry {
             Ok(entry) => entries.push(entry),
@@ -441,11 +470,12 @@ fn read_stored(
         }
         first_error.is_none() && bytes < bytes_max
     })?;
+
     measure!("log read", bytes);
     first_error.map_or(Ok(entries), Err)
 }
 
-/// A group's log as openraft wants it.
+/// Implements openraft's storage traits for a [`GroupLog`].
 pub(crate) struct Adapter<R, P> {
     log: Arc<GroupLog>,
     has_replayed: bool,
@@ -470,11 +500,13 @@ impl<R, P> Adapter<R, P> {
         }
     }
 
+    /// Hands an error to the group's [`Health`], which stops the node unless the group is still starting.
     fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, io::Error> {
         result.map_err(|error| self.log.health().failed(error))
     }
 }
 
+/// Turns any kind of range into a half-open one.
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -494,13 +526,17 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         &mut self,
         range: B,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        let (mut range, mut entries) = (bounds(&range), Vec::new());
+        let mut range = bounds(&range);
+        let mut entries = Vec::new();
+
         loop {
             let chunk = self.checked(self.log.read(range.clone(), CHUNK_BYTES.get()))?;
             let Some(last) = chunk.last() else {
                 return Ok(entries);
             };
             range.start = last.log_id.index + 1;
+
+            // After the replay openraft needs only ids and members, and all commands together might not fit into memory.
             entries.extend(chunk.into_iter().map(|entry| match entry.payload {
                 Payload::Normal(_) if self.has_replayed => LogEntry {
                     payload: Payload::Blank,
@@ -524,6 +560,8 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
     {
         let log = self.log.clone();
         let start = (bounds(&range), VecDeque::new());
+
+        // The stream's state is the range that is still to be read, and the rest of the current chunk.
         stream::try_unfold(
             start,
             move |(mut range, mut ready): (Range<u64>, VecDeque<LogEntry>)| {
@@ -546,12 +584,13 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogReader<Types<R, P>> for Adapte
         end: u64,
     ) -> Result<Vec<LogEntry>, io::Error> {
         let entries = self.checked(self.log.clone().load_for_follower::<R>(start..end).await)?;
+
         // When a follower turns out to lack entries, openraft may purge what its old stream is still about to send. It
         // takes an empty result for a heartbeat, and `group::network` ends the stream.
-        if entries
+        let is_start_purged = entries
             .first()
-            .is_some_and(|first| first.log_id.index != start)
-        {
+            .is_some_and(|first| first.log_id.index != start);
+        if is_start_purged {
             return Ok(Vec::new());
         }
         Ok(entries)
@@ -601,11 +640,14 @@ impl<R: Runtime, P: Send + Sync + 'static> RaftLogStorage<Types<R, P>> for Adapt
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
+
+        // The tracing spans end when the entries are durable.
         let spans = spans::syncs(&entries);
         let synced = move || {
             drop(spans);
             callback.io_completed(Ok(()));
         };
+
         self.checked(
             self.log
                 .clone()

@@ -9,11 +9,12 @@ use mainstay_base::sync::lock;
 use mainstay_runtime::Runtime;
 use mainstay_storage::StorageError;
 
-/// Of one group: whether it serves, and what failed.
+/// Handles the storage errors of one group.
 pub(crate) struct Health {
     group: u32,
     serving: AtomicBool,
-    first: Mutex<Option<StorageError>>,
+    /// The first error during the start. openraft passes on only its text.
+    first_error: Mutex<Option<StorageError>>,
     fatal: fn(&str) -> !,
 }
 
@@ -22,24 +23,25 @@ impl Health {
         Self {
             group,
             serving: AtomicBool::new(false),
-            first: Mutex::new(None),
+            first_error: Mutex::new(None),
             fatal: R::fatal,
         }
     }
 
-    /// From now on a failure stops the node.
+    /// Marks the group as started. From now on a storage error stops the node.
     pub fn serves(&self) {
         self.serving.store(true, Ordering::Release);
     }
 
-    /// Something failed. Returns only if the group does not serve yet.
+    /// Reports a storage error. It stops the node if the group serves, and otherwise returns the error as openraft takes it.
     pub fn failed(&self, error: StorageError) -> io::Error {
         if self.serving.load(Ordering::Acquire) {
             self.fatal(&error.to_string());
         }
-        let told = io::Error::other(error.to_string());
-        lock(&self.first).get_or_insert(error);
-        told
+
+        let io_error = io::Error::other(error.to_string());
+        lock(&self.first_error).get_or_insert(error);
+        io_error
     }
 
     /// Stops the node.
@@ -47,8 +49,8 @@ impl Health {
         (self.fatal)(&format!("group {}: {reason}", self.group))
     }
 
-    /// What failed first, if anything did.
+    /// The first storage error during the start, if there was one.
     pub fn first(&self) -> Option<StorageError> {
-        lock(&self.first).clone()
+        lock(&self.first_error).clone()
     }
 }

@@ -10,21 +10,22 @@ use mainstay_base::Knob;
 
 use crate::wire::types::{Command, LogEntry, LogId, Payload, size};
 
+/// An entry above this size gets a placeholder.
 const LARGE_BYTES: Knob<usize> = Knob::new(
     "replication: bytes of an entry that is read late",
     1 << 20,
     &[1_024, 8_192],
 );
 
-/// Known by its address, so that no command is taken for it.
+/// The command of a placeholder. It is recognised by its address, so that no real command is taken for it.
 static PLACEHOLDER: [u8; 1] = [0xff];
 
-/// Their ids and sizes by index. Those of an earlier process are known once they were read.
+/// The ids and sizes of a log's large entries, by index. Those that an earlier process wrote are known only once they were read.
 #[derive(Default)]
 pub(crate) struct LargeEntries(BTreeMap<u64, (LogId, usize)>);
 
 impl LargeEntries {
-    /// Returns whether the entry is large.
+    /// Records the entry if it is large, and returns whether it is.
     pub fn note(&mut self, entry: &LogEntry) -> bool {
         let is_large =
             matches!(entry.payload, Payload::Normal(_)) && size(entry) > LARGE_BYTES.get();
@@ -35,16 +36,18 @@ impl LargeEntries {
         is_large
     }
 
+    /// Forgets the entries outside of this range, after a purge or a truncation.
     pub fn retain(&mut self, range: Range<u64>) {
         self.0.retain(|index, _| range.contains(index));
     }
 
-    /// The first at or after an index.
+    /// The id and size of the first large entry at or after an index.
     pub fn next(&self, from: u64) -> Option<(LogId, usize)> {
         self.0.range(from..).next().map(|(_, entry)| *entry)
     }
 }
 
+/// Stands in for the entry with this id. It must be replaced before it is sent.
 pub(crate) fn placeholder(log_id: LogId) -> LogEntry {
     LogEntry {
         log_id,
@@ -56,5 +59,8 @@ pub(crate) fn placeholder(log_id: LogId) -> LogEntry {
 }
 
 pub(crate) fn is_placeholder(entry: &LogEntry) -> bool {
-    matches!(&entry.payload, Payload::Normal(command) if command.0.len() == 1 && command.0.as_ptr() == PLACEHOLDER.as_ptr())
+    let Payload::Normal(command) = &entry.payload else {
+        return false;
+    };
+    command.0.len() == 1 && command.0.as_ptr() == PLACEHOLDER.as_ptr()
 }

@@ -1,8 +1,8 @@
-//! The log of a node, which all its groups share: one writer takes what is queued, writes it as one batch, syncs once,
-//! and tells everyone who waited, in order.
+//! The write-ahead log of a node, which all its groups share. One writer does group commit: it takes the queued
+//! operations, writes them as one batch, syncs once, and notifies their waiters in order.
 //!
 //! While a batch is on its way to the disk, the next one gathers. Operations are written in the order in which they
-//! were queued, so none is ever durable before an earlier one. How far a group's log is committed is only a hint: of
+//! were queued, so none is ever durable before an earlier one. A group's commit index is only a hint: of
 //! several such hints in a batch the last one is written, and a hint alone causes no sync.
 //!
 //! While the CPUs are saturated, a commit delay makes the batches larger. Commands wait for a CPU far longer then.
@@ -38,20 +38,22 @@ use group_log::GroupLog;
 use health::Health;
 use queue::{Item, Queue, QueuedItem};
 
-/// Operations, and bytes of them, in one batch.
+/// A batch ends when it reaches this many operations, or this many bytes.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);
 const BATCH_BYTES: Knob<u64> = Knob::new("log: bytes of a batch", 16 << 20, &[8 << 10]);
-/// Concurrent reads of entries that an earlier process has left. Their sizes are not known before.
+/// How many reads of entries that an earlier process wrote may run at once. Their sizes are unknown, so they cannot be bounded in bytes.
 const OLD_READS_MAX: usize = 4;
-/// The least time from one sync to the next while the CPUs are contended, and otherwise.
+/// The least time from one sync to the next while the CPUs are contended.
 const COMMIT_DELAY: Knob<Duration> =
     Knob::near("consensus log: commit delay", Duration::from_millis(4));
+/// The same while they are not. It is zero except in the simulator.
 const USUAL_COMMIT_DELAY: Knob<Duration> = Knob::new(
     "log: commit delay",
     Duration::ZERO,
     &[COMMIT_DELAY.production()],
 );
-/// A lone client's write is brief if it is so small, and the last syncs took no longer.
+/// A lone client's write is brief if it has at most these bytes, and the last syncs took at most that time. A brief write
+/// saves the hand-over to a disk thread (`Runtime::brief_disk`).
 const BRIEF_BYTES: Knob<u64> = Knob::new("log: bytes of a brief write", 64 << 10, &[256]);
 const BRIEF_SYNC: Knob<Duration> =
     Knob::near("consensus log: brief sync", Duration::from_millis(1));
@@ -69,7 +71,7 @@ const _: () = assert!(
 pub struct Log<R: Runtime> {
     store: Arc<dyn LogStore>,
     queue: Queue,
-    shared: Arc<WriterStats>,
+    shared: Arc<WriterShared>,
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
     old_reads: Arc<Semaphore>,
@@ -90,9 +92,9 @@ impl<R: Runtime> Clone for Log<R> {
     }
 }
 
-/// What the writer and the handles tell each other.
+/// The state that the writer shares with the handles: its counters, and the hints that tune its batching.
 #[derive(Default)]
-struct WriterStats {
+struct WriterShared {
     syncs: AtomicU64,
     operations: AtomicU64,
     bytes: AtomicU64,
@@ -112,7 +114,7 @@ pub enum CpuLoad {
     Contended,
 }
 
-/// What the writer did so far.
+/// The writer's counters since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogFigures {
     /// Batches written, each with one sync.
@@ -127,19 +129,19 @@ impl<R: Runtime> Log<R> {
     /// Starts the writer. Nothing else may write to this store.
     pub fn start(store: Arc<dyn LogStore>) -> Self {
         let (queue, receiver) = Queue::new();
-        let (shared, syncs) = (Arc::<WriterStats>::default(), Arc::new(Syncs::new()));
+        let (shared, syncs) = (Arc::<WriterShared>::default(), Arc::new(Syncs::new()));
+
         R::spawn_supervised(
             "log writer",
             Writer::new(store.clone(), receiver, shared.clone(), syncs.clone()).run(),
         );
-        let old_reads = Arc::new(Semaphore::new(OLD_READS_MAX));
         Self {
             store,
             queue,
             shared,
             syncs,
             disk_reserve: Arc::default(),
-            old_reads,
+            old_reads: Arc::new(Semaphore::new(OLD_READS_MAX)),
             runtime: PhantomData,
         }
     }
@@ -154,7 +156,7 @@ impl<R: Runtime> Log<R> {
         async move { queue.barrier().await }
     }
 
-    /// What the writer did so far.
+    /// Returns the writer's counters.
     #[must_use]
     pub fn figures(&self) -> LogFigures {
         LogFigures {
@@ -173,24 +175,25 @@ impl<R: Runtime> Log<R> {
         *lock(&self.shared.cpu_load) = load;
     }
 
+    /// Records that this node is part of a cluster, where no write counts as brief.
     pub(crate) fn note_peers(&self) {
         self.shared.has_peers.store(true, Ordering::Relaxed);
     }
 
-    /// How much the node may still store of what its leaders send.
+    /// The budget of disk space for entries and snapshots that leaders on other nodes send.
     #[must_use]
     pub fn disk_reserve(&self) -> &Arc<DiskReserve> {
         &self.disk_reserve
     }
 
-    /// How long the sync that is under way has taken, if one is.
+    /// How long the current sync has taken so far. None if no sync is under way.
     #[must_use]
     pub fn sync_under_way(&self) -> Option<Duration> {
         self.syncs
             .with(|recent| recent.begun.map(|begun| begun.elapsed()))
     }
 
-    /// How long syncs take at present.
+    /// The estimate of the disk's sync latency.
     pub(crate) fn syncs(&self) -> &Arc<Syncs<R>> {
         &self.syncs
     }
@@ -204,20 +207,19 @@ impl<R: Runtime> Log<R> {
         // After a kill the store may hold what was never synced. It is synced before anything is applied from it; and
         // what an earlier run of the group in this process queued is written.
         self.barrier().await?;
-        let (store, queue, old_reads) = (
-            self.store.clone(),
-            self.queue.clone(),
-            self.old_reads.clone(),
-        );
+
+        let store = self.store.clone();
+        let queue = self.queue.clone();
+        let old_reads = self.old_reads.clone();
         R::disk(move || GroupLog::open(group, store, queue, health, old_reads)).await
     }
 }
 
-/// How long syncs take at present. Elections get more time on slow disks.
+/// Estimates the disk's sync latency, so that elections get more time on slow disks.
 pub(crate) struct Syncs<R: Runtime>(Mutex<Recent<R>>);
 
 struct Recent<R: Runtime> {
-    /// The longest of the last syncs. Each shorter one takes an eighth off.
+    /// A decaying maximum of the sync times: each shorter sync takes an eighth off.
     longest: Duration,
     /// When the sync that is under way began.
     begun: Option<R::Instant>,
@@ -246,6 +248,7 @@ impl<R: Runtime> Syncs<R> {
         self.with(|recent| {
             assert!(recent.begun.is_some(), "a sync ended that never began");
             recent.begun = None;
+
             // A disk that has hung and recovered is not slow. Without a leader no syncs follow that would show it.
             let has_hung = recent.longest > 2 * SYNC_MAX.get();
             recent.longest = if has_hung {
@@ -256,7 +259,7 @@ impl<R: Runtime> Syncs<R> {
         });
     }
 
-    /// What a sync takes now: as long as the last ones, or as the one that is under way has taken already.
+    /// How long a sync is expected to take: as long as the last ones, or as the current one has taken already, up to [`SYNC_MAX`].
     pub fn take(&self) -> Duration {
         self.with(|recent| {
             let under_way = recent.begun.map(|begun| R::Instant::now() - begun);
@@ -268,10 +271,11 @@ impl<R: Runtime> Syncs<R> {
     }
 }
 
+/// The task that writes the queue's operations to the store.
 struct Writer<R: Runtime> {
     store: Arc<dyn LogStore>,
     receiver: mpsc::Receiver<QueuedItem>,
-    shared: Arc<WriterStats>,
+    shared: Arc<WriterShared>,
     syncs: Arc<Syncs<R>>,
     meter: LogMeter,
 }
@@ -280,7 +284,7 @@ impl<R: Runtime> Writer<R> {
     fn new(
         store: Arc<dyn LogStore>,
         receiver: mpsc::Receiver<QueuedItem>,
-        shared: Arc<WriterStats>,
+        shared: Arc<WriterShared>,
         syncs: Arc<Syncs<R>>,
     ) -> Self {
         Self {
@@ -292,31 +296,42 @@ impl<R: Runtime> Writer<R> {
         }
     }
 
+    /// Writes batches until all senders of the queue are gone.
     async fn run(mut self) {
-        let (mut batch, mut policy) = (Vec::new(), YieldPolicy::default());
+        let mut batch = Vec::new();
+        let mut policy = YieldPolicy::default();
+
         while let Some(first) = self.receiver.recv().await {
+            // Other tasks that are ready to run may be about to queue operations, which can share this sync.
             if !first.item.is_lazy() && policy.should_yield() {
                 let_others_run().await;
             }
             batch.push(first);
             self.gather(&mut batch);
             keep_last_commits(&mut batch);
-            let awaited = batch.iter().filter(|queued| !queued.item.is_lazy()).count();
-            if awaited > 0 {
-                policy.record(awaited > 1);
-                let begun = R::Instant::now();
-                // In a cluster the appends to followers must leave during the sync.
-                let is_alone =
-                    !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
-                self.write(std::mem::take(&mut batch), is_alone).await;
-                // A lone client would wait for nobody, and a full batch cannot grow.
-                if (2..BATCH_OPERATIONS.get()).contains(&awaited) {
-                    self.delay_next_commit(begun).await;
-                }
+
+            // Lazy operations stay in the batch until another one needs a sync.
+            let urgent_count = batch.iter().filter(|queued| !queued.item.is_lazy()).count();
+            if urgent_count == 0 {
+                continue;
+            }
+            policy.record(urgent_count > 1);
+
+            // In a cluster the appends to followers must leave during the sync, so the write must not block this thread.
+            let begun = R::Instant::now();
+            let is_lone_client =
+                !policy.should_yield() && !self.shared.has_peers.load(Ordering::Relaxed);
+            self.write(std::mem::take(&mut batch), is_lone_client).await;
+
+            // A delay helps only if the next batch can grow by it: not for a lone client, and not after a full batch.
+            let could_grow = (2..BATCH_OPERATIONS.get()).contains(&urgent_count);
+            if could_grow {
+                self.delay_next_commit(begun).await;
             }
         }
     }
 
+    /// Waits until the commit delay has passed since the last write began.
     async fn delay_next_commit(&self, last: R::Instant) {
         let is_contended = *lock(&self.shared.cpu_load) == CpuLoad::Contended;
         let delay = if is_contended {
@@ -324,16 +339,18 @@ impl<R: Runtime> Writer<R> {
         } else {
             USUAL_COMMIT_DELAY.get()
         };
+
         if last.elapsed() < delay {
             sometimes!("log: commit delayed");
             R::sleep_until(last + delay).await;
         }
     }
 
-    /// Adds what is queued already, up to a bound.
+    /// Moves the operations that are already queued into the batch, until it is full.
     fn gather(&mut self, batch: &mut Vec<QueuedItem>) {
         let bytes = |queued: &QueuedItem| queued.item.op.as_ref().map_or(0, LogOp::size);
         let mut size: u64 = batch.iter().map(bytes).sum();
+
         while batch.len() < BATCH_OPERATIONS.get() && size < BATCH_BYTES.get() {
             let Ok(queued) = self.receiver.try_recv() else {
                 return;
@@ -343,22 +360,27 @@ impl<R: Runtime> Writer<R> {
         }
     }
 
-    async fn write(&self, mut batch: Vec<QueuedItem>, is_alone: bool) {
+    /// Writes and syncs a batch, and then notifies its waiters. If the disk fails, the node stops.
+    async fn write(&self, mut batch: Vec<QueuedItem>, is_lone_client: bool) {
         sometimes!(
             batch.len() >= BATCH_OPERATIONS.get(),
             "log: batch of writes is full"
         );
         assert!(!batch.is_empty(), "an empty batch was to be written");
+
         let ops: Vec<LogOp> = batch
             .iter_mut()
             .filter_map(|queued| queued.item.op.take())
             .collect();
-        let (count, bytes) = (ops.len() as u64, ops.iter().map(LogOp::size).sum());
+        let count = ops.len() as u64;
+        let bytes = ops.iter().map(LogOp::size).sum();
         self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         self.shared.operations.fetch_add(count, Ordering::Relaxed);
         self.shared.bytes.fetch_add(bytes, Ordering::Relaxed);
+
         let begun = R::Instant::now();
         self.syncs.begin(begun);
+
         let store = self.store.clone();
         let write = move || {
             if !ops.is_empty() {
@@ -368,7 +390,7 @@ impl<R: Runtime> Writer<R> {
             store.sync()
         };
         let is_brief =
-            is_alone && bytes <= BRIEF_BYTES.get() && self.syncs.take() <= BRIEF_SYNC.get();
+            is_lone_client && bytes <= BRIEF_BYTES.get() && self.syncs.take() <= BRIEF_SYNC.get();
         let written = if is_brief {
             R::brief_disk(write).await
         } else {
@@ -378,36 +400,34 @@ impl<R: Runtime> Writer<R> {
             R::fatal(&format!("the log cannot be written: {error}"));
         }
         sometimes!("log: synced");
+
         let took = R::Instant::now() - begun;
         self.syncs.end(took);
         self.meter.synced(count, bytes, took);
-        for QueuedItem {
-            item: Item { group, done, .. },
-            room,
-        } in batch
-        {
-            if let Some((group, number)) = group {
-                group.done(number);
-            }
-            done.tell();
-            drop(room);
+
+        for queued in batch {
+            queued.finish();
         }
     }
 }
 
-/// Drops all hints of how far a group is committed but its last one.
+/// Drops each group's hints of its commit index from the batch, except for the last one.
 fn keep_last_commits(batch: &mut Vec<QueuedItem>) {
-    let mut seen = BTreeSet::new();
+    // The batch is read backwards, so the first hint of a group that is met is its last.
+    let mut groups_with_hint = BTreeSet::new();
     let mut keep: Vec<bool> = Vec::with_capacity(batch.len());
     for queued in batch.iter().rev() {
-        let is_old =
-            matches!(&queued.item.op, Some(LogOp::Committed { group, .. }) if !seen.insert(*group));
+        let is_superseded = match &queued.item.op {
+            Some(LogOp::Committed { group, .. }) => !groups_with_hint.insert(*group),
+            _ => false,
+        };
         debug_assert!(
-            !is_old || queued.item.is_lazy(),
+            !is_superseded || queued.item.is_lazy(),
             "somebody waits for it to be durable"
         );
-        keep.push(!is_old);
+        keep.push(!is_superseded);
     }
+
     let mut keep = keep.into_iter().rev();
     batch.retain(|_| keep.next().unwrap_or(true));
     debug_assert!(keep.next().is_none(), "each operation was looked at once");

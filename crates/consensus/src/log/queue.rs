@@ -9,39 +9,40 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::log::group_log::GroupLog;
 
-/// Operations that may wait.
+/// How many operations the queue holds.
 const OPERATIONS: usize = 1024;
-/// Bytes of entries that may wait, in units of [`UNIT`].
+/// How many bytes of entries the queue holds, in units of [`UNIT`].
 const UNITS: Knob<u32> = Knob::new("log: KiB in the queue of the writer", 64 << 10, &[4, 64]);
 const UNIT: usize = 1 << 10;
 
-/// Who waits for an operation to be durable.
+/// What the writer does once an operation is durable.
 pub(crate) enum SyncWaiter {
-    /// Whoever gave this function, which is then called.
+    /// It calls this function.
     Call(Box<dyn FnOnce() + Send>),
-    /// A task.
+    /// It wakes a task.
     Signal(oneshot::Sender<()>),
-    /// Nobody, but the operation is written at once.
+    /// Nothing. The operation is written and synced at once all the same.
     Nobody,
-    /// Nobody, and the operation may wait until another one is written.
+    /// Nothing, and the operation is held back until another one needs a sync.
     Lazy,
 }
 
 impl SyncWaiter {
-    pub fn tell(self) {
+    /// Reports that the operation is durable.
+    pub fn notify(self) {
         match self {
             Self::Call(call) => call(),
-            // Whoever waited may be gone.
-            Self::Signal(tell) => drop(tell.send(())),
+            // The task may have been cancelled.
+            Self::Signal(sender) => drop(sender.send(())),
             Self::Nobody | Self::Lazy => {}
         }
     }
 }
 
-/// What waits in the queue: an operation, or a request to be told when all before it is durable.
+/// An item of the queue: an operation, or without one a barrier, which only waits until all earlier items are durable.
 pub(crate) struct Item {
     pub op: Option<LogOp>,
-    /// The log that it changes, and its number there.
+    /// The group's log that the operation changes, and its sequence number there.
     pub group: Option<(Arc<GroupLog>, u64)>,
     pub done: SyncWaiter,
 }
@@ -58,14 +59,26 @@ pub(crate) struct QueuedItem {
     pub room: OwnedSemaphorePermit,
 }
 
-/// The sending end.
+impl QueuedItem {
+    /// Reports that the item is durable, and frees its bytes in the queue.
+    pub fn finish(self) {
+        // The tail must know before the waiter, which may ask it at once.
+        if let Some((log, number)) = self.item.group {
+            log.mark_durable(number);
+        }
+        self.item.done.notify();
+        drop(self.room);
+    }
+}
+
+/// The sending end of the queue.
 #[derive(Clone)]
 pub(crate) struct Queue {
     sender: mpsc::Sender<QueuedItem>,
     room: Arc<Semaphore>,
 }
 
-/// A place in the queue.
+/// A reserved place in the queue. Sending into it does not wait, so it can be done under a lock.
 pub(crate) struct Slot<'a> {
     permit: mpsc::Permit<'a, QueuedItem>,
     room: OwnedSemaphorePermit,
@@ -83,21 +96,18 @@ impl Slot<'_> {
 impl Queue {
     pub fn new() -> (Self, mpsc::Receiver<QueuedItem>) {
         let (sender, receiver) = mpsc::channel(OPERATIONS);
-        (
-            Self {
-                sender,
-                room: Arc::new(Semaphore::new(UNITS.get() as usize)),
-            },
-            receiver,
-        )
+        let room = Arc::new(Semaphore::new(UNITS.get() as usize));
+
+        (Self { sender, room }, receiver)
     }
 
-    /// Waits for room.
+    /// Reserves a place for an operation of so many bytes, and waits while the queue is full.
     pub async fn slot(&self, bytes: usize) -> Result<Slot<'_>, StorageError> {
-        // What is larger than the whole queue takes all of it.
+        // An operation that is larger than the whole queue takes all of it.
         let units = u32::try_from(bytes / UNIT)
             .unwrap_or(u32::MAX)
             .min(UNITS.get());
+
         let room = self
             .room
             .clone()
@@ -110,15 +120,17 @@ impl Queue {
 
     /// Returns when everything queued before is durable.
     pub async fn barrier(&self) -> Result<(), StorageError> {
-        let (tell, told) = oneshot::channel();
+        let (sender, synced) = oneshot::channel();
         self.slot(0).await?.send(Item {
             op: None,
             group: None,
-            done: SyncWaiter::Signal(tell),
+            done: SyncWaiter::Signal(sender),
         });
-        told.await.map_err(|_| Self::closed())
+
+        synced.await.map_err(|_| Self::closed())
     }
 
+    /// The error of an operation that comes after the writer has ended.
     pub fn closed() -> StorageError {
         StorageError::Io("the log's writer has ended".into())
     }

@@ -1,13 +1,14 @@
-//! The sizes of a log's entries, so that it can be kept by bytes. Neighbouring small entries are counted together.
+//! The sizes of a log's entries, so that its retention can be limited in bytes. Consecutive small entries are counted
+//! together in a span, which bounds the memory for this.
 
 use std::collections::BTreeMap;
 
 use mainstay_base::Knob;
 
-/// Also by how much a count may be too high after entries were removed.
+/// The bytes up to which entries share a span. After a purge or a truncation, a total can be too high by as much.
 const SPAN_BYTES: Knob<u64> = Knob::new("log: bytes that are counted together", 16 << 10, &[256]);
 
-/// Consecutive entries.
+/// Consecutive entries: the index of the last, and the bytes of all.
 struct Span {
     last: u64,
     bytes: u64,
@@ -18,30 +19,26 @@ struct Span {
 pub(crate) struct EntrySizes(BTreeMap<u64, Span>);
 
 impl EntrySizes {
-    /// Counts an entry after all others.
+    /// Counts an entry that was appended to the log.
     pub fn push(&mut self, index: u64, bytes: u64) {
-        match self
-            .0
-            .values_mut()
-            .next_back()
-            .filter(|span| span.bytes + bytes <= SPAN_BYTES.get())
-        {
-            Some(span) => {
-                *span = Span {
-                    last: index,
-                    bytes: span.bytes + bytes,
-                }
+        match self.0.values_mut().next_back() {
+            Some(span) if span.bytes + bytes <= SPAN_BYTES.get() => {
+                span.last = index;
+                span.bytes += bytes;
             }
-            None => _ = self.0.insert(index, Span { last: index, bytes }),
+            _ => {
+                self.0.insert(index, Span { last: index, bytes });
+            }
         }
     }
 
-    /// Adds those of `earlier` that come before the first one here, and before `end`.
+    /// Adds the spans of `earlier` that precede the first one here. If there is none here, it adds those before the index `end`.
     pub fn prepend(&mut self, mut earlier: Self, end: u64) {
         earlier.truncate(self.first().unwrap_or(end));
         self.0.append(&mut earlier.0);
     }
 
+    /// The index of the first entry that is counted.
     pub fn first(&self) -> Option<u64> {
         self.0.keys().next().copied()
     }
@@ -54,7 +51,7 @@ impl EntrySizes {
         }
     }
 
-    /// Forgets the entries up to this index.
+    /// Forgets the spans that end at or before this index.
     pub fn purge(&mut self, upto: u64) {
         while let Some(first) = self
             .0
@@ -69,14 +66,17 @@ impl EntrySizes {
         self.0.values().map(|span| span.bytes).sum()
     }
 
-    /// Up to which index to purge, so that at most `bytes` stay of the entries up to `last`.
+    /// Returns the index up to which to purge, so that the remaining entries up to `last` have at most `bytes`. 0 if all of them fit.
     pub fn cut_to(&self, last: u64, bytes: u64) -> u64 {
-        let mut kept = 0;
-        let too_much = self.0.range(..=last).rev().find(|(_, span)| {
-            kept += span.bytes;
-            kept > bytes
-        });
-        too_much.map_or(0, |(_, span)| span.last.min(last))
+        let mut retained_bytes = 0;
+
+        for (_, span) in self.0.range(..=last).rev() {
+            retained_bytes += span.bytes;
+            if retained_bytes > bytes {
+                return span.last.min(last);
+            }
+        }
+        0
     }
 }
 

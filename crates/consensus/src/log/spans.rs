@@ -1,4 +1,4 @@
-//! Spans of what happens to log entries whose proposals are traced: the sync of the log, and apply.
+//! Tracing spans for the log entries whose proposals are traced: one for the sync of the log, and one for apply.
 
 use openraft::EntryPayload;
 use tracing::Span;
@@ -14,13 +14,13 @@ fn parents(entries: &[LogEntry]) -> impl Iterator<Item = Span> {
     })
 }
 
-/// From the moment when entries enter the log's queue until they are synced. The spans end when they are dropped.
+/// Opens the spans for the time from when entries enter the log's queue until they are synced. They end when they are dropped.
 pub(crate) fn syncs(entries: &[LogEntry]) -> Vec<Span> {
     let span = |parent| tracing::info_span!(target: TARGET, parent: &parent, "fsync", entries = entries.len());
     parents(entries).map(span).collect()
 }
 
-/// While a batch of committed entries is applied.
+/// Opens the spans for the time in which a batch of committed entries is applied.
 pub(crate) fn applies(entries: &[LogEntry]) -> Vec<Span> {
     let span = |parent| tracing::info_span!(target: TARGET, parent: &parent, "apply", entries = entries.len());
     parents(entries).map(span).collect()

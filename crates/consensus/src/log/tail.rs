@@ -14,10 +14,15 @@ use crate::log::large_entries::LargeEntries;
 use crate::log::sizes::EntrySizes;
 use crate::wire::types::{LogEntry, LogId, Vote, size};
 
-/// Entries kept though they are durable, and bytes of them. They serve apply and followers that are a moment behind; whoever is
-/// further behind reads the store. A node pays for them with memory once for each of its groups.
+/// How many durable entries stay in memory, and how many bytes of them. They serve apply and followers that are a moment
+/// behind; other readers go to the store. A node needs this memory once for each of its groups.
 const KEEP_ENTRIES: Knob<usize> = Knob::new("log: entries in the tail cache", 512, &[1, 16]);
 const KEEP_BYTES: Knob<usize> = Knob::new("log: bytes in the tail cache", 4 << 20, &[1, 4_096]);
+
+/// The index that follows an entry, or the first index if there is none.
+fn index_after(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index + 1)
+}
 
 struct CachedEntry {
     /// The number of the operation that added the entry.
@@ -25,11 +30,11 @@ struct CachedEntry {
     entry: LogEntry,
 }
 
-/// The parts of a range of entries.
+/// A range of entries, divided by where they are.
 pub(crate) struct Parts {
     /// The first part, which must be read from the store.
     pub stored: Range<u64>,
-    /// The rest.
+    /// The rest, which is in memory.
     pub held: Vec<LogEntry>,
     /// How often entries were removed so far. If the number has changed after the store was read, the store must be
     /// read again.
@@ -45,13 +50,14 @@ pub(crate) struct Tail {
     /// The last entries, without gaps.
     held: VecDeque<CachedEntry>,
     bytes: usize,
-    /// Of the whole log.
+    /// The sizes of the entries of the whole log, also of those that are not in memory.
     sizes: EntrySizes,
     pub large: LargeEntries,
-    /// The number of the last operation.
+    /// The sequence number of the last operation that was queued.
     accepted: u64,
     /// The last operation that is durable, and with it all before.
     done: u64,
+    /// Counts purges and truncations. See [`Parts::removals`].
     removals: u64,
     keep_entries: usize,
     keep_bytes: usize,
@@ -82,6 +88,7 @@ impl Tail {
         }
     }
 
+    /// Lowers the bytes of durable entries that stay in memory.
     pub fn limit_bytes(&mut self, bytes: usize) {
         self.keep_bytes = bytes.min(KEEP_BYTES.get());
     }
@@ -91,7 +98,7 @@ impl Tail {
         self.keep_entries = factor * KEEP_ENTRIES.get();
     }
 
-    /// Of the entries in memory.
+    /// The bytes of the entries in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -113,6 +120,7 @@ impl Tail {
         self.committed
     }
 
+    /// Changes the vote. Returns the operation's sequence number.
     pub fn set_vote(&mut self, vote: Vote) -> u64 {
         // A replica that forgot a vote could vote twice in one term.
         assert!(
@@ -120,6 +128,7 @@ impl Tail {
             "a vote went back from {:?} to {vote}",
             self.vote
         );
+
         self.vote = Some(vote);
         self.accept()
     }
@@ -132,11 +141,12 @@ impl Tail {
         self.committed = Some(committed);
     }
 
-    /// Adds entries at the end.
+    /// Adds entries at the end. Returns the operation's sequence number.
     pub fn append(&mut self, entries: impl IntoIterator<Item = LogEntry>) -> u64 {
         let number = self.accept();
+
         for entry in entries {
-            let next = self.last.map_or(0, |last| last.index + 1);
+            let next = index_after(self.last);
             assert!(
                 entry.log_id.index == next,
                 "entry {} was appended where {next} is next",
@@ -154,17 +164,19 @@ impl Tail {
                 "entry {} is of a leader that this replica does not follow yet, and could vote against",
                 entry.log_id
             );
+
             self.last = Some(entry.log_id);
             self.bytes += size(&entry);
             self.sizes.push(next, size(&entry) as u64);
             self.large.note(&entry);
             self.held.push_back(CachedEntry { number, entry });
         }
+
         self.check();
         number
     }
 
-    /// Removes what follows `last`.
+    /// Removes the entries after `last`. Returns the operation's sequence number.
     pub fn truncate_after(&mut self, last: Option<LogId>) -> u64 {
         assert!(
             last <= self.last,
@@ -176,7 +188,8 @@ impl Tail {
             "what is committed up to {:?} is never cut off",
             self.committed
         );
-        let from = last.map_or(0, |last| last.index + 1);
+
+        let from = index_after(last);
         while self
             .held
             .back()
@@ -184,15 +197,17 @@ impl Tail {
         {
             self.forget_last();
         }
+
         self.last = last.max(self.purged);
         self.sizes.truncate(from);
         self.large.retain(0..from);
         self.removals += 1;
+
         self.check();
         self.accept()
     }
 
-    /// Removes what is at or before `upto`.
+    /// Removes the entries up to and including `upto`, which after a snapshot may be beyond the end. Returns the operation's sequence number.
     pub fn purge(&mut self, upto: LogId) -> u64 {
         while self
             .held
@@ -201,11 +216,13 @@ impl Tail {
         {
             self.forget_first();
         }
+
         self.sizes.purge(upto.index);
         self.large.retain(upto.index + 1..u64::MAX);
         self.purged = self.purged.max(Some(upto));
         self.last = self.last.max(Some(upto));
         self.removals += 1;
+
         let end = self.held.back().map(|held| held.entry.log_id);
         assert!(
             end.is_none() || end == self.last,
@@ -216,7 +233,7 @@ impl Tail {
         self.accept()
     }
 
-    /// Everything up to this number is durable.
+    /// Records that all operations up to this sequence number are durable, and evicts entries beyond the cache's limits.
     pub fn done(&mut self, number: u64) {
         assert!(
             self.done < number && number <= self.accepted,
@@ -224,6 +241,8 @@ impl Tail {
             self.done
         );
         self.done = number;
+
+        // An entry that is not durable must stay, since the store does not have it yet.
         while (self.held.len() > self.keep_entries || self.bytes > self.keep_bytes)
             && self
                 .held
@@ -234,16 +253,18 @@ impl Tail {
         }
     }
 
-    /// What holds of the log between any two operations.
+    /// Asserts the invariants that hold between any two operations.
     fn check(&self) {
         debug_assert!(
             self.purged <= self.last,
             "the log would end before it begins"
         );
+
         let Some((first, last)) = self.held.front().zip(self.held.back()) else {
             return;
         };
-        let (from, to) = (first.entry.log_id.index, last.entry.log_id.index);
+        let from = first.entry.log_id.index;
+        let to = last.entry.log_id.index;
         debug_assert_eq!(
             to - from + 1,
             self.held.len() as u64,
@@ -266,44 +287,36 @@ impl Tail {
 
     /// Whether the entry at this index, and so all before it, is durable here.
     pub fn is_durable(&self, index: u64) -> bool {
+        // Only durable entries leave memory, so all before the first one in memory are durable.
         let Some(first) = self.held.front().map(|held| held.entry.log_id.index) else {
             return true;
         };
         let Some(offset) = index.checked_sub(first) else {
             return true;
         };
+
         let held = usize::try_from(offset)
             .ok()
             .and_then(|offset| self.held.get(offset));
         held.is_some_and(|held| held.number <= self.done)
     }
 
-    /// Where the entries of a range are, as far as the log has them.
+    /// Divides a range into the part that must be read from the store, and the entries in memory. What the log does not have is left out.
     pub fn read(&self, range: Range<u64>) -> Parts {
-        let first = self
-            .purged
-            .map_or(0, |purged| purged.index + 1)
-            .max(range.start);
-        let end = self
-            .last
-            .map_or(0, |last| last.index + 1)
-            .min(range.end)
-            .max(first);
-        let held_from = self
-            .held
-            .front()
-            .map_or(end, |held| held.entry.log_id.index)
-            .clamp(first, end);
-        let skip = self
-            .held
-            .front()
-            .map_or(0, |held| held_from.saturating_sub(held.entry.log_id.index));
-        let held = self
+        let first = index_after(self.purged).max(range.start);
+        let end = index_after(self.last).min(range.end).max(first);
+
+        let first_in_memory = self.held.front().map(|held| held.entry.log_id.index);
+        let held_from = first_in_memory.unwrap_or(end).clamp(first, end);
+        let skipped = first_in_memory.map_or(0, |index| held_from.saturating_sub(index));
+
+        let held: Vec<LogEntry> = self
             .held
             .iter()
-            .skip(usize::try_from(skip).unwrap_or(usize::MAX));
-        let count = usize::try_from(end - held_from).unwrap_or(usize::MAX);
-        let held: Vec<LogEntry> = held.take(count).map(|held| held.entry.clone()).collect();
+            .skip(usize::try_from(skipped).unwrap_or(usize::MAX))
+            .take(usize::try_from(end - held_from).unwrap_or(usize::MAX))
+            .map(|held| held.entry.clone())
+            .collect();
         debug_assert!(
             held.first()
                 .is_none_or(|first: &LogEntry| first.log_id.index == held_from),
@@ -313,6 +326,7 @@ impl Tail {
             held_from + held.len() as u64 == end,
             "each entry is in the store or in memory"
         );
+
         Parts {
             stored: first..held_from,
             held,
@@ -328,19 +342,20 @@ impl Tail {
         &self.sizes
     }
 
-    /// The entries of an earlier process, until they are [`Self::measured`].
+    /// The entries of an earlier process whose sizes are not [`Self::measured`] yet.
     pub fn unmeasured(&self) -> Range<u64> {
-        let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        after(self.purged)..self.sizes.first().unwrap_or(after(self.last))
+        index_after(self.purged)..self.sizes.first().unwrap_or(index_after(self.last))
     }
 
+    /// Takes the sizes of the [`Self::unmeasured`] entries. The log may have been purged or truncated while they were read.
     pub fn measured(&mut self, sizes: EntrySizes) {
         self.sizes.prepend(sizes, self.unmeasured().end);
-        self.purged
-            .iter()
-            .for_each(|purged| self.sizes.purge(purged.index));
+        if let Some(purged) = self.purged {
+            self.sizes.purge(purged.index);
+        }
     }
 
+    /// Returns the sequence number for a new operation.
     fn accept(&mut self) -> u64 {
         self.accepted += 1;
         self.accepted

@@ -10,7 +10,7 @@
 //! voter that still hears the leader refuses the pre-vote, and nothing has changed. If a leader disappears without
 //! closing its connections, followers wait for the normal election timeout.
 //!
-//! The followers of a group stand one after the other, and each group begins with another of them. So votes are not
+//! The followers of a group stand for election one after the other, and each group begins with another of them. So votes are not
 //! split, and the groups of the dead node are spread over the nodes that are left.
 
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use crate::peer::WeakPeers;
 use crate::timing::router::{Router, SilentNode};
 
-/// How often the groups are looked at while one of them is awake.
+/// How often the timer checks the groups while one of them is awake.
 const TICK: Knob<Duration> = Knob::near(
     "consensus timing elections: tick",
     Duration::from_millis(40),
@@ -34,7 +34,7 @@ const TICK_QUIESCED: Knob<Duration> = Knob::near(
     "consensus timing elections: tick quiesced",
     Duration::from_millis(300),
 );
-/// Time for one follower to be elected, before the next one stands.
+/// The time that one follower gets to be elected, before the next one stands.
 const TURN: Knob<Duration> = Knob::near(
     "consensus timing elections: turn",
     Duration::from_millis(200),
@@ -47,7 +47,7 @@ const _: () = assert!(
 
 /// How many syncs of a disk the longest silence of an election takes: the other voters store their votes, which may
 /// have to wait for a sync that is under way; the winner then stores that it leads, and may have to wait, too; and one
-/// to spare. Who voted stands no earlier again, or no election would end on slow disks.
+/// to spare. A replica that has voted waits that long before it stands itself, or no election would end on slow disks.
 pub(crate) const ELECTION_SYNCS: u32 = 5;
 /// A node that cannot be reached for longer than this gets no early election any more: there may be no majority.
 const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
@@ -58,15 +58,15 @@ const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
 /// The times of a group's heartbeats and elections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ElectionTimeout {
-    /// Between two heartbeats of a leader.
+    /// The interval of a leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long voters keep to a leader that they do not hear of.
+    /// The leader lease: for so long after they last heard the leader, voters refuse other candidates.
     pub lease: Duration,
-    /// How long a voter waits beyond that before it stands for election: a time drawn between these two.
+    /// The bounds of the random time that a voter waits beyond the lease before it stands for election.
     pub wait: (Duration, Duration),
 }
 
-/// When a replica last heard of its leader, or sent its own heartbeat.
+/// The heartbeat and election timer of one replica.
 pub(crate) struct HeartbeatTimer<R: Runtime>(Mutex<Times<R>>);
 
 struct Times<R: Runtime> {
@@ -98,12 +98,12 @@ impl<R: Runtime> HeartbeatTimer<R> {
         with(&mut lock(&self.0))
     }
 
-    /// The leader was heard of, or this replica voted for a new one.
+    /// Restarts the election timeout, because the leader was heard of or this replica has voted for a new one.
     pub fn hear(&self) {
         self.with(|times| times.heard = R::Instant::now());
     }
 
-    /// The leader hands over, and sends no more heartbeats. `sync`: how long one takes.
+    /// Holds off elections while the leader transfers its leadership, and sends no more heartbeats. `sync` is the time that a sync takes.
     pub fn await_successor(&self, sync: Duration) {
         self.with(|times| times.successor_due = R::Instant::now() + ELECTION_SYNCS * sync);
     }
@@ -113,30 +113,32 @@ impl<R: Runtime> HeartbeatTimer<R> {
     pub fn owes_heartbeat(&self, timeout: ElectionTimeout, appended: Option<R::Instant>) -> bool {
         self.with(|times| {
             let now = R::Instant::now();
+
             // A leader hears of itself. So it gives its successor the full time when it is deposed.
             times.heard = now;
-            let last = appended.map_or(times.sent, |appended| times.sent.max(appended));
-            let owes = now - last >= timeout.heartbeat;
-            if owes {
+
+            let last_sent = appended.map_or(times.sent, |appended| times.sent.max(appended));
+            let is_due = now - last_sent >= timeout.heartbeat;
+            if is_due {
                 times.sent = now;
             }
-            owes
+            is_due
         })
     }
 
-    /// Whether this replica may stand for election early. False if it did so just now.
+    /// Whether this replica may stand for election early, which it may once in a [`TURN`]. If so, it counts as standing.
     pub fn may_stand(&self, timeout: ElectionTimeout) -> bool {
         self.with(|times| {
             let now = R::Instant::now();
-            let rested = times.stood.is_none_or(|stood| now - stood >= TURN.get());
-            if rested {
+            let has_waited = times.stood.is_none_or(|stood| now - stood >= TURN.get());
+            if has_waited {
                 times.stand(now, timeout);
             }
-            rested
+            has_waited
         })
     }
 
-    /// Whether the leader was silent for the whole election timeout and `more`. If so, this replica counts as standing,
+    /// Whether the election timeout, extended by `more`, has expired. If so, this replica counts as standing,
     /// and the next timeout begins.
     pub fn is_over(&self, timeout: ElectionTimeout, more: Duration) -> bool {
         self.with(|times| {
@@ -153,22 +155,25 @@ impl<R: Runtime> HeartbeatTimer<R> {
                 timeout.lease + TURN.get() < GIVE_UP_AFTER.get(),
                 "nobody would stand early for a node that has ended"
             );
+
+            // The random part is drawn once for each election, or the least of many draws would decide.
             let spread = (most.saturating_sub(least)).as_nanos().max(1);
             let draw = || least + Duration::from_nanos((R::random() % spread) as u64);
             let wait = *times.wait.get_or_insert_with(draw);
+
             let now = R::Instant::now();
-            let over =
-                now - times.heard > timeout.lease + wait + more && now >= times.successor_due;
-            if over {
+            let is_leader_silent = now - times.heard > timeout.lease + wait + more;
+            let has_expired = is_leader_silent && now >= times.successor_due;
+            if has_expired {
                 times.stand(now, timeout);
             }
-            over
+            has_expired
         })
     }
 }
 
 impl<R: Runtime> Times<R> {
-    /// Gives the election time: this replica waits as long for its own election as the others do.
+    /// Records a candidacy, and restarts the timeout. The lease counts as over already, so the next try comes after the random wait alone.
     fn stand(&mut self, now: R::Instant, timeout: ElectionTimeout) {
         self.stood = Some(now);
         self.wait = None;
@@ -176,22 +181,27 @@ impl<R: Runtime> Times<R> {
     }
 }
 
-/// Looks at all groups of a node again and again, until the peers are stopped.
+/// Ticks all replicas of a node, until its peers are stopped.
 pub(crate) async fn run<R: Runtime>(weak: WeakPeers<R>) {
     loop {
         let Some(peers) = weak.upgrade() else { return };
-        let (broken, stopped) = (peers.broken(), peers.stopping());
+        let broken = peers.broken();
+        let stopped = peers.stopping();
+
         let lost: Vec<SilentNode> = peers
             .unreachable()
             .into_iter()
             .filter(|(_, silent)| *silent < GIVE_UP_AFTER.get())
             .collect();
-        let mut awake = !lost.is_empty();
+        let mut is_any_awake = !lost.is_empty();
         for replica in Router::of(&peers).replicas() {
-            awake |= replica.tick(&lost);
+            is_any_awake |= replica.tick(&lost);
         }
+        // A strong reference during the sleep would keep the peers alive.
         drop(peers);
-        let rest = R::sleep(if awake {
+
+        // A broken connection ends the sleep early, since it may be that of a leader.
+        let rest = R::sleep(if is_any_awake {
             TICK.get()
         } else {
             TICK_QUIESCED.get()
@@ -212,12 +222,16 @@ pub(crate) fn is_turn(
     voters: impl Iterator<Item = u64>,
     past_lease: Duration,
 ) -> bool {
-    let able: Vec<u64> = voters.filter(|id| *id != leader).collect();
-    let Some(mine) = able.iter().position(|id| *id == me) else {
+    let candidates: Vec<u64> = voters.filter(|id| *id != leader).collect();
+    let Some(my_position) = candidates.iter().position(|id| *id == me) else {
         return false;
     };
-    let turn = (mine + able.len() - group as usize % able.len()) % able.len();
-    (past_lease.as_millis() / TURN.get().as_millis()) as usize % able.len() == turn
+
+    // The order is rotated by the group's number, so that not all groups elect the same node.
+    let count = candidates.len();
+    let my_turn = (my_position + count - group as usize % count) % count;
+    let current_turn = (past_lease.as_millis() / TURN.get().as_millis()) as usize % count;
+    current_turn == my_turn
 }
 
 #[cfg(test)]

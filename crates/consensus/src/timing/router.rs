@@ -1,4 +1,4 @@
-//! Brings the Raft calls of other nodes to the group that they are for.
+//! Routes the Raft calls of other nodes to the replica of the group that they are for.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,7 +48,7 @@ pub(crate) trait Replica: Send + Sync {
     fn tick(&self, lost: &[SilentNode]) -> bool;
 }
 
-/// The groups of a node that take calls.
+/// The open replicas of a node, by group.
 #[derive(Default)]
 pub(crate) struct Router {
     replicas: Mutex<BTreeMap<u32, Arc<dyn Replica>>>,
@@ -56,16 +56,15 @@ pub(crate) struct Router {
 }
 
 impl<R: Runtime> Peers<R> {
-    /// A node that knows no other node yet. A hello with another cluster id is refused, but for greetings. The id is
+    /// Creates the peers of a node that knows no other node yet. A hello with another cluster id is refused, except for greetings. The id is
     /// empty as long as the node is part of no cluster.
     // Here and not in `peer`, which does not know Raft: calls of other nodes may come before this node has opened its
     // groups.
     #[must_use]
     pub fn new(me: u64, cluster: String) -> Self {
-        let (peers, router) = (
-            Self::without_services(me, cluster),
-            Arc::<Router>::default(),
-        );
+        let peers = Self::without_services(me, cluster);
+        let router = Arc::<Router>::default();
+
         peers.attach(router.clone());
         peers.register(RAFT_SERVICE, router);
         peers
@@ -82,16 +81,16 @@ impl Router {
         lock(&self.replicas)
     }
 
-    /// From now on calls reach the group.
+    /// Registers a group's replica, which gets its calls and ticks from now on.
     pub fn open(&self, group: u32, replica: Arc<dyn Replica>) {
-        let known = self.lock().insert(group, replica);
+        let earlier = self.lock().insert(group, replica);
         assert!(
-            known.is_none(),
+            earlier.is_none(),
             "group {group} has two replicas in one node"
         );
     }
 
-    /// From now on calls for the group are refused.
+    /// Unregisters a group's replica. Its calls are refused from now on.
     pub fn close(&self, group: u32) {
         self.lock().remove(&group);
     }
@@ -100,7 +99,7 @@ impl Router {
         self.lock().values().cloned().collect()
     }
 
-    /// True for the first caller, who has to start the timers.
+    /// Returns true only at the first call, whose caller must start the timers.
     pub(super) fn starts_timers(&self) -> bool {
         !self.has_timers.swap(true, Ordering::Relaxed)
     }
@@ -109,10 +108,12 @@ impl Router {
         self.lock().get(&group).cloned()
     }
 
-    /// Answers another node's offers, which come in one message for many groups: one byte for each.
+    /// Answers another node's offers to quiesce, which come in one message for many groups. The answer has one byte for each.
     fn answer_offers(&self, from: u64, body: Bytes) -> Result<Bytes, StorageError> {
         let mut input = Input::raw(body, "offers to quiesce");
         let mut accepted = Vec::new();
+
+        // An offer has 20 bytes.
         for _ in 0..input.count(20)? {
             let offer = Offer {
                 group: input.u32()?,
@@ -120,16 +121,16 @@ impl Router {
                 last: input.u64()?,
             };
             let replica = self.replica(offer.group);
-            accepted.push(u8::from(
-                replica.is_some_and(|replica| replica.accepts(from, offer)),
-            ));
+            let is_accepted = replica.is_some_and(|replica| replica.accepts(from, offer));
+            accepted.push(u8::from(is_accepted));
         }
+
         input.end()?;
         Ok(accepted.into())
     }
 }
 
-/// A refusal with this reason.
+/// A response that refuses the call with this reason.
 pub(crate) fn refused(reason: impl Into<String>) -> ResponseFuture {
     let reason = reason.into();
     Box::pin(async move { Err(reason) })
