@@ -1,4 +1,4 @@
-//! What two nodes say to each other on a connection: frames, each with its length, a checksum and a version.
+//! The framing of connections between nodes. Each frame has its length, a checksum and a version.
 //!
 //! | bytes | |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | 1 | kind |
 //! | … | as the kind says; integers are big-endian |
 //!
-//! Whoever connects sends a hello and gets a welcome or a refusal; after that it sends calls, cancels and pings, and
+//! The node that connects sends a hello and gets a welcome or a refusal; after that it sends calls, cancels and pings, and
 //! gets answers, refusals and pongs, in any order. A frame that is too long, damaged or unknown ends the connection.
 
 use std::io;
@@ -21,22 +21,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Hello;
 
 pub(crate) const VERSION: u8 = 1;
-/// Bytes of one frame. Larger than any message that this crate makes.
+/// The largest frame. No message that this crate makes is as large.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 << 20;
 const _: () = assert!(
     FRAME_BYTES_MAX <= u32::MAX as usize,
     "the length of a frame has four bytes"
 );
 
-/// A frame of more bytes may take so long that those behind it are missed.
+/// A larger frame may take so long that the pings and heartbeats behind it are late, so its progress is reported.
 pub(crate) const LARGE_FRAME_BYTES: Knob<usize> =
     Knob::new("peer: bytes of a large frame", 4 << 20, &[2_048]);
-/// Bytes of a frame from someone who was not let in yet.
+/// The largest frame from a node that was not admitted yet.
 pub(crate) const GREETING_BYTES_MAX: Knob<usize> =
     Knob::new("peer: bytes of an untrusted frame", 64 << 10, &[1_024]);
-/// Bytes before the part that the length counts.
+/// The bytes of the length and the checksum, which the length does not count.
 const PREFIX: usize = 8;
-/// Bytes read at once.
+/// The size of the buffer for reading small frames.
 const READ_BYTES: Knob<usize> = Knob::new("peer: bytes read at once", 64 << 10, &[64, 1_024]);
 
 const HELLO: u8 = 0;
@@ -56,27 +56,29 @@ pub(crate) enum Frame {
     Hello(Hello),
     /// The hello was accepted; by the node with this id.
     Welcome { node: u64 },
-    /// It was not, in a sentence.
+    /// The hello was refused.
     Unwelcome { reason: String },
     /// A call of a service.
     Call { id: u64, service: u16, body: Bytes },
-    /// What a call came to.
+    /// The answer to a call.
     Answer { id: u64, body: Bytes },
-    /// A call that the other side did not do, in a sentence.
+    /// The refusal of a call.
     Refusal { id: u64, reason: String },
-    /// Nobody waits for the answer of a call any more.
+    /// The caller no longer waits for the answer to a call.
     Cancel { id: u64 },
     /// Asks for a sign of life.
     Ping,
-    /// The sign.
+    /// The answer to a ping.
     Pong,
 }
 
-/// Adds a frame to what is to be written.
+/// Appends a frame to a buffer.
 pub(crate) fn encode(frame: &Frame, out: &mut BytesMut) {
+    // The length and the checksum are filled in at the end.
     let start = out.len();
     out.put_u64(0);
     out.put_u8(VERSION);
+
     match frame {
         Frame::Hello(hello) => {
             out.put_u8(HELLO);
@@ -116,12 +118,14 @@ pub(crate) fn encode(frame: &Frame, out: &mut BytesMut) {
         Frame::Ping => out.put_u8(PING),
         Frame::Pong => out.put_u8(PONG),
     }
+
     let payload = &out[start + PREFIX..];
     debug_assert!(
         payload.len() <= FRAME_BYTES_MAX,
         "the other side would end the connection, and the next one again"
     );
-    let (length, checksum) = (payload.len() as u32, xxh3_64(payload) as u32);
+    let length = payload.len() as u32;
+    let checksum = xxh3_64(payload) as u32;
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
     out[start + 4..start + PREFIX].copy_from_slice(&checksum.to_be_bytes());
 }
@@ -130,6 +134,7 @@ fn bad(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
+/// Fails unless so many bytes are left. The getters of `Buf` would panic.
 fn need(rest: &Bytes, bytes: usize) -> io::Result<()> {
     if rest.len() < bytes {
         Err(bad("a frame is too short"))
@@ -142,22 +147,24 @@ fn text(rest: Bytes) -> String {
     String::from_utf8_lossy(&rest).into_owned()
 }
 
+/// Decodes a frame without its length and its checksum.
 fn decode(mut rest: Bytes) -> io::Result<Frame> {
     need(&rest, 2)?;
-    let (version, kind) = (rest.get_u8(), rest.get_u8());
+    let version = rest.get_u8();
+    let kind = rest.get_u8();
     if version != VERSION {
         return Err(bad(format!(
             "expected a frame of version {VERSION}, got {version}"
         )));
     }
+
     match kind {
         HELLO => {
             need(&rest, 24)?;
-            let (from, to, incarnation) = (rest.get_u64(), rest.get_u64(), rest.get_u64());
             Ok(Frame::Hello(Hello {
-                from,
-                to,
-                incarnation,
+                from: rest.get_u64(),
+                to: rest.get_u64(),
+                incarnation: rest.get_u64(),
                 cluster: text(rest),
             }))
         }
@@ -200,13 +207,15 @@ fn decode(mut rest: Bytes) -> io::Result<Frame> {
     }
 }
 
-/// Takes a whole frame off what was read, if there is one.
+/// Takes the first frame off the buffer. None if it has not arrived whole; the buffer then has room for it, once its length is known.
 fn take(read: &mut BytesMut, limit: usize) -> io::Result<Option<Frame>> {
     let Some((prefix, _)) = read.split_first_chunk::<PREFIX>() else {
         return Ok(None);
     };
     let length = u32::from_be_bytes([prefix[0], prefix[1], prefix[2], prefix[3]]) as usize;
     let checksum = u32::from_be_bytes([prefix[4], prefix[5], prefix[6], prefix[7]]);
+
+    // The length is checked before any memory is reserved for it.
     if length > limit {
         return Err(bad(format!(
             "a frame must be at most {limit} bytes, got {length}"
@@ -216,11 +225,13 @@ fn take(read: &mut BytesMut, limit: usize) -> io::Result<Option<Frame>> {
         read.reserve(PREFIX + length - read.len());
         return Ok(None);
     }
+
     let payload = read.split_to(PREFIX + length).freeze().slice(PREFIX..);
     if length > READ_BYTES.get() {
         // Otherwise later frames, and the idle connection, would keep the large buffer.
         *read = BytesMut::from(&read[..]);
     }
+
     if xxh3_64(&payload) as u32 != checksum {
         return Err(bad("a frame with a wrong checksum"));
     }
@@ -235,7 +246,7 @@ pub(crate) struct FrameReader<S> {
 }
 
 impl<S: AsyncRead + Unpin> FrameReader<S> {
-    /// Of a stranger: only small frames are read.
+    /// Creates a reader that takes only small frames, until [`Self::trust`] is called.
     pub fn new(stream: S) -> Self {
         Self {
             stream,
@@ -244,27 +255,30 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         }
     }
 
-    /// The other side is a node of the cluster: from now on all frames are read.
+    /// Allows frames of any valid size, once the other side is known as a node of the cluster.
     pub fn trust(&mut self) {
         self.limit = FRAME_BYTES_MAX;
     }
 
-    /// The next frame; an error at the end of the stream.
+    /// Reads the next frame. The end of the stream is an error.
     pub async fn next(&mut self) -> io::Result<Frame> {
         self.next_with_progress(|| {}).await
     }
 
-    /// The same. `progress` is called whenever a part of a large frame has arrived.
+    /// As [`Self::next`], and calls `progress` whenever a part of a large frame has arrived.
     pub async fn next_with_progress(&mut self, mut progress: impl FnMut()) -> io::Result<Frame> {
         loop {
             if let Some(frame) = take(&mut self.read, self.limit)? {
                 return Ok(frame);
             }
-            if self.read.first_chunk().is_some_and(|length| {
+
+            let is_large = self.read.first_chunk().is_some_and(|length| {
                 u32::from_be_bytes(*length) as usize > LARGE_FRAME_BYTES.get()
-            }) {
+            });
+            if is_large {
                 progress();
             }
+
             // A frame whose length is known has its room. More would double its buffer.
             if self.read.len() < PREFIX && self.read.capacity() < READ_BYTES.get() / 4 {
                 self.read.reserve(READ_BYTES.get());
@@ -280,17 +294,16 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite> FrameReader<S> {
-    /// The stream's two directions; what was read already stays with the first.
+    /// Splits the stream into its two directions. What was read already stays with the reader.
     pub fn split(self) -> (FrameReader<ReadHalf<S>>, WriteHalf<S>) {
         let (stream, writer) = tokio::io::split(self.stream);
-        (
-            FrameReader {
-                stream,
-                limit: self.limit,
-                read: self.read,
-            },
-            writer,
-        )
+        let reader = FrameReader {
+            stream,
+            limit: self.limit,
+            read: self.read,
+        };
+
+        (reader, writer)
     }
 
     pub fn stream(&mut self) -> &mut S {

@@ -7,9 +7,9 @@
 //! A caller learns whether a failed call was sent. If it was not, it may simply be repeated; if it was, its outcome is
 //! not known.
 //!
-//! A connection begins with a hello. The cluster must be the same, the node must be the one that was meant, and whoever
-//! uses this crate may refuse more ([`Peers::admit_by`]). Where nodes show certificates, each side looks whether the
-//! other's belongs to the node that it says it is ([`Peers::set_name`]).
+//! A connection begins with a hello. The cluster must be the same, the node must be the one that was meant, and the user
+//! of this crate may add checks ([`Peers::admit_by`]). Where nodes have certificates, each side checks that the
+//! other's belongs to the node that it claims to be ([`Peers::set_name`]).
 
 mod frame;
 mod link;
@@ -38,11 +38,11 @@ use names::Names;
 pub(crate) use frame::{FRAME_BYTES_MAX, LARGE_FRAME_BYTES};
 pub use names::wrong_holder;
 
-/// Bytes of one call or answer: what a frame holds, without its header.
+/// The largest body of a call or an answer: a frame without its header.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 /// The same for releases before [`mainstay_base::features::LARGE_PAYLOADS`], which end the connection at a larger one.
 pub const EARLIER_BODY_BYTES_MAX: usize = (64 << 20) - 64;
-/// The service number of Raft. Numbers from 5 to 32,767 are for whoever uses this crate.
+/// The service number of Raft. Numbers from 5 to 32,767 are free for the user of this crate.
 pub const RAFT_SERVICE: u16 = 1;
 /// The service number of greetings, the only one that a node without a cluster may call ([`Peers::call_address`]).
 pub const GREETING_SERVICE: u16 = 2;
@@ -51,43 +51,43 @@ pub const CALL_SERVICE: u16 = 3;
 /// The service number of long polls. They have a limit of their own, so that no number of them displaces other calls.
 pub const WAIT_SERVICE: u16 = 4;
 
-/// Frames that wait to be written on one connection.
+/// How many frames may wait to be written on one connection.
 const QUEUE_FRAMES: Knob<usize> = Knob::new(
     "peer: frames in the queue of a connection",
     1024,
     &[16, 128],
 );
-/// Bytes of them, in units of [`QUEUE_UNIT`].
+/// How many bytes they may have, in units of [`QUEUE_UNIT`].
 const QUEUE_UNITS: Knob<u32> =
     Knob::new("peer: KiB in the queue of a connection", 64 << 10, &[4, 64]);
 const QUEUE_UNIT: usize = 1 << 10;
-/// Bytes of small frames that are written together.
+/// Small frames are gathered into one write until it has so many bytes.
 const WRITE_BYTES: Knob<usize> = Knob::new("peer: bytes written together", 256 << 10, &[1, 512]);
-/// Calls of one connection that may be under way.
+/// How many calls may be in flight on one connection.
 const CALLS_MAX: Knob<usize> = Knob::new("peer: calls under way on a connection", 4096, &[48, 128]);
-/// The same of [`WAIT_SERVICE`].
+/// How many long polls ([`WAIT_SERVICE`]) may be in flight on it besides.
 const WAITS_MAX: usize = 1 << 17;
-/// Connections to this node; more are closed at once. Other nodes make one each, and files are few.
+/// How many inbound connections this node keeps; more are closed at once. Each other node makes one, and file descriptors are scarce.
 const CONNECTIONS_MAX: usize = 256;
-/// A connection must be made and greeted within this time.
-const CONNECT_WITHIN: Knob<Duration> =
+/// The timeout for connecting and for the hello together.
+const CONNECT_TIMEOUT: Knob<Duration> =
     Knob::near("consensus peer: connect within", Duration::from_secs(2));
-/// Waits between attempts to connect.
+/// The first and the longest backoff between attempts to connect.
 const BACKOFF_FIRST: Knob<Duration> =
     Knob::near("consensus peer: backoff first", Duration::from_millis(20));
 const BACKOFF_LAST: Knob<Duration> =
     Knob::near("consensus peer: backoff last", Duration::from_millis(500));
-/// How often each side of a connection gives a sign of life.
+/// How often a connection is pinged.
 const PING_EVERY: Knob<Duration> =
     Knob::near("consensus peer: ping every", Duration::from_millis(500));
-/// How long a notice is shown.
+/// How long a notice for operators is shown.
 const NOTICE_FOR: Knob<Duration> = Knob::new(
     "consensus peer: notice for",
     Duration::from_secs(60),
     &[Duration::from_secs(10)],
 );
 const NOTICES_MAX: usize = 64;
-/// A link on which nothing was heard for so long has missed a sign of life, and a relay is looked for.
+/// A link on which nothing was heard for so long has missed a ping, and a relay is looked for.
 const SILENT_AFTER: Knob<Duration> =
     Knob::near("consensus peer: silent after", Duration::from_secs(1));
 /// A connection on which nothing was heard for so long is closed.
@@ -99,6 +99,7 @@ const _: () = assert!(
     "a late sign of life would end a connection"
 );
 
+/// Whether calls of this service are long polls, relayed or not.
 fn is_wait(service: u16) -> bool {
     service & !relay::RELAYED == WAIT_SERVICE
 }
@@ -121,16 +122,16 @@ pub struct Contact<I> {
     pub called: Option<I>,
 }
 
-/// The future of an answer, or of a refusal in a sentence.
+/// The future of a call's answer, or of the reason for its refusal.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>>;
 
-/// What answers the calls of one service.
+/// Answers the calls of one service.
 pub trait Handler: Send + Sync + 'static {
     /// Answers a call of node `from`. Calls of one node come in the order in which it made them, and each future is
     /// polled once before the next call comes; so what is done before its first wait happens in that order.
     fn handle(&self, from: u64, body: Bytes) -> ResponseFuture;
 
-    /// As [`Handler::handle`], with the certificate that the node showed, if it did.
+    /// As [`Handler::handle`], with the caller's certificate if the connection has TLS.
     fn handle_proven(
         &self,
         from: u64,
@@ -141,14 +142,14 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
-/// The answer of whatever node is at an address.
+/// The answer to [`Peers::call_address`], with the identity of the node that is at that address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerResponse {
-    /// Its id.
+    /// The id of the node that has answered.
     pub node: u64,
-    /// The certificate that it showed, if it did.
+    /// Its certificate, if the connection has TLS.
     pub certificate: Option<Arc<Certificate>>,
-    /// What it said.
+    /// Its answer.
     pub body: Bytes,
 }
 
@@ -166,7 +167,7 @@ pub enum PeerError {
         "the connection broke before the answer came: {0}; whether the call was carried out is not known"
     )]
     Lost(String),
-    /// The other node said no, in these words.
+    /// The other node has refused the call, for this reason.
     #[error("{0}")]
     Refused(String),
 }
@@ -176,19 +177,19 @@ pub enum PeerError {
 pub struct Hello {
     /// The node that connects; 0 if it has no id yet.
     pub from: u64,
-    /// The node that it means; 0 for whoever is there.
+    /// The node that it expects at the address; 0 for any node.
     pub to: u64,
     /// Drawn when the node's data directory was made. A node that lost its disk and comes back under its old id has
-    /// another one. 0 if not told.
+    /// another one. 0 if it is not set.
     pub incarnation: u64,
     /// The cluster's id.
     pub cluster: String,
 }
 
-/// Decides whether a node may connect, with the certificate that it showed, if it did. A refusal is a sentence.
+/// Decides whether a node may connect, by its hello and its certificate. An error is the reason for the refusal.
 pub type Admission = Arc<dyn Fn(&Hello, Option<&Certificate>) -> Result<(), String> + Send + Sync>;
 
-/// Closes once, and wakes everyone who waits for that.
+/// A latch: it is closed once, and wakes all tasks that wait for that.
 #[derive(Clone)]
 pub(crate) struct Gate(Arc<Semaphore>);
 
@@ -205,23 +206,26 @@ impl Gate {
         self.0.is_closed()
     }
 
-    /// Resolves when it is closed.
+    /// Waits until the latch is closed.
     pub async fn closed(&self) {
         // There is never a permit.
         let _closed = self.0.acquire().await;
     }
 }
 
+/// The state that all handles of [`Peers`] share.
 pub(crate) struct Inner<R: Runtime> {
     me: u64,
     cluster: Mutex<String>,
     incarnation: AtomicU64,
+    /// The outbound connection to each node whose address is known.
     links: Mutex<BTreeMap<u64, Arc<Link<R>>>>,
     /// The address that each node last told in a greeting.
     greeted: Mutex<BTreeMap<u64, String>>,
     handlers: Mutex<BTreeMap<u16, Arc<dyn Handler>>>,
     admission: Mutex<Option<Admission>>,
     names: Names,
+    /// When each node last answered this one, and when it last called. See [`Contact`].
     answered: Mutex<BTreeMap<u64, R::Instant>>,
     called: Mutex<BTreeMap<u64, R::Instant>>,
     /// When a part of a large call last arrived from each node.
@@ -237,21 +241,21 @@ pub(crate) struct Inner<R: Runtime> {
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// Notified when a node cannot be reached any more.
     broken: Arc<Notify>,
-    /// Nodes that are not welcome any more, and why.
+    /// The nodes that may not connect any more, each with the reason.
     banned: Mutex<BTreeMap<u64, String>>,
-    /// What the last node said that refused this one.
+    /// The reason with which another node last refused a connection from this one.
     refusal: Mutex<Option<String>>,
     notices: Mutex<Notices<R>>,
 }
 
-/// Sentences about what happened lately, and when.
+/// Notices for operators, each with the time at which it was last added.
 type Notices<R> = BTreeMap<String, <R as AsyncRuntime>::Instant>;
 
 /// A handle that does not keep the peers alive.
 pub(crate) struct WeakPeers<R: Runtime>(Weak<Inner<R>>);
 
 impl<R: Runtime> WeakPeers<R> {
-    /// The peers, if they still are and were not stopped.
+    /// Returns the peers, unless they were dropped or stopped.
     pub fn upgrade(&self) -> Option<Peers<R>> {
         self.0
             .upgrade()
@@ -276,7 +280,7 @@ impl<R: Runtime> Clone for Peers<R> {
 }
 
 impl<R: Runtime> Peers<R> {
-    /// A node that answers no service yet.
+    /// Creates the peers of a node, without a handler for any service.
     pub(crate) fn without_services(me: u64, cluster: String) -> Self {
         Self(Arc::new(Inner {
             me,
@@ -302,7 +306,10 @@ impl<R: Runtime> Peers<R> {
         }))
     }
 
-    /// Keeps something for whoever answers calls here, for as long as the peers exist. Only one thing can be attached.
+    /// Attaches a value that lives as long as the peers: the router of Raft's calls, whose type this module must not know.
+    ///
+    /// # Panics
+    /// At a second call.
     pub(crate) fn attach(&self, what: Arc<dyn Any + Send + Sync>) {
         let attached = self.0.attached.set(what);
         assert!(
@@ -311,7 +318,7 @@ impl<R: Runtime> Peers<R> {
         );
     }
 
-    /// What was attached, if it is of this type.
+    /// Returns the attached value, if it is of this type.
     pub(crate) fn attached<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
         self.0.attached.get()?.clone().downcast().ok()
     }
@@ -322,7 +329,7 @@ impl<R: Runtime> Peers<R> {
         self.0.me
     }
 
-    /// This node is part of a cluster now.
+    /// Sets the cluster's id, once this node has formed or joined one.
     pub fn set_cluster(&self, cluster: String) {
         *lock(&self.0.cluster) = cluster;
     }
@@ -332,8 +339,7 @@ impl<R: Runtime> Peers<R> {
         self.0.incarnation.store(incarnation, Ordering::Relaxed);
     }
 
-    /// Asks `admission` about every node that connects from now on, after the cluster and the meant node were found
-    /// right.
+    /// Adds a check for every node that connects from now on. It runs after the checks of the cluster's id and the node's id.
     pub fn admit_by(&self, admission: Admission) {
         *lock(&self.0.admission) = Some(admission);
     }
@@ -343,34 +349,38 @@ impl<R: Runtime> Peers<R> {
         if self.0.stopped.is_closed() || node == self.0.me {
             return;
         }
+
         let mut links = lock(&self.0.links);
-        if links
+        let is_unchanged = links
             .get(&node)
-            .is_some_and(|link| link.address() == address)
-        {
+            .is_some_and(|link| link.address() == address);
+        if is_unchanged {
             return;
         }
+
         let link = Link::start(Arc::downgrade(&self.0), node, address);
         if let Some(old) = links.insert(node, link) {
             old.close();
         }
     }
 
-    /// Sets the address that a node has just told of itself.
+    /// Sets the address that a node has just given in a greeting.
     pub fn set_greeted_address(&self, node: u64, address: String) {
         lock(&self.0.greeted).insert(node, address.clone());
         self.set_address(node, address);
     }
 
-    /// Sets an address from a record, which may be stale. One from a greeting stays for as long as it may work.
+    /// Sets an address from the record of members. That may be stale, so an address from a greeting stays for as long as it may work.
     pub fn set_recorded_address(&self, node: u64, address: String) {
         let link = lock(&self.0.links).get(&node).cloned();
         let is_greeted = |link: &Link<R>| {
             lock(&self.0.greeted)
                 .get(&node)
-                .is_some_and(|it| it == link.address())
+                .is_some_and(|greeted| greeted == link.address())
         };
-        if !link.is_some_and(|link| is_greeted(&link) && link.may_work()) {
+
+        let keeps_greeted_address = link.is_some_and(|link| is_greeted(&link) && link.may_work());
+        if !keeps_greeted_address {
             self.set_address(node, address);
         }
     }
@@ -380,7 +390,7 @@ impl<R: Runtime> Peers<R> {
         self.0.names.set(node, name, address);
     }
 
-    /// Refuses nodes whose certificates have these keys: SHA-256 of each.
+    /// Refuses nodes whose certificates have one of these keys, each given by its SHA-256.
     pub fn refuse_keys(&self, keys: BTreeSet<[u8; 32]>) {
         self.0.names.refuse(keys);
     }
@@ -399,7 +409,7 @@ impl<R: Runtime> Peers<R> {
         self.0.names.check(node, certificate)
     }
 
-    /// Where a node is, as it was last set.
+    /// The address that was last set for a node.
     #[must_use]
     pub fn address(&self, node: u64) -> Option<String> {
         lock(&self.0.links)
@@ -407,11 +417,12 @@ impl<R: Runtime> Peers<R> {
             .map(|link| link.address().to_owned())
     }
 
-    /// Closes the connection to a node and forgets where it is.
+    /// Closes the connection to a node, and forgets its address and when it was heard of.
     pub fn forget(&self, node: u64) {
         if let Some(link) = lock(&self.0.links).remove(&node) {
             link.close();
         }
+
         lock(&self.0.greeted).remove(&node);
         lock(&self.0.answered).remove(&node);
         lock(&self.0.called).remove(&node);
@@ -419,13 +430,13 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.resets).remove(&node);
     }
 
-    /// Forgets a node for good: it is told this sentence whenever it connects, and is not answered.
+    /// Forgets a node for good. Whenever it connects, it is refused with this reason.
     pub fn ban(&self, node: u64, reason: &str) {
         self.forget(node);
         lock(&self.0.banned).insert(node, reason.to_owned());
     }
 
-    /// What the last node said that refused a connection from this one, if one ever did.
+    /// The reason with which another node last refused a connection from this one, if that has happened.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         lock(&self.0.refusal).clone()
@@ -435,34 +446,35 @@ impl<R: Runtime> Peers<R> {
     pub fn note(&self, sentence: String) {
         let mut notices = lock(&self.0.notices);
         let now = R::Instant::now();
+
         notices.retain(|_, at| now - *at < NOTICE_FOR.get());
         if notices.len() < NOTICES_MAX {
             notices.insert(sentence, now);
         }
     }
 
-    /// What was noted within the last minute.
+    /// The notices of the last minute.
     #[must_use]
     pub fn notices(&self) -> Vec<String> {
         let now = R::Instant::now();
         lock(&self.0.notices)
             .iter()
             .filter(|(_, at)| now - **at < NOTICE_FOR.get())
-            .map(|(said, _)| said.clone())
+            .map(|(sentence, _)| sentence.clone())
             .collect()
     }
 
-    /// Answers peers that connect to this listener, until it is stopped.
+    /// Accepts connections of peers on this listener in a task of its own, until [`Self::stop`].
     pub fn serve(&self, listener: R::Listener) {
         R::spawn_supervised("peer listener", serve::accept(self.clone(), listener));
     }
 
-    /// Sets what answers a service's calls.
+    /// Sets the handler of a service, in place of an earlier one.
     pub fn register(&self, service: u16, handler: Arc<dyn Handler>) {
         lock(&self.0.handlers).insert(service, handler);
     }
 
-    /// Calls a node's service and waits for the answer, at most for `within`.
+    /// Calls a node's service, directly or through a relay, with the timeout `within`.
     ///
     /// # Errors
     /// See [`PeerError`].
@@ -477,12 +489,14 @@ impl<R: Runtime> Peers<R> {
             service,
             body: &body,
         });
+
         match self.route(node) {
             // In a box, or it would be part of the future of every call.
-            Some((relay, true)) => {
-                Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await
-            }
-            Some((link, false)) => link.call(service, body, within).await,
+            Some(Route {
+                link: relay,
+                is_relayed: true,
+            }) => Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await,
+            Some(Route { link, .. }) => link.call(service, body, within).await,
             None => Err(PeerError::Unreachable(format!(
                 "the address of node {node} is not known"
             ))),
@@ -493,20 +507,26 @@ impl<R: Runtime> Peers<R> {
     /// leave a part of it to Raft and commands.
     #[must_use]
     pub fn percent_in_use(&self, node: u64) -> usize {
-        self.route(node).map_or(0, |(link, _)| {
-            100 * link.calls_under_way() / CALLS_MAX.get()
+        self.route(node).map_or(0, |route| {
+            100 * route.link.calls_under_way() / CALLS_MAX.get()
         })
     }
 
-    /// The link that calls to a node take, and whether it is that of a relay.
-    fn route(&self, node: u64) -> Option<(Arc<Link<R>>, bool)> {
-        let link = lock(&self.0.links).get(&node).cloned()?;
-        let relay = lock(&self.0.relays)
+    /// The route that calls to a node take now. None if its address is not known.
+    fn route(&self, node: u64) -> Option<Route<R>> {
+        let direct = lock(&self.0.links).get(&node).cloned()?;
+
+        // The table of relays is refreshed only now and then, so a direct link that works again goes first.
+        let relay_node = lock(&self.0.relays)
             .get(&node)
             .copied()
-            .filter(|_| link.is_silent());
-        let relay = relay.and_then(|relay| lock(&self.0.links).get(&relay).cloned());
-        Some(relay.map_or((link, false), |relay| (relay, true)))
+            .filter(|_| direct.is_silent());
+        let relay = relay_node.and_then(|relay| lock(&self.0.links).get(&relay).cloned());
+
+        Some(Route {
+            is_relayed: relay.is_some(),
+            link: relay.unwrap_or(direct),
+        })
     }
 
     /// Calls a service of whatever node of this cluster is at an address, on a connection of its own. For a node that
@@ -531,14 +551,13 @@ impl<R: Runtime> Peers<R> {
         answered.max(called)
     }
 
-    /// The same for each direction.
+    /// When a node last answered this one, and when it last called.
     #[must_use]
     pub fn contact(&self, node: u64) -> Contact<R::Instant> {
         let answered = lock(&self.0.answered).get(&node).copied();
-        Contact {
-            answered,
-            called: lock(&self.0.called).get(&node).copied(),
-        }
+        let called = lock(&self.0.called).get(&node).copied();
+
+        Contact { answered, called }
     }
 
     /// How many connections to or from a node were reset or closed by the other side so far. Silence does not count.
@@ -560,7 +579,7 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.links).keys().copied().collect()
     }
 
-    /// The nodes that are reached only through another one, each with that one.
+    /// The nodes that are reached only through a relay, each with its relay.
     #[must_use]
     pub fn relays(&self) -> BTreeMap<u64, u64> {
         lock(&self.0.relays).clone()
@@ -582,7 +601,9 @@ impl<R: Runtime> Peers<R> {
     pub fn stop(&self) {
         self.0.stopped.close();
         let links = std::mem::take(&mut *lock(&self.0.links));
-        links.values().for_each(|link| link.close());
+        for link in links.values() {
+            link.close();
+        }
     }
 
     /// Whether the last attempt to connect to a node failed, so that calls to it are refused.
@@ -595,7 +616,7 @@ impl<R: Runtime> Peers<R> {
 
     /// Whether a call to a node would be sent, directly or through a relay.
     pub(crate) fn has_route(&self, node: u64) -> bool {
-        self.route(node).is_some_and(|(link, _)| !link.is_down())
+        self.route(node).is_some_and(|route| !route.link.is_down())
     }
 
     /// Whether a node answers at the address that was last set for it.
@@ -619,15 +640,18 @@ impl<R: Runtime> Peers<R> {
             .filter(|(_, link)| link.is_down())
             .map(|(node, _)| *node)
             .collect();
+
         down.into_iter()
             .filter_map(|node| self.last_heard(node).map(|heard| (node, heard.elapsed())))
             .collect()
     }
 
+    /// Is notified whenever an attempt to connect to a node fails.
     pub(crate) fn broken(&self) -> Arc<Notify> {
         self.0.broken.clone()
     }
 
+    /// Is closed by [`Self::stop`].
     pub(crate) fn stopping(&self) -> Gate {
         self.0.stopped.clone()
     }
@@ -637,7 +661,15 @@ impl<R: Runtime> Peers<R> {
     }
 }
 
+/// The link on which a call leaves.
+struct Route<R: Runtime> {
+    link: Arc<Link<R>>,
+    /// Whether it leads to a relay, and not to the node that is called.
+    is_relayed: bool,
+}
+
 impl<R: Runtime> Inner<R> {
+    /// This node's hello for a connection to the node `to`.
     fn hello(&self, to: u64) -> Hello {
         let incarnation = self.incarnation.load(Ordering::Relaxed);
         Hello {
@@ -648,39 +680,49 @@ impl<R: Runtime> Inner<R> {
         }
     }
 
+    /// Whether the node that sent a hello belongs to this node's cluster.
     fn is_member(&self, hello: &Hello) -> bool {
         hello.cluster == *lock(&self.cluster)
     }
 
+    /// The reason for refusing a node of another cluster.
     fn stranger(&self, hello: &Hello) -> String {
-        let (from, other, own) = (hello.from, &hello.cluster, lock(&self.cluster).clone());
+        let from = hello.from;
+        let other = &hello.cluster;
+        let own = lock(&self.cluster).clone();
+
         format!("node {from} belongs to cluster {other:?}, and this is a node of cluster {own:?}")
     }
 
-    /// Whether a node may connect.
+    /// Checks whether a node may connect. An error is the reason for the refusal.
     fn admits(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), String> {
+        // A ban is of a node of this cluster. Another cluster's node may have the same id.
         if let Some(reason) = lock(&self.banned)
             .get(&hello.from)
             .filter(|_| self.is_member(hello))
         {
             return Err(reason.clone());
         }
-        certificate.map_or(Ok(()), |certificate| {
-            self.names.check(hello.from, certificate)
-        })?;
+        if let Some(certificate) = certificate {
+            self.names.check(hello.from, certificate)?;
+        }
+
         // A hello that names no node only asks who is here. That is allowed, and nothing else: see `GREETING_SERVICE`.
-        if !self.is_member(hello) && hello.to != 0 {
+        let names_node = hello.to != 0;
+        if !self.is_member(hello) && names_node {
             return Err(self.stranger(hello));
         }
-        if hello.to != 0 && hello.to != self.me {
+        if names_node && hello.to != self.me {
             return Err(format!(
                 "node {} is meant, and this is node {}",
                 hello.to, self.me
             ));
         }
-        if hello.from == self.me && self.me != 0 && hello.to != 0 {
+        if names_node && hello.from == self.me && self.me != 0 {
             return Err(format!("this is node {} itself", self.me));
         }
+
+        // The lock is released first, since the check is another crate's code.
         let admission = lock(&self.admission).clone();
         admission.map_or(Ok(()), |admission| admission(hello, certificate))
     }
@@ -689,6 +731,7 @@ impl<R: Runtime> Inner<R> {
         lock(&self.banned).contains_key(&node)
     }
 
+    /// Records that another node has refused a connection from this one.
     fn refused(&self, reason: &str) {
         *lock(&self.refusal) = Some(reason.to_owned());
     }
@@ -697,14 +740,17 @@ impl<R: Runtime> Inner<R> {
         lock(&self.handlers).get(&service).cloned()
     }
 
+    /// Records that a node has just answered.
     fn answered(&self, node: u64) {
         lock(&self.answered).insert(node, R::Instant::now());
     }
 
+    /// Counts a broken connection to or from a node.
     fn was_reset(&self, node: u64) {
         *lock(&self.resets).entry(node).or_default() += 1;
     }
 
+    /// Records that a node has just called. One that has no id yet is not recorded.
     fn called_by(&self, node: u64) {
         if node != 0 {
             lock(&self.called).insert(node, R::Instant::now());

@@ -1,4 +1,4 @@
-//! Which certificate belongs to which node.
+//! Checks that a certificate belongs to the node that shows it, and remembers the keys that each node has used.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mainstay_base::Certificate;
 use mainstay_base::sync::lock;
 
-/// Keys that are remembered of each node.
+/// How many keys are remembered of each node.
 const KEYS_MAX: usize = 8;
 
 /// What is known of the nodes that certificates name.
@@ -17,21 +17,24 @@ pub(crate) struct Names {
     known: Mutex<BTreeMap<u64, (String, String)>>,
     /// Fingerprints of the keys that each node used, the last ones.
     used: Mutex<BTreeMap<u64, VecDeque<[u8; 32]>>>,
-    /// Those that no node may use any more.
+    /// Fingerprints of the keys that no node may use any more.
     refused: Mutex<BTreeSet<[u8; 32]>>,
     changes: AtomicU64,
 }
 
 impl Names {
+    /// Records the name and the address that a node's certificate must fit.
     pub fn set(&self, node: u64, name: &str, address: &str) {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let now = (name.to_owned(), host.to_owned());
-        let before = lock(&self.known).insert(node, now.clone());
-        if before != Some(now) {
+        let identity = (name.to_owned(), host.to_owned());
+
+        let before = lock(&self.known).insert(node, identity.clone());
+        if before != Some(identity) {
             self.changes.fetch_add(1, Ordering::Release);
         }
     }
 
+    /// Replaces the set of refused keys.
     pub fn refuse(&self, keys: BTreeSet<[u8; 32]>) {
         let before = std::mem::replace(&mut *lock(&self.refused), keys.clone());
         if before != keys {
@@ -44,8 +47,8 @@ impl Names {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Whether a node may use a certificate. A node that nobody knows yet may use any that the nodes' CA has signed: it can only be a new
-    /// one, since ids are random. The reason of a refusal tells the cure.
+    /// Checks that a node may use a certificate, and records its key. A node that is not known yet may use any that the nodes' CA has
+    /// signed: it can only be a new one, since ids are random. An error says what the operator must do.
     pub fn check(&self, node: u64, certificate: &Certificate) -> Result<(), String> {
         let known = lock(&self.known).get(&node).cloned();
         if lock(&self.refused).contains(&certificate.fingerprint) {
@@ -56,12 +59,14 @@ impl Names {
                  has only stale copies of what the cluster holds"
             ));
         }
+
         match known {
             Some((name, host)) if !certificate.is_of_node(&name, &host) => {
                 Err(wrong_holder(certificate, &name, &host))
             }
             _ => {
                 self.note_use(node, certificate.fingerprint);
+
                 // After a renewal, others may hold this key without having shown it yet. It must count as shared, or
                 // removing this node would revoke it for all.
                 for other in self.covered_by(certificate) {
@@ -91,6 +96,7 @@ impl Names {
     fn note_use(&self, node: u64, key: [u8; 32]) {
         let mut used = lock(&self.used);
         let keys = used.entry(node).or_default();
+
         if !keys.contains(&key) {
             keys.push_back(key);
             // A certificate is renewed once a year, and good for as long.
@@ -100,7 +106,7 @@ impl Names {
         }
     }
 
-    /// The keys that a node used since this process runs.
+    /// The keys that a node has used since this process started, the newest last.
     pub fn used(&self, node: u64) -> Vec<[u8; 32]> {
         lock(&self.used)
             .get(&node)
@@ -111,7 +117,7 @@ impl Names {
     }
 }
 
-/// The refusal of a node that shows a certificate of somebody else.
+/// The reason for refusing a node that shows another node's certificate.
 #[must_use]
 pub fn wrong_holder(certificate: &Certificate, name: &str, host: &str) -> String {
     format!(
@@ -120,6 +126,7 @@ pub fn wrong_holder(certificate: &Certificate, name: &str, host: &str) -> String
     )
 }
 
+/// Names the holder of a certificate for an operator: by its nodes, else by its hosts, else by its common name.
 fn holder_of(certificate: &Certificate) -> String {
     let nodes: Vec<&str> = certificate.nodes().collect();
     let hosts = || {
@@ -129,6 +136,7 @@ fn holder_of(certificate: &Certificate) -> String {
             .chain(&certificate.addresses)
             .map(String::as_str)
     };
+
     match (nodes.is_empty(), hosts().next()) {
         (false, _) => nodes.join(" and "),
         (true, Some(_)) => hosts().collect::<Vec<_>>().join(", "),

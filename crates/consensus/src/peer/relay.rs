@@ -29,24 +29,29 @@ const PROBE_EVERY: Knob<Duration> = Knob::near(
     "consensus peer relay: probe every",
     Duration::from_millis(300),
 );
-const PROBE_WITHIN: Knob<Duration> =
+const PROBE_TIMEOUT: Knob<Duration> =
     Knob::near("consensus peer relay: probe within", Duration::from_secs(1));
 
-/// The first byte of a relay's answer: what came of its own call. The answer or the reason follows.
+/// The first byte of a relay's answer is the outcome of its own call. The answer or the reason follows.
 const ANSWERED: u8 = 0;
 const NOT_SENT: u8 = 1;
 const UNKNOWN: u8 = 2;
 const REFUSED: u8 = 3;
 
+/// What precedes the body of a relayed call.
 struct Header {
+    /// The node that has made the call.
     from: u64,
+    /// The node that it is for.
     to: u64,
+    /// The timeout for each hop.
     within: Duration,
     /// How many relays it has passed.
     relays: u8,
 }
 
 impl Header {
+    /// Encodes the header, followed by the call's body.
     fn before(&self, body: &[u8]) -> Bytes {
         let mut out = BytesMut::with_capacity(25 + body.len());
         out.put_u64(self.from);
@@ -57,13 +62,12 @@ impl Header {
         out.freeze()
     }
 
+    /// Takes the header off a relayed call, and leaves its body. None if the call is too short.
     fn take(body: &mut Bytes) -> Option<Self> {
-        let (from, to) = (body.try_get_u64().ok()?, body.try_get_u64().ok()?);
-        let within = Duration::from_millis(body.try_get_u64().ok()?);
         Some(Self {
-            from,
-            to,
-            within,
+            from: body.try_get_u64().ok()?,
+            to: body.try_get_u64().ok()?,
+            within: Duration::from_millis(body.try_get_u64().ok()?),
             relays: body.try_get_u8().ok()?,
         })
     }
@@ -85,10 +89,13 @@ pub(super) async fn call<R: Runtime>(
         relays: 0,
     }
     .before(body);
+
+    // A refusal by the relay itself means that the call has not reached its destination.
     let mut answer = match relay.call(service | RELAYED, message, within).await {
         Err(PeerError::Refused(reason)) => Err(PeerError::Unreachable(reason)),
         answer => answer,
     }?;
+
     let outcome = answer.try_get_u8().unwrap_or(UNKNOWN);
     let reason = || String::from_utf8_lossy(&answer).into_owned();
     match outcome {
@@ -109,56 +116,80 @@ pub(super) fn handle<R: Runtime>(
     service: u16,
     mut body: Bytes,
 ) -> ResponseFuture {
-    let refuse = |reason: String| -> ResponseFuture { Box::pin(async { Err(reason) }) };
+    // A greeting is answered on the strength of its connection's certificate, which a relay cannot pass on.
     let Some(header) = Header::take(&mut body).filter(|_| service != GREETING_SERVICE) else {
         return refuse("a call that cannot be relayed".into());
     };
+
+    if header.to == inner.me {
+        deliver(inner, header.from, service, body)
+    } else {
+        forward(inner, sender, header, service, &body)
+    }
+}
+
+fn refuse(reason: String) -> ResponseFuture {
+    Box::pin(async { Err(reason) })
+}
+
+/// Answers a relayed call that has reached its destination, as if node `from` had sent it directly.
+fn deliver<R: Runtime>(inner: &Inner<R>, from: u64, service: u16, body: Bytes) -> ResponseFuture {
+    if inner.is_banned(from) {
+        return refuse(format!("node {from} was removed"));
+    }
+    inner.called_by(from);
+
+    match inner.handler(service) {
+        _ if service == PROBE => Box::pin(async { Ok(Bytes::new()) }),
+        Some(handler) => handler.handle(from, body),
+        None => refuse(format!("there is no service {service}")),
+    }
+}
+
+/// Passes a call on to its destination, or to this node's own relay for it. The answer begins with the outcome.
+fn forward<R: Runtime>(
+    inner: &Inner<R>,
+    sender: u64,
+    header: Header,
+    service: u16,
+    body: &[u8],
+) -> ResponseFuture {
     let Header {
         from,
         to,
         within,
         relays,
     } = header;
-    if to == inner.me {
-        if inner.is_banned(from) {
-            return refuse(format!("node {from} was removed"));
-        }
-        inner.called_by(from);
-        return match inner.handler(service) {
-            _ if service == PROBE => Box::pin(async { Ok(Bytes::new()) }),
-            Some(handler) => handler.handle(from, body),
-            None => refuse(format!("there is no service {service}")),
-        };
-    }
-    let working = |next: u64| {
-        Some((
-            next,
-            lock(&inner.links)
-                .get(&next)
-                .filter(|link| !link.is_silent())?
-                .clone(),
-        ))
+    let working_link = |next: u64| {
+        let link = lock(&inner.links)
+            .get(&next)
+            .filter(|link| !link.is_silent())?
+            .clone();
+        Some((next, link))
     };
+
+    // A call is never sent back to where it came from.
     let own_relay = lock(&inner.relays)
         .get(&to)
         .copied()
         .filter(|next| ![from, sender].contains(next));
-    let route = working(to)
-        .or_else(|| working(own_relay?))
+    let route = working_link(to)
+        .or_else(|| working_link(own_relay?))
         .filter(|_| relays < RELAYS_MAX);
     let Some((next, link)) = route else {
         return refuse(format!("node {} does not reach node {to} either", inner.me));
     };
+
     let message = Header {
         relays: relays + 1,
         ..header
     }
-    .before(&body);
+    .before(body);
     Box::pin(async move {
         let (outcome, rest) = match link.call(service | RELAYED, message, within).await {
             Ok(answer) if next != to => {
                 sometimes!("peer: call passed two relays");
-                // It says what came of the call already.
+                // The next relay's answer begins with the outcome already.
                 return Ok(answer);
             }
             Err(PeerError::Refused(reason)) if next != to => (NOT_SENT, reason.into()),
@@ -176,19 +207,21 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     loop {
         R::sleep(PROBE_EVERY.get()).await;
         let Some(peers) = peers.upgrade() else { return };
+
         let links = lock(&peers.0.links).clone();
         let (silent, working): (Vec<_>, Vec<_>) =
             links.into_iter().partition(|(_, link)| link.is_silent());
-        let found = join_all(silent.iter().map(|(to, _)| find(&peers.0, *to, &working))).await;
+        let routes = join_all(silent.iter().map(|(to, _)| find(&peers.0, *to, &working))).await;
         sometimes!(
-            found.iter().any(Option::is_some),
+            routes.iter().any(Option::is_some),
             "peer: calls relayed around a lost link"
         );
-        *lock(&peers.0.relays) = found.into_iter().flatten().collect();
+
+        *lock(&peers.0.relays) = routes.into_iter().flatten().collect();
     }
 }
 
-/// The node and its relay: the first of the candidates that reaches it.
+/// Probes all candidates, and returns the node `to` with its relay: the first candidate that reaches it.
 async fn find<R: Runtime>(
     inner: &Inner<R>,
     to: u64,
@@ -196,7 +229,8 @@ async fn find<R: Runtime>(
 ) -> Option<(u64, u64)> {
     let probes = candidates
         .iter()
-        .map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_WITHIN.get()));
-    let works = join_all(probes).await.iter().position(Result::is_ok)?;
-    candidates.get(works).map(|(relay, _)| (to, *relay))
+        .map(|(_, link)| call(inner, link, to, PROBE, &[], PROBE_TIMEOUT.get()));
+    let first_working = join_all(probes).await.iter().position(Result::is_ok)?;
+
+    candidates.get(first_working).map(|(relay, _)| (to, *relay))
 }

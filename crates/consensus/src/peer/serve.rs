@@ -1,10 +1,11 @@
-//! Peers' connections to this node: greeted, or refused in a sentence, and their calls answered.
+//! The inbound connections of peers: admits or refuses each, and answers its calls.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use mainstay_base::{Certificate, sometimes};
 use mainstay_runtime::{Instant, Runtime, Select2, select2};
 use tokio::io::ReadHalf;
@@ -14,7 +15,7 @@ use super::frame::{Frame, FrameReader};
 use super::link::{Outbox, watch_silence, write_one, write_queued};
 use super::relay::{self, RELAYED};
 use super::{
-    BODY_BYTES_MAX, CALLS_MAX, CONNECT_WITHIN, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello,
+    BODY_BYTES_MAX, CALLS_MAX, CONNECT_TIMEOUT, CONNECTIONS_MAX, GREETING_SERVICE, Gate, Hello,
     Inner, PING_EVERY, Peers, RAFT_SERVICE, ResponseFuture, WAITS_MAX, is_wait, lock,
 };
 
@@ -22,27 +23,29 @@ use super::{
 pub(super) async fn accept<R: Runtime>(peers: Peers<R>, mut listener: R::Listener) {
     let stopped = peers.0.stopped.clone();
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+
     loop {
         let accepted = match select2(stopped.closed(), R::accept(&mut listener)).await {
             Select2::First(()) => return,
             Select2::Second(accepted) => accepted,
         };
-        match accepted {
-            // Too many: closed again.
-            Ok((stream, _)) => {
-                if let Ok(place) = room.clone().try_acquire_owned() {
-                    drop(R::spawn_for_request(serve(peers.clone(), stream, place)));
-                }
-            }
-            // The listener is gone; an adapter repeats what may pass by itself.
-            Err(_) => return,
+
+        // The runtime retries errors that may pass, so this one means that the listener is gone.
+        let Ok((stream, _)) = accepted else {
+            return;
+        };
+
+        // Beyond the limit, the connection is dropped, which closes it.
+        if let Ok(place) = room.clone().try_acquire_owned() {
+            drop(R::spawn_for_request(serve(peers.clone(), stream, place)));
         }
     }
 }
 
+/// Serves one connection, from its hello to its end.
 async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSemaphorePermit) {
     let mut reader = FrameReader::new(stream);
-    let Ok(Ok(Frame::Hello(hello))) = R::timeout(CONNECT_WITHIN.get(), reader.next()).await else {
+    let Ok(Ok(Frame::Hello(hello))) = R::timeout(CONNECT_TIMEOUT.get(), reader.next()).await else {
         return;
     };
     let certificate = R::certificate(reader.stream());
@@ -52,17 +55,20 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
         certificate,
         checked: peers.0.names.changes(),
     };
+
+    // A refusal that is due to the certificate is a mistake in the set-up, which operators must hear of.
     let admitted = peers.0.admits(&caller.hello, caller.certificate.as_deref());
     if let Err(reason) = &admitted
-        && admitted == caller.is_proven(&peers.0)
+        && admitted == caller.check_certificate(&peers.0)
         && !caller.is_leaving(&peers.0)
     {
         peers.note(reason.clone());
     }
+
     let inner = peers.0;
     if let Err(reason) = admitted {
         let _gone = R::timeout(
-            CONNECT_WITHIN.get(),
+            CONNECT_TIMEOUT.get(),
             write_one(&mut writer, &Frame::Unwelcome { reason }),
         )
         .await;
@@ -74,45 +80,81 @@ async fn serve<R: Runtime>(peers: Peers<R>, stream: R::Stream, _place: OwnedSema
     {
         return;
     }
+
+    // A node of another cluster, or of none, may only greet, and gets no room for large frames.
     if inner.is_member(&caller.hello) {
         reader.trust();
     }
+
     let heard = Mutex::new(R::Instant::now());
     let (outbox, mut queue) = Outbox::new();
     // A greeting has a connection of its own, which the caller closes.
     let link_of = (caller.hello.to != 0).then_some(caller.hello.from);
     let stopped = inner.stopped.clone();
+
     let read = answer_calls(&inner, caller, &mut reader, &heard, outbox);
     let talk = select2(read, write_queued(&mut writer, &mut queue, |_| true));
     let watch = select2(stopped.closed(), watch_silence::<R>(&heard, None));
+
+    // Only an end of the stream counts as a reset. Silence, and a stop of this node, do not.
     if let (Select2::Second(_), Some(node)) = (select2(watch, talk).await, link_of) {
         inner.was_reset(node);
     }
 }
 
-/// The node at the other end.
+/// The node at the other end of an inbound connection.
 struct Caller {
     hello: Hello,
     certificate: Option<Arc<Certificate>>,
-    /// The state of [`super::names::Names`] in which its certificate was last looked at.
+    /// The value of [`super::names::Names::changes`] when its certificate was last checked.
     checked: u64,
 }
 
 impl Caller {
-    /// A member that is being removed tries to connect for a moment, which is nothing that operators must know.
+    /// Whether this is a member that is being removed. It tries to connect for a moment, which operators need not hear of.
     fn is_leaving<R: Runtime>(&self, inner: &Inner<R>) -> bool {
         self.certificate
             .as_deref()
             .is_some_and(|certificate| inner.names.is_leaving(self.hello.from, certificate))
     }
 
-    fn is_proven<R: Runtime>(&self, inner: &Inner<R>) -> Result<(), String> {
+    /// Checks the caller's certificate, if it has one, against what is known of the nodes now.
+    fn check_certificate<R: Runtime>(&self, inner: &Inner<R>) -> Result<(), String> {
         self.certificate.as_deref().map_or(Ok(()), |certificate| {
             inner.names.check(self.hello.from, certificate)
         })
     }
+
+    /// Whether the node was banned, or its certificate refused, after it was admitted.
+    fn has_lost_admission<R: Runtime>(&mut self, inner: &Inner<R>) -> bool {
+        if inner.is_banned(self.hello.from) && inner.is_member(&self.hello) {
+            return true;
+        }
+
+        // This runs for every frame, so the certificate is checked only after a change.
+        let changes = inner.names.changes();
+        let has_changed = std::mem::replace(&mut self.checked, changes) != changes;
+        has_changed && self.check_certificate(inner).is_err()
+    }
+
+    /// Hands a call to the handler of its service.
+    fn dispatch<R: Runtime>(
+        &self,
+        inner: &Arc<Inner<R>>,
+        service: u16,
+        body: Bytes,
+    ) -> ResponseFuture {
+        let from = self.hello.from;
+
+        match inner.handler(service) {
+            _ if service & RELAYED != 0 => relay::handle(inner, from, service & !RELAYED, body),
+            Some(handler) => handler.handle_proven(from, self.certificate.as_ref(), body),
+            None => Box::pin(async move { Err(format!("there is no service {service}")) }),
+        }
+    }
 }
 
+/// Reads frames and starts a task for each call, until the connection fails or its node has lost its admission.
 async fn answer_calls<R: Runtime>(
     inner: &Arc<Inner<R>>,
     mut caller: Caller,
@@ -121,8 +163,10 @@ async fn answer_calls<R: Runtime>(
     outbox: Outbox,
 ) -> io::Result<()> {
     let under_way = Arc::new(Semaphore::new(CALLS_MAX.get()));
-    let (waits, calls) = (Arc::new(Semaphore::new(WAITS_MAX)), Calls::default());
+    let waits = Arc::new(Semaphore::new(WAITS_MAX));
+    let calls = Calls::default();
     let mut ponged = R::Instant::now();
+
     loop {
         // The caller's pings and heartbeats wait behind a large frame, whose bytes stand in for them.
         let from = caller.hello.from;
@@ -138,19 +182,15 @@ async fn answer_calls<R: Runtime>(
         };
         let frame = reader.next_with_progress(progress).await?;
         *lock(heard) = R::Instant::now();
-        if inner.is_banned(caller.hello.from) && inner.is_member(&caller.hello) {
-            return Ok(());
-        }
-        let changes = inner.names.changes();
-        if std::mem::replace(&mut caller.checked, changes) != changes
-            && caller.is_proven(inner).is_err()
-        {
+
+        if caller.has_lost_admission(inner) {
             return Ok(());
         }
         let hello = &caller.hello;
         if hello.to != 0 {
             inner.called_by(hello.from);
         }
+
         match frame {
             Frame::Ping => outbox.offer(Frame::Pong),
             Frame::Cancel { id } => calls.cancel(id),
@@ -161,23 +201,18 @@ async fn answer_calls<R: Runtime>(
                 let _gone = outbox.send(Frame::Refusal { id, reason }, 0).await;
             }
             Frame::Call { id, service, body } => {
+                // At the limit nothing more is read, which pushes back on the caller.
                 let limit = if is_wait(service) { &waits } else { &under_way };
                 let Ok(permit) = limit.clone().acquire_owned().await else {
                     return Ok(());
                 };
-                let mut answer: ResponseFuture = match inner.handler(service) {
-                    _ if service & RELAYED != 0 => {
-                        relay::handle(inner, hello.from, service & !RELAYED, body)
-                    }
-                    Some(handler) => {
-                        handler.handle_proven(hello.from, caller.certificate.as_ref(), body)
-                    }
-                    None => Box::pin(async move { Err(format!("there is no service {service}")) }),
-                };
-                // Polled once here, in the order of the calls; whoever polls it next is the one to be woken.
+
+                // The first poll is here, so that handlers see the calls in their order. It needs no waker, since the task polls again.
+                let mut answer = caller.dispatch(inner, service, body);
                 let first = answer
                     .as_mut()
                     .poll(&mut Context::from_waker(Waker::noop()));
+
                 let outbox = outbox.clone();
                 let call = calls.begin(id, service);
                 drop(R::spawn_for_request(async move {
@@ -191,18 +226,11 @@ async fn answer_calls<R: Runtime>(
                             Select2::Second(answer) => answer,
                         },
                     };
-                    let frame = match answer {
-                        Ok(body) if body.len() <= BODY_BYTES_MAX => Frame::Answer { id, body },
-                        Ok(_) => Frame::Refusal {
-                            id,
-                            reason: "the answer is too large".into(),
-                        },
-                        Err(reason) => Frame::Refusal { id, reason },
-                    };
-                    let bytes = if let Frame::Answer { body, .. } = &frame {
-                        body.len()
-                    } else {
-                        0
+
+                    let frame = answer_frame(id, answer);
+                    let bytes = match &frame {
+                        Frame::Answer { body, .. } => body.len(),
+                        _ => 0,
                     };
                     let _gone = outbox.send(frame, bytes).await;
                     drop((permit, call));
@@ -218,12 +246,24 @@ async fn answer_calls<R: Runtime>(
     }
 }
 
-/// The calls of one connection that are under way. They are dropped when nobody waits for them any more, and with the
-/// connection; but for Raft's, which must not stop half-way.
+/// The frame that carries a handler's result back.
+fn answer_frame(id: u64, answer: Result<Bytes, String>) -> Frame {
+    match answer {
+        Ok(body) if body.len() <= BODY_BYTES_MAX => Frame::Answer { id, body },
+        Ok(_) => Frame::Refusal {
+            id,
+            reason: "the answer is too large".into(),
+        },
+        Err(reason) => Frame::Refusal { id, reason },
+    }
+}
+
+/// The calls of one connection that can be cancelled: by their caller, or by the end of the connection. Raft's calls
+/// are not among them, since they must not stop half-way.
 #[derive(Default)]
 struct Calls(Arc<Mutex<BTreeMap<u64, Gate>>>);
 
-/// One of them.
+/// Keeps a call among the [`Calls`] until it is dropped. Its latch closes when the call is cancelled.
 struct CallGuard {
     calls: Arc<Mutex<BTreeMap<u64, Gate>>>,
     id: u64,
