@@ -1,23 +1,23 @@
 //! Why a group could not do what it was asked.
 //!
-//! What the disk did wrong never comes back from a running group: the node stops instead. It is answered only while a
+//! A running group never returns a storage error: the node stops instead. Such an error is returned only while a
 //! group starts, so that the caller can say what is wrong and refuse to serve.
 
 use mainstay_storage::StorageError;
 
-/// A group's refusal.
+/// An error of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Another node leads, or nobody knows who does. Nothing was proposed.
+    /// Another node leads, or no leader is known. Nothing was proposed.
     #[error("not the leader of the group{}", leader.map(|id| format!("; node {id} is")).unwrap_or_default())]
     NotLeader {
         /// The leader, if known.
         leader: Option<u64>,
     },
-    /// Leadership changed after the entry was appended: it may or may not have happened.
+    /// Leadership changed after the entry was appended, so it may or may not be committed.
     #[error("leadership changed; whether the entry was committed is not known")]
     Unknown,
-    /// Too much is under way. Nothing was proposed.
+    /// Too many proposals are in flight, or another write barrier is raised. Nothing was proposed.
     #[error("too many proposals are under way ({pending} of at most {limit})")]
     Busy {
         /// Proposals, or bytes of them, under way.

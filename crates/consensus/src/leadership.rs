@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// This node's part in a group.
+/// Whether this node leads a group, and in which term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The current term, as far as this node knows.
@@ -18,7 +18,7 @@ pub struct Leadership {
     pub leading: bool,
 }
 
-/// Wakes whoever waits for a change of leadership.
+/// Wakes the tasks that wait for a change of a group's leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     applied_term: AtomicU64,
@@ -28,7 +28,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// An entry of this term was applied.
+    /// Records that an entry of this term was applied. The first of a term can make this node the acting leader.
     pub fn applied(&self, term: u64) {
         if self.applied_term.fetch_max(term, Ordering::AcqRel) < term {
             self.changed.notify_waiters();
@@ -39,7 +39,7 @@ impl Changes {
         self.applied_term.load(Ordering::Acquire)
     }
 
-    /// Something may have changed: the leader, the members, or the quarantine.
+    /// Reports that the leader, the members or the quarantine may have changed.
     pub fn notify(&self) {
         self.changed.notify_waiters();
     }

@@ -44,7 +44,7 @@ pub use state::snapshot::{put_row, read_part, rows};
 use bytes::Bytes;
 use mainstay_storage::StorageError;
 
-/// The index of the last entry applied, as an applied position says that a [`Machine`] stores.
+/// Decodes an applied position that a [`Machine`] has stored, and returns the index of the last applied entry.
 ///
 /// # Errors
 /// If the position cannot be read.
@@ -54,7 +54,7 @@ pub fn applied_index(position: Bytes) -> Result<Option<u64>, StorageError> {
         .map(|applied| applied.index))
 }
 
-/// What a stored log entry hands to the [`Machine`]; none if it concerns the group alone.
+/// Decodes a stored log entry, and returns the data that it has for the [`Machine`]. None for an entry of Raft itself.
 ///
 /// # Errors
 /// If the entry cannot be read.

@@ -7,7 +7,7 @@ use metrics::{Counter, Histogram, counter, histogram};
 
 use crate::Error;
 
-/// The log's writer.
+/// The metrics of the log's writer.
 pub(crate) struct LogMeter {
     syncs: Counter,
     operations: Counter,
@@ -29,7 +29,7 @@ impl LogMeter {
         }
     }
 
-    /// A batch is durable.
+    /// Records a batch that was written and synced.
     pub fn synced(&self, operations: u64, bytes: u64, took: Duration) {
         self.syncs.increment(1);
         self.operations.increment(operations);
@@ -40,7 +40,7 @@ impl LogMeter {
     }
 }
 
-/// The writer of a connection to a peer.
+/// The metrics of a connection's writer.
 pub(crate) struct PeerMeter {
     frames: Counter,
     writes: Counter,
@@ -56,7 +56,7 @@ impl PeerMeter {
         }
     }
 
-    /// Some frames were written together.
+    /// Records one write of so many frames.
     pub fn written(&self, frames: u64, bytes: usize) {
         self.frames.increment(frames);
         self.writes.increment(u64::from(frames > 0));
@@ -64,7 +64,7 @@ impl PeerMeter {
     }
 }
 
-/// A group's applier.
+/// The metrics of a group's applier.
 pub(crate) struct ApplyMeter {
     entries: Counter,
     batch: Histogram,
@@ -80,7 +80,7 @@ impl ApplyMeter {
         }
     }
 
-    /// A batch was applied.
+    /// Records a batch that was applied.
     pub fn applied(&self, entries: usize, took: Duration) {
         self.entries.increment(entries as u64);
         self.batch.record(entries as f64);
@@ -88,7 +88,7 @@ impl ApplyMeter {
     }
 }
 
-/// A group's proposals and leaders.
+/// The metrics of a group's proposals and elections.
 pub(crate) struct GroupMeter {
     proposals: Counter,
     latency: Histogram,
@@ -96,7 +96,7 @@ pub(crate) struct GroupMeter {
     pub elections: Counter,
 }
 
-/// Appends that a follower refused since it has committed other entries.
+/// The counter of appends that a follower has refused because it has committed other entries.
 pub(crate) fn divergences() -> Counter {
     counter!("mainstay_raft_divergences_total")
 }
@@ -105,6 +105,7 @@ impl GroupMeter {
     pub fn new() -> Self {
         // An alert on its increase needs the series before the first one.
         divergences().increment(0);
+
         Self {
             proposals: counter!("mainstay_raft_proposals_total"),
             latency: histogram!("mainstay_raft_proposal_latency_seconds"),
@@ -113,13 +114,14 @@ impl GroupMeter {
         }
     }
 
-    /// A proposal of so many bytes was applied, or was not.
+    /// Records a proposal that has ended: its latency if it was applied, and otherwise its error.
     pub fn proposed<T>(&self, bytes: usize, took: Duration, outcome: &Result<T, Error>) {
         self.proposals.increment(1);
         self.bytes.increment(bytes as u64);
+
         match outcome {
             Ok(_) => self.latency.record(took.as_secs_f64()),
-            // Rare: no handle is kept.
+            // Errors are rare, so no handle is kept for them.
             Err(error) => {
                 counter!("mainstay_raft_proposal_errors_total", "reason" => reason(error))
                     .increment(1)
@@ -128,6 +130,7 @@ impl GroupMeter {
     }
 }
 
+/// The value of the label `reason`. Dashboards depend on these.
 fn reason(error: &Error) -> &'static str {
     match error {
         Error::NotLeader { .. } => "not_leader",

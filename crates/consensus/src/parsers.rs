@@ -6,10 +6,10 @@ use mainstay_storage::StorageError;
 use crate::state::{digests, snapshot};
 use crate::wire::{codec, rpc};
 
-/// Parses bytes, and answers what is wrong with them.
+/// Parses bytes, and returns only whether that failed.
 pub type Parser = fn(Bytes) -> Result<(), StorageError>;
 
-/// All of them.
+/// Returns every parser, with its name.
 #[must_use]
 pub fn all() -> [(&'static str, Parser); 11] {
     [

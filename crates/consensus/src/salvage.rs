@@ -15,11 +15,12 @@ use crate::state::install;
 use crate::state::machine::StateRange;
 use crate::wire::codec;
 
+/// Rows are written to the new store in batches of about this size.
 const BATCH_BYTES: Knob<usize> = Knob::new("salvage: bytes of a batch", 4 << 20, &[1, 4_096]);
 
-/// What a node with a damaged state has left.
+/// The stores of a node whose state is damaged.
 pub struct Salvage<'a> {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
     /// Its log, which is only read.
     pub log: &'a dyn LogStore,
@@ -33,16 +34,19 @@ impl Salvage<'_> {
     /// # Errors
     /// If it is damaged and cannot be rebuilt, or the new store cannot be written.
     pub fn copy_group(&self, group: u32, new: &StateRange) -> Result<bool, StorageError> {
-        // Without its flags nobody knows whether the rows are those of a quarantine or of half an install.
+        // The flags come first: without them it is unknown whether the rows are those of a quarantine or of half an install.
         let damage = match self.copy_whole(new.store.as_ref(), install::keys_of(group))? {
             None => self.copy_whole(new.store.as_ref(), new.from.clone()..new.to.clone())?,
-            of_flags => of_flags,
+            damage_in_flags => damage_in_flags,
         };
+
         // A group without a log has no rows, as one that no split has made yet. Its scan met the block of a neighbour.
         let has_log = self.log.bounds(group)?.last.is_some();
         let Some(damage) = damage.filter(|_| has_log) else {
             return Ok(false);
         };
+
+        // A rebuild needs a position from which the log goes on, and another voter to copy from.
         let refusal = |why: &str| {
             StorageError::Corrupt(format!(
                 "group {group} cannot be rebuilt, since {why}: {damage}"
@@ -54,6 +58,7 @@ impl Salvage<'_> {
         if self.is_only_voter(group, &position)? && !install::is_dormant(group, new)? {
             return Err(refusal("no other node is a voter of it"));
         }
+
         let mut batch = StateBatch::new();
         batch.put(new.mark.clone(), position);
         new.store.write(batch)?;
@@ -61,7 +66,7 @@ impl Salvage<'_> {
             .map(|()| true)
     }
 
-    /// Copies all of these keys or none. Returns what is damaged, if anything is.
+    /// Copies all rows of a range, or none if one is damaged. Returns the description of the damage, if there is any.
     fn copy_whole(
         &self,
         new: &dyn StateStore,
@@ -88,6 +93,8 @@ impl Salvage<'_> {
         {
             return Ok(Some(stored));
         }
+
+        // Fall back to the position of the last purge, or to the very beginning if the log is whole.
         let bounds = self.log.bounds(group)?;
         sometimes!(
             bounds.purged.is_some(),
@@ -99,6 +106,7 @@ impl Salvage<'_> {
         Ok(self.log_goes_on_from(group, &earlier)?.then_some(earlier))
     }
 
+    /// Whether the log has every entry after this position: it is the last purged entry, or one that the log still has.
     fn log_goes_on_from(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
         let applied = codec::read_position(position.clone())?.applied;
         let purged = self
@@ -107,9 +115,12 @@ impl Salvage<'_> {
             .purge_mark
             .map(codec::read_log_id)
             .transpose()?;
+
         let Some(later) = applied.filter(|_| applied > purged) else {
             return Ok(applied == purged);
         };
+
+        // The entry must have the same term too, or the position belongs to a log that was truncated since.
         let entry = self.log.entries(group, later.index..later.index + 1)?.pop();
         Ok(entry
             .map(|(_, entry)| codec::read_entry(entry))
@@ -117,7 +128,7 @@ impl Salvage<'_> {
             .is_some_and(|entry| entry.log_id == later))
     }
 
-    /// As of the end of the log.
+    /// Whether this node is the group's only voter, by the last membership in its log.
     fn is_only_voter(&self, group: u32, position: &Bytes) -> Result<bool, StorageError> {
         let mut last = position.clone();
         offline::replay(
@@ -129,16 +140,22 @@ impl Salvage<'_> {
                 Ok(())
             },
         )?;
-        Ok(matches!(offline::applied(Some(last))?.voters[..], [(only, _)] if only == self.node))
+
+        let voters = offline::applied(Some(last))?.voters;
+        Ok(matches!(voters[..], [(only, _)] if only == self.node))
     }
 }
 
+/// Copies a range of rows in batches. After an error, some of them may have been written.
 fn copy(
     old: &dyn StateView,
     new: &dyn StateStore,
     keys: &Range<Vec<u8>>,
 ) -> Result<(), StorageError> {
-    let (mut batch, mut bytes, mut written) = (StateBatch::new(), 0, Ok(()));
+    let mut batch = StateBatch::new();
+    let mut bytes = 0;
+    let mut written = Ok(());
+
     old.scan(&keys.start, &keys.end, &mut |key, value| {
         batch.put(key, Bytes::copy_from_slice(value));
         bytes += key.len() + value.len();
@@ -148,5 +165,6 @@ fn copy(
         }
         written.is_ok()
     })?;
+
     written.and_then(|()| new.write(batch))
 }

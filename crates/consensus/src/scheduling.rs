@@ -4,8 +4,8 @@ use std::future::poll_fn;
 use std::mem::replace;
 use std::task::Poll;
 
-/// Resolves when every task that could run has run. Under load they queue more, and one system call serves them all; a lone operation waits for
-/// nobody.
+/// Yields once, so that the other tasks that are ready run first. Under load they queue more operations, and one system call serves them
+/// all; a lone operation is not delayed.
 pub async fn let_others_run() {
     let mut has_waited = false;
     poll_fn(|context| {

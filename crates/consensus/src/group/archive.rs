@@ -1,4 +1,4 @@
-//! What a group's log gives to an archive: its commands, for as long as the log has them.
+//! Reads a group's commands for the continuous backup, as long as the log still has them.
 
 use bytes::{Bytes, BytesMut};
 use mainstay_runtime::Runtime;
@@ -13,15 +13,15 @@ use crate::{Group, Machine};
 /// Commands of a log, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogPart {
-    /// The last index that was looked at. Entries that concern the group alone are left out.
+    /// The last index that this part covers. Entries of Raft itself, such as changes of members, are left out.
     pub upto: u64,
-    /// Each command with its index, in eight bytes, as its key; [`crate::rows`] reads them.
+    /// The commands as rows whose keys are their indexes, in eight bytes. [`crate::rows`] reads them.
     pub commands: Bytes,
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
-    /// The commands behind an entry and up to another one, about a megabyte of them, as far as they are applied here. Without an entry, from
-    /// the beginning of the log. None if the log does not reach back so far any more.
+    /// Reads about a megabyte of the commands after the index `after` and up to `upto`, as far as they are applied here. Without `after` it
+    /// reads from the beginning of the log. None if the first of them has been purged.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -31,37 +31,43 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         upto: u64,
     ) -> Result<Option<LogPart>, StorageError> {
         let log = self.0.log.clone();
-        // What is applied is committed: nothing takes its place any more.
+
+        // Only applied entries are known to be committed. Another leader could still replace later ones.
         let upto = upto.min(self.metrics().applied.unwrap_or_default());
         R::disk(move || read(&log, after, upto)).await
     }
 }
 
 fn read(log: &GroupLog, after: Option<u64>, upto: u64) -> Result<Option<LogPart>, StorageError> {
-    // The first entry of all, 0, says who the members are.
-    let (mut out, mut next) = (BytesMut::new(), after.unwrap_or_default() + 1);
+    // Entry 0 has the founding members, and no command.
+    let mut next = after.unwrap_or_default() + 1;
+    let mut out = BytesMut::new();
+
     while next <= upto && out.len() < PART_BYTES.get() {
         let entries = log.read_chunk(next..upto + 1, PART_BYTES.get() - out.len())?;
-        // What is purged is left out.
-        if entries
+
+        // A read leaves out what is purged, without an error.
+        let is_purged = entries
             .first()
-            .is_none_or(|first| first.log_id.index != next)
-        {
+            .is_none_or(|first| first.log_id.index != next);
+        if is_purged {
             return Ok(None);
         }
+
         for entry in entries {
             if out.len() >= PART_BYTES.get() {
                 break;
             }
             next = entry.log_id.index + 1;
-            match entry.payload {
-                Payload::Normal(command) if !digests::is_checkpoint(&command.0) => {
-                    put_row(&mut out, &entry.log_id.index.to_be_bytes(), &command.0);
-                }
-                _ => {}
+
+            if let Payload::Normal(command) = entry.payload
+                && !digests::is_checkpoint(&command.0)
+            {
+                put_row(&mut out, &entry.log_id.index.to_be_bytes(), &command.0);
             }
         }
     }
+
     Ok(Some(LogPart {
         upto: next.saturating_sub(1),
         commands: out.freeze(),

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use mainstay_runtime::{Runtime, Select2, select2};
 
-/// The same appends, without the notices that another append follows within this time. Heartbeats and probes look like notices, but are the last
-/// of their streams, and so are not held up.
+/// Filters a stream of appends: it drops each commit notice that another append follows within this time. Heartbeats and probes look like
+/// notices, but are the last of their streams, and so are not held up.
 pub(super) fn thinned<R: Runtime, T: Send>(
     appends: impl Stream<Item = T> + Send + Unpin,
     is_notice: fn(&T) -> bool,
@@ -19,6 +19,8 @@ pub(super) fn thinned<R: Runtime, T: Send>(
 ) -> impl Stream<Item = T> + Send {
     stream::unfold(appends.fuse(), move |mut appends| async move {
         let mut append = appends.next().await?;
+
+        // One timer serves a whole series of notices, so none of them is delayed by more than `within`.
         if is_notice(&append) && !within.is_zero() {
             let mut due = pin!(R::sleep(within));
             while is_notice(&append) {
@@ -28,6 +30,7 @@ pub(super) fn thinned<R: Runtime, T: Send>(
                 append = next;
             }
         }
+
         Some((append, appends))
     })
 }

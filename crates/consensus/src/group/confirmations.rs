@@ -1,4 +1,5 @@
-//! Which appends the followers have answered, in the order of sending. A read needs answers to some that were sent after it began.
+//! Tracks which appends the followers have acknowledged, in the order of sending. A linearizable read needs a quorum of
+//! acknowledgements for appends that were sent after it began.
 //!
 //! openraft's own record does not suffice. It credits an answer to every append in flight with the same last entry, so also to an
 //! empty one that was sent later, perhaps after the follower had voted for another leader.
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mainstay_base::sync::lock;
 
+/// The acknowledgements that a leader has received, for one group.
 #[derive(Default)]
 pub(crate) struct Confirmations {
     next: AtomicU64,
@@ -17,14 +19,17 @@ pub(crate) struct Confirmations {
 }
 
 impl Confirmations {
-    /// A number above all earlier ones, for an append that is about to be sent or a read that begins.
+    /// Returns a sequence number above all earlier ones, for an append that is about to be sent or a read that begins.
     pub(crate) fn next_sequence(&self) -> u64 {
         self.next.fetch_add(1, Ordering::SeqCst)
     }
 
+    /// Records that a node has acknowledged the append with this sequence number.
     pub(crate) fn add(&self, node: u64, term: u64, sequence: u64) {
         let mut latest = lock(&self.latest);
         let known = latest.entry(node).or_default();
+
+        // Answers can arrive out of order.
         *known = (term, sequence).max(*known);
     }
 
@@ -38,11 +43,12 @@ impl Confirmations {
     ) -> bool {
         let latest = lock(&self.latest);
         let confirms = |id: &&u64| {
-            **id == leader
-                || latest
-                    .get(*id)
-                    .is_some_and(|(of, last)| *of == term && *last > sequence)
+            let has_acknowledged = |(acknowledged_term, acknowledged_sequence): &(u64, u64)| {
+                *acknowledged_term == term && *acknowledged_sequence > sequence
+            };
+            **id == leader || latest.get(*id).is_some_and(has_acknowledged)
         };
+
         voter_sets
             .iter()
             .all(|voters| 2 * voters.iter().filter(confirms).count() > voters.len())

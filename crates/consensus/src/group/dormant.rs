@@ -20,12 +20,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             self.0.peers.is_some(),
             "without peers nobody could give the state back"
         );
+
+        // The rows of a quarantined replica are evidence for operators, so they are saved before they are deleted.
         self.0
             .quarantine
             .keep_evidence::<R, M>(&self.0.machine)
             .await;
+
+        // The replica stops serving before its rows go.
         self.0.quarantine.make_dormant();
         self.0.changes.notify();
+
+        // The applier deletes them, so that no entry is applied meanwhile.
         let emptied = self
             .0
             .raft
@@ -35,12 +41,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         Ok(())
     }
 
-    /// Rebuilds the replica here if it is dormant: its node is to be a member again.
+    /// Starts the rebuild of a dormant replica, because its node is to be a member again. Otherwise it does nothing.
     pub fn end_dormancy(&self) {
         self.0.quarantine.end_dormancy();
     }
 
-    /// Why the replica here is in quarantine, unless it only is dormant, or was so and waits for its state.
+    /// Why the replica here is quarantined. None if it is not, or only because it is dormant or is being rebuilt after that.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.0.quarantine.fault()

@@ -1,6 +1,6 @@
 //! A busy follower applies its log in large batches: openraft is told what is committed only now and then.
 //!
-//! Nobody waits for a follower's state, except a read that has asked the leader how far the log is committed. The leader
+//! Nothing waits for a follower's state, except a read that has asked the leader how far the log is committed. The leader
 //! confirms its leadership for that with a heartbeat, so a commit that comes without entries is never held back. The
 //! last commit before a pause comes that way, too.
 
@@ -11,7 +11,7 @@ use mainstay_base::sync::lock;
 
 use crate::wire::types::LogId;
 
-/// Decides which appends tell openraft their commit. `I` is an instant.
+/// Decides which appends pass the leader's commit index on to openraft. `I` is the type of instants.
 pub(super) struct ApplyPacer<I> {
     interval: Duration,
     state: Mutex<State<I>>,
@@ -20,7 +20,7 @@ pub(super) struct ApplyPacer<I> {
 struct State<I> {
     /// Commits are held back until then.
     due: Option<I>,
-    /// A heartbeat has named this commit, and the replica lacked the entry.
+    /// A commit that a heartbeat has named while the replica lacked the entry. A read may wait for it, so nothing is held back meanwhile.
     awaited: Option<LogId>,
 }
 
@@ -35,7 +35,7 @@ impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
         }
     }
 
-    /// Whether an append that ends with the entry `last` passes its commit on.
+    /// Whether an append that ends with the entry `last` passes its commit index on. If so, the next interval begins.
     pub fn passes(
         &self,
         now: I,
@@ -44,21 +44,23 @@ impl<I: Copy + Ord + std::ops::Add<Duration, Output = I>> ApplyPacer<I> {
         commit: Option<LogId>,
     ) -> bool {
         let mut state = lock(&self.state);
-        // If all of its entries are committed, the leader has nothing more to tell.
-        let passes = !has_entries
-            || commit >= last
-            || state.awaited.is_some()
-            || state.due.is_none_or(|due| now >= due);
-        if passes {
-            state.due = Some(now + self.interval);
-            let awaited = if has_entries {
-                state.awaited
-            } else {
-                state.awaited.max(commit)
-            };
-            state.awaited = awaited.filter(|awaited| Some(*awaited) > last.min(commit));
+
+        // If all entries of the append are committed, no later append may come to tell that.
+        let is_last_word = !has_entries || commit >= last;
+        let is_due = state.due.is_none_or(|due| now >= due);
+        if !is_last_word && state.awaited.is_none() && !is_due {
+            return false;
         }
-        passes
+        state.due = Some(now + self.interval);
+
+        // An awaited commit is done once the replica both has its entry and knows that it is committed.
+        let awaited = if has_entries {
+            state.awaited
+        } else {
+            state.awaited.max(commit)
+        };
+        state.awaited = awaited.filter(|awaited| Some(*awaited) > last.min(commit));
+        true
     }
 }
 

@@ -16,17 +16,19 @@ use openraft::type_config::alias::WatchReceiverOf;
 use crate::wire::types::Types;
 use crate::{CpuLoad, Log, Machine};
 
+/// The pause between two appends to a lazy follower.
 const INTERVAL: Knob<Duration> = Knob::near(
     "replication: interval of a lazy follower",
     Duration::from_millis(30),
 );
-/// Simulated CPUs are never busy.
+/// Makes followers lazy without load. The simulator needs it, since its CPUs are never busy.
 const ALWAYS: Knob<bool> = Knob::new("replication: lazy followers without load", false, &[true]);
-/// A follower whose append has left out more entries is catching up.
+/// A follower that lacks more entries than this after an append is catching up, and is never lazy.
 const UNSENT_MAX: u64 = 16;
 
 type Metrics<R, P> = WatchReceiverOf<Types<R, P>, RaftMetrics<Types<R, P>>>;
 
+/// Decides for a leader which followers are lazy.
 pub(crate) struct LazyFollowers<R: Runtime, M: Machine> {
     log: Log<R>,
     metrics: OnceLock<Metrics<R, M::Reply>>,
@@ -40,18 +42,21 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
         }
     }
 
-    /// openraft has its metrics only once it has its network.
+    /// Supplies openraft's metrics. They do not exist yet when this is created, since openraft needs its network first.
     pub(super) fn observe(&self, metrics: Metrics<R, M::Reply>) {
         self.metrics.get_or_init(|| metrics);
     }
 
-    /// How long a follower's next append waits, after one that ended at this index.
+    /// How long a follower's next append waits, after one that ended at the index `sent`. None if the follower is not lazy.
     pub(super) fn pause(&self, follower: u64, sent: u64) -> Option<Duration> {
-        let metrics = self
-            .metrics
-            .get()
-            .filter(|_| self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get())?
-            .borrow_watched();
+        let metrics = self.metrics.get()?;
+        let is_busy = self.log.cpu_load() >= CpuLoad::Busy || ALWAYS.get();
+        if !is_busy {
+            return None;
+        }
+        let metrics = metrics.borrow_watched();
+
+        // In a joint configuration no follower is lazy.
         let [voters] = metrics
             .membership_config
             .membership()
@@ -60,6 +65,7 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
         else {
             return None;
         };
+
         let replication = metrics.replication.as_ref()?;
         let matched = |id: u64| {
             replication
@@ -68,8 +74,9 @@ impl<R: Runtime, M: Machine> LazyFollowers<R, M> {
                 .flatten()
                 .map(|matched| matched.index)
         };
-        let is_lazy = metrics.last_log_index? <= sent + UNSENT_MAX
-            && is_spare(voters, metrics.id, follower, matched);
+
+        let is_caught_up = metrics.last_log_index? <= sent + UNSENT_MAX;
+        let is_lazy = is_caught_up && is_spare(voters, metrics.id, follower, matched);
         sometimes!(is_lazy, "replication: lazy follower");
         is_lazy.then(|| INTERVAL.get())
     }
@@ -87,12 +94,10 @@ fn is_spare(
         .range(leader..)
         .chain(voters.range(..leader))
         .copied();
-    let before = in_order.take_while(|id| *id != follower);
-    voters.contains(&follower)
-        && before
-            .filter(|id| *id == leader || matched(*id) >= matched(follower))
-            .count()
-            > voters.len() / 2
+    let preceding = in_order.take_while(|id| *id != follower);
+    let is_not_behind = |id: &u64| *id == leader || matched(*id) >= matched(follower);
+
+    voters.contains(&follower) && preceding.filter(is_not_behind).count() > voters.len() / 2
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::wire::types::{Command, Types};
 use crate::{CpuLoad, Group, Machine};
 
-/// A slow disk or link still has several batches in flight.
+/// The longest wait for the batch before. So a slow disk or link still has several batches in flight.
 const WAIT_MAX: Knob<Duration> = Knob::new(
     "proposals: wait for the batch before",
     Duration::from_millis(20),
@@ -23,20 +23,21 @@ const WAIT_MAX: Knob<Duration> = Knob::new(
 );
 /// With fewer proposals under way, batches would be too small to pay for their task.
 const PENDING_MIN: usize = 4;
-/// Simulated CPUs are never contended.
+/// Batches proposals without load. The simulator needs it, since its CPUs are never contended.
 const ALWAYS: Knob<bool> = Knob::new("proposals: batched without load", false, &[true]);
 
 type Outcome<R, M> = ClientWriteResult<Types<R, <M as Machine>::Reply>>;
 type Responder<R, M> = ProgressResponder<Types<R, <M as Machine>::Reply>, Outcome<R, M>>;
 
-/// The next batch. None while no task sends batches.
+/// The batch that is gathering. None while no task sends batches.
 pub(super) struct NextBatch<R: Runtime, M: Machine>(Mutex<Option<Batch<R, M>>>);
 
 struct Batch<R: Runtime, M: Machine> {
-    /// Each command belongs to its caller, whose bytes the group has admitted. That of a caller who has gone is not proposed.
+    /// The commands are weak references: each belongs to its caller, whose bytes the group has admitted. That of a caller that has gone is not proposed.
     proposals: Vec<(Weak<Command>, Responder<R, M>)>,
-    /// Each caller holds it until it has its outcome.
+    /// Each caller holds a clone until it has its outcome. Nothing is ever sent.
     waiting: Arc<oneshot::Sender<()>>,
+    /// Resolves when the last clone of `waiting` is dropped.
     answered: oneshot::Receiver<()>,
 }
 
@@ -45,7 +46,7 @@ impl<R: Runtime, M: Machine> NextBatch<R, M> {
         Self(Mutex::new(None))
     }
 
-    /// Takes the batch. None if it is empty, and then the caller's task must end.
+    /// Takes the batch, and begins the next one. None if it is empty; the sending task must then end, and the next proposal starts another.
     fn take(&self) -> Option<Batch<R, M>> {
         let mut next = lock(&self.0);
         let batch = next.take().filter(|batch| !batch.proposals.is_empty())?;
@@ -66,40 +67,46 @@ impl<R: Runtime, M: Machine> Batch<R, M> {
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
+    /// Whether batching pays at the moment.
     fn is_busy(&self) -> bool {
         ALWAYS.get()
             || (self.0.pending.load(Ordering::Relaxed) >= PENDING_MIN
                 && self.0.node_log.cpu_load() == CpuLoad::Contended)
     }
 
-    /// Also while earlier proposals may wait here, so that none is overtaken.
+    /// Whether a proposal must go through a batch. That also holds while earlier ones may wait in one, so that none is overtaken.
     pub(super) fn should_batch(&self) -> bool {
         self.is_busy() || lock(&self.0.next_batch.0).is_some()
     }
 
-    /// None if the outcome is unknown.
+    /// Proposes a command with the next batch, and waits for its outcome. None if the outcome is unknown.
     pub(super) async fn write_in_batch(&self, command: Command) -> Option<Outcome<R, M>> {
-        let (command, (responder, outcome)) =
-            (Arc::new(command), ProgressResponder::complete_only());
+        let command = Arc::new(command);
+        let (responder, outcome) = ProgressResponder::complete_only();
+
         let (is_first, _waiting) = {
             let mut next = lock(&self.0.next_batch.0);
             let is_first = next.is_none();
             let batch = next.get_or_insert_with(Batch::new);
-            // While the group is stalled, callers time out and others come.
+
+            // While the group is stalled, callers time out and others come. Their places are freed once they are half of the batch.
             if batch.proposals.len() >= 2 * Arc::strong_count(&batch.waiting) {
                 batch
                     .proposals
                     .retain(|(command, _)| command.strong_count() > 0);
             }
+
             batch.proposals.push((Arc::downgrade(&command), responder));
             (is_first, Arc::clone(&batch.waiting))
         };
+
         if is_first {
             R::spawn_supervised("proposal batches", self.clone().send_batches());
         }
         outcome.await.ok()
     }
 
+    /// Hands one batch after the other to openraft, until one is empty.
     async fn send_batches(self) {
         while let Some(Batch {
             proposals,
@@ -108,10 +115,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }) = self.0.next_batch.take()
         {
             sometimes!(proposals.len() > 1, "proposal: batched with others");
+
+            // If the group cannot be woken, the responders are dropped, and the callers learn no outcome.
             let in_flight = self.0.barrier.begin_proposal().await;
             if self.wake().await.is_err() {
                 continue;
             }
+
             for (command, responder) in proposals {
                 let Some(command) = command.upgrade() else {
                     continue;
@@ -124,6 +134,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     .responder(responder)
                     .await;
             }
+
+            // The next batch gathers while this one is replicated and applied.
             drop((in_flight, waiting));
             if self.is_busy() {
                 let _in_time = R::timeout(WAIT_MAX.get(), answered).await;

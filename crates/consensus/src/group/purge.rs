@@ -22,14 +22,14 @@ pub enum LogPin {
     Discard,
 }
 
-/// How many bytes of a log stay at most although the state has them. [`crate::Config`] limits the number of entries.
+/// The most bytes that a log retains of entries which the state already has, by the reason for retaining them. [`crate::Config`] limits their number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLimits {
-    /// In case that a peer turns out to be behind.
+    /// Retained in any case, since a peer may turn out to be behind.
     pub always: u64,
-    /// For a peer that is known to need them. One that is further behind gets the whole state.
+    /// For a peer that is known to need them. One that is further behind gets a snapshot.
     pub for_peers: u64,
-    /// For a peer that gets the whole state, until it has caught up. With too little it would get one state after the other.
+    /// For a peer that gets a snapshot, until it has caught up. With too little it would get one snapshot after the other.
     pub for_recovery: u64,
     /// For a [`LogPin`].
     pub for_pins: u64,
@@ -46,7 +46,7 @@ impl LogLimits {
 }
 
 impl<R: Runtime, M: Machine> Group<R, M> {
-    /// From now on the log keeps what comes after this entry, within a limit. None: no longer.
+    /// Retains the entries after this index from now on, within [`LogLimits::for_pins`]. None removes the pin.
     pub fn pin_log_after(&self, pin: LogPin, index: Option<u64>) {
         self.0.pins[pin as usize].store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -57,7 +57,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.log.tail().sizes().total()
     }
 
-    /// The bytes of those that are in memory.
+    /// The bytes of the entries that are in memory.
     #[must_use]
     pub fn cached_log_bytes(&self) -> usize {
         self.0.log.tail().bytes()
@@ -83,23 +83,27 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             log,
             ..
         } = &*self.0;
-        let _one = compacting.lock().await;
+        let _one_at_a_time = compacting.lock().await;
         log.clone().measure::<R>().await;
+
+        // A snapshot copies nothing. It only tells openraft how far the state is durable.
         let before = raft.metrics().borrow_watched().snapshot;
         if read_position(machine.durable())?.applied > before {
             raft.trigger()
                 .snapshot()
                 .await
                 .map_err(|_| Error::Stopped)?;
-            let made = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
+            let is_made = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
                 metrics.running_state.is_err() || metrics.snapshot > before
             };
             raft.wait(None)
-                .metrics(made, "a snapshot")
+                .metrics(is_made, "a snapshot")
                 .await
                 .map_err(|_| Error::Stopped)?;
         }
-        if let Some(upto) = self.not_needed(limits, before.map_or(0, |before| before.index)) {
+
+        let previous_snapshot = before.map_or(0, |before| before.index);
+        if let Some(upto) = self.purgeable_index(limits, previous_snapshot) {
             let purged = raft
                 .metrics()
                 .borrow_watched()
@@ -110,6 +114,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .purge_log(upto)
                 .await
                 .map_err(|_| Error::Stopped)?;
+
             // openraft answers in order. So when it answers this, the purge is in the log's queue, unless it must wait
             // for a peer.
             raft.with_raft_state(|_| ())
@@ -119,8 +124,12 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         Ok(())
     }
 
-    /// The last index that nobody needs any more, if something can be purged. `previous`: the snapshot of the last compaction.
-    fn not_needed(&self, limits: LogLimits, previous: u64) -> Option<u64> {
+    /// The index up to which the log can be purged, if that is beyond the last purge.
+    ///
+    /// Each reason for retaining entries gives an index, which its limits may raise, and the lowest of them counts. `previous` is the
+    /// snapshot of the last compaction. Most limits in bytes count only the entries up to there, so that newer ones stay until the next
+    /// compaction however large they are.
+    fn purgeable_index(&self, limits: LogLimits, previous: u64) -> Option<u64> {
         let Inner {
             raft,
             transfers,
@@ -134,50 +143,58 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let receiver = raft.metrics();
         let metrics = receiver.borrow_watched();
         let snapshot = metrics.snapshot?.index;
+
         let by_entries = |more: u64| {
             snapshot
                 .saturating_sub(config.keep_entries)
                 .saturating_sub(more)
         };
         let by_bytes = |last: u64, bytes: u64| log.tail().sizes().cut_to(last, bytes);
-        let kept = by_entries(0).max(by_bytes(snapshot, limits.always));
-        let matched = metrics
+        let for_anyone = by_entries(0).max(by_bytes(snapshot, limits.always));
+
+        // The entries that the slowest follower lacks.
+        let followers = metrics
             .replication
             .iter()
             .flatten()
             .filter(|(id, _)| *id != node);
         let mut matched = BTreeMap::from_iter(
-            matched.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))),
+            followers.map(|(id, matched)| (*id, matched.map_or(0, |matched| matched.index))),
         );
-        let wanted = matched.values().copied().min().unwrap_or(u64::MAX);
-        // However large the newest entries are, a peer has the time between two compactions to get them.
-        let for_peers = wanted
+        let slowest = matched.values().copied().min().unwrap_or(u64::MAX);
+        let for_peers = slowest
             .max(by_entries(config.hold_entries))
             .max(by_bytes(previous, limits.for_peers));
+
         let pinned = pins
             .iter()
             .map(|pin| pin.load(Ordering::Relaxed))
             .min()
             .unwrap_or(u64::MAX);
         let for_pins = pinned.max(by_bytes(previous, limits.for_pins));
-        // A receiver that is down does not catch up.
+
+        // The entries that follow a snapshot which is on its way. A receiver that is down does not catch up, and does not count.
         matched.retain(|id, _| peers.as_ref().is_some_and(|peers| peers.has_route(*id)));
-        let recovering = transfers.low_water_mark(&matched, kept).unwrap_or(u64::MAX);
+        let recovering = transfers
+            .low_water_mark(&matched, for_anyone)
+            .unwrap_or(u64::MAX);
         let for_recovery = recovering.max(by_bytes(previous, limits.for_recovery));
         sometimes!(
-            for_recovery < kept.min(for_peers),
+            for_recovery < for_anyone.min(for_peers),
             "log: purge held back for a snapshot's receiver"
         );
-        let upto = kept.min(for_peers).min(for_pins).min(for_recovery);
+
+        let upto = for_anyone.min(for_peers).min(for_pins).min(for_recovery);
         assert!(
             upto <= snapshot,
             "the log was to be purged up to {upto}, and the state has {snapshot} durably"
         );
         sometimes!(
-            wanted < kept && upto == wanted,
+            slowest < for_anyone && upto == slowest,
             "log: purge held back for a follower"
         );
         sometimes!(upto > by_entries(0), "log: purged for its bytes");
+
         (metrics.purged.map_or(0, |purged| purged.index) < upto).then_some(upto)
     }
 }

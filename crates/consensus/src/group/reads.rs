@@ -16,14 +16,14 @@ use tokio::sync::oneshot;
 use crate::group::Inner;
 use crate::{Error, Group, Machine};
 
-/// Readers that wait for the next round.
+/// The readers that wait for the next round of heartbeats.
 #[derive(Default)]
 pub(crate) struct Readers(Mutex<ReadQueue>);
 
 #[derive(Default)]
 struct ReadQueue {
     next: Vec<oneshot::Sender<Result<(), Error>>>,
-    /// Whether a task does rounds.
+    /// Whether a task is running [`rounds`].
     busy: bool,
 }
 
@@ -34,6 +34,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::NoQuorum`] if this node cannot know whether it leads.
     pub async fn read_index(&self) -> Result<(), Error> {
+        // A single node needs no confirmation, since no other can lead.
         if self.is_single_node() {
             let leading = self.leadership().leading;
             return if leading {
@@ -44,25 +45,27 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 })
             };
         }
-        let (tell, told) = oneshot::channel();
-        let start = {
+
+        let (sender, confirmed) = oneshot::channel();
+        let is_first = {
             let mut waiting = lock(&self.0.readers.0);
             debug_assert!(
                 waiting.busy || waiting.next.is_empty(),
                 "who came before waits, and nobody does a round"
             );
-            waiting.next.push(tell);
+            waiting.next.push(sender);
             !std::mem::replace(&mut waiting.busy, true)
         };
-        if start {
-            // On its own, so that it goes on when this reader goes away.
+
+        if is_first {
+            // The rounds have a task of their own, so that they go on for the others if this reader is cancelled.
             R::spawn_supervised("read index", rounds(self.0.clone()));
         }
-        told.await.unwrap_or(Err(Error::Stopped))
+        confirmed.await.unwrap_or(Err(Error::Stopped))
     }
 }
 
-/// Does rounds until nobody waits.
+/// Confirms the leadership for one group of readers after the other, until none waits.
 async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
     loop {
         let readers = {
@@ -74,6 +77,7 @@ async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
         if readers.is_empty() {
             return;
         }
+
         let result = round(&Group(group.clone())).await;
         for reader in readers {
             let _gone = reader.send(result.clone());
@@ -81,6 +85,7 @@ async fn rounds<R: Runtime, M: Machine>(group: Arc<Inner<R, M>>) {
     }
 }
 
+/// Returns when a quorum has confirmed this leader after the call began, and all that was committed by then is applied.
 async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error> {
     let Inner {
         confirmations,
@@ -88,6 +93,8 @@ async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error>
         ..
     } = &*group.0;
     let began = confirmations.next_sequence();
+
+    // openraft may take the answer to an earlier append as confirmation, so its word is checked. See `confirmations`.
     loop {
         let term = ensure_linearizable(&group.0).await?;
         if confirmations.has_quorum(&group.voter_sets(), *node, term, began) {
@@ -97,7 +104,7 @@ async fn round<R: Runtime, M: Machine>(group: &Group<R, M>) -> Result<(), Error>
     }
 }
 
-/// Returns the term in which this node leads, according to openraft.
+/// Runs openraft's ReadIndex protocol, and returns the term in which this node leads according to it.
 async fn ensure_linearizable<R: Runtime, M: Machine>(group: &Inner<R, M>) -> Result<u64, Error> {
     match group.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
         Ok(read) => Ok(read.committed_leader_id().term),

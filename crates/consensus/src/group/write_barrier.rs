@@ -29,7 +29,7 @@ pub struct WriteBarrier {
     pub applied: u64,
 }
 
-/// The raised barrier: its token and its expiry.
+/// The leader's record of a raised barrier.
 struct BarrierLease<R: Runtime> {
     token: u64,
     /// The term in which this node raised it.
@@ -41,8 +41,10 @@ struct BarrierLease<R: Runtime> {
 pub(crate) struct BarrierState<R: Runtime> {
     /// Proposals in flight.
     in_flight: AtomicUsize,
+    /// Whether `hold` is set. Proposals read only this, so they take no lock.
     is_raised: AtomicBool,
     hold: Mutex<Option<BarrierLease<R>>>,
+    /// Notified when the barrier is lifted, and when the last proposal in flight ends under a barrier.
     changed: Notify,
 }
 
@@ -53,6 +55,8 @@ impl<R: Runtime> Drop for ProposalGuard<'_, R> {
     fn drop(&mut self) {
         let before = self.0.in_flight.fetch_sub(1, Ordering::SeqCst);
         debug_assert!(before > 0, "a proposal ended that never began");
+
+        // Only a barrier waits for the last proposal to end.
         if before == 1 && self.0.is_raised.load(Ordering::SeqCst) {
             self.0.changed.notify_waiters();
         }
@@ -69,6 +73,7 @@ impl<R: Runtime> BarrierState<R> {
         }
     }
 
+    /// Locks the record of the barrier. It stays there after its expiry, until the barrier is ended or replaced.
     fn lease(&self) -> MutexGuard<'_, Option<BarrierLease<R>>> {
         let hold = lock(&self.hold);
         debug_assert_eq!(
@@ -79,7 +84,7 @@ impl<R: Runtime> BarrierState<R> {
         hold
     }
 
-    /// To be called before something is proposed. Waits while a barrier is raised.
+    /// Must be called before anything is proposed. It waits while a barrier is raised; keep the guard until the proposal is in Raft's hands.
     pub async fn begin_proposal(&self) -> ProposalGuard<'_, R> {
         loop {
             // Count first, then read the flag: raising a barrier sets the flag first, then reads the count.
@@ -88,8 +93,10 @@ impl<R: Runtime> BarrierState<R> {
             if !self.is_raised.load(Ordering::SeqCst) {
                 return guard;
             }
+
             drop(guard);
             sometimes!("barrier: proposal waits");
+            // In a box, or this rare wait would enlarge the future of every proposal.
             Box::pin(self.lifted()).await;
         }
     }
@@ -102,29 +109,34 @@ impl<R: Runtime> BarrierState<R> {
             else {
                 return;
             };
+
+            // A barrier has no timer of its own. A proposal that waits for it ends it at its expiry.
             if R::Instant::now() >= until {
                 sometimes!("barrier: expired before it was lifted");
                 self.end(token);
                 return;
             }
+
             let _either = select2(changed, R::sleep_until(until)).await;
         }
     }
 
-    /// Raises a barrier, unless one is raised already.
+    /// Raises a barrier. Returns false if another one is raised and has not expired.
     fn begin(&self, token: u64, term: u64, until: R::Instant) -> bool {
         let mut hold = self.lease();
-        if hold
+        let is_taken = hold
             .as_ref()
-            .is_some_and(|hold| R::Instant::now() < hold.until)
-        {
+            .is_some_and(|hold| R::Instant::now() < hold.until);
+        if is_taken {
             return false;
         }
+
         *hold = Some(BarrierLease { token, term, until });
         self.is_raised.store(true, Ordering::SeqCst);
         true
     }
 
+    /// Ends the barrier with this token. A later one stays.
     fn end(&self, token: u64) {
         let mut hold = self.lease();
         if hold.as_ref().is_some_and(|hold| hold.token == token) {
@@ -169,7 +181,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 leader: self.leader(),
             });
         }
-        let (token, until) = ((R::random() as u64).max(1), R::Instant::now() + within);
+
+        let token = (R::random() as u64).max(1);
+        let until = R::Instant::now() + within;
         let barrier = &self.0.barrier;
         if !barrier.begin(token, term, until) {
             return Err(Error::Busy {
@@ -177,6 +191,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 limit: 1,
             });
         }
+
+        // New proposals wait from here on. Those that are in flight must be applied before the barrier expires.
         let drained = match select2(self.all_applied(), R::sleep_until(until)).await {
             Select2::First(applied) => applied,
             Select2::Second(()) => Err(Error::NoQuorum),
@@ -184,6 +200,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if drained.is_err() {
             barrier.end(token);
         }
+
         sometimes!(drained.is_ok(), "barrier: writes are held");
         Ok(WriteBarrier {
             token,
@@ -204,11 +221,13 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         last.await.map_err(|_| Error::Stopped)
     }
 
-    /// Returns when everything that was proposed is applied here: the last index of the log.
+    /// Waits until everything that was proposed is applied here, and returns the last index of the log.
     async fn all_applied(&self) -> Result<u64, Error> {
         self.0.barrier.drained().await;
-        // A caller that went away left an entry behind that nobody counts.
+
+        // The entry of a cancelled caller no longer counts as in flight, so the end of the log decides.
         let last = self.last_index().await?;
+
         let raft = &self.0.raft;
         let applied = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
             metrics.running_state.is_err()
@@ -233,6 +252,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let raised_since = self.0.barrier.raised_since(token);
         self.0.barrier.end(token);
         confirmed?;
+
         // If another node led in between, this one leads in another term than then.
         let now = self.leadership();
         Ok(now.leading && raised_since == Some(now.term))

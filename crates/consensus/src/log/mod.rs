@@ -36,7 +36,7 @@ pub use disk_reserve::DiskReserve;
 pub(crate) use disk_reserve::StagedBytes;
 use group_log::GroupLog;
 use health::Health;
-use queue::{Item, Queue, QueuedItem};
+use queue::{Queue, QueuedItem};
 
 /// A batch ends when it reaches this many operations, or this many bytes.
 const BATCH_OPERATIONS: Knob<usize> = Knob::new("log: operations of a batch", 1024, &[16, 64]);

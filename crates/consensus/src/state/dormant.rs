@@ -4,12 +4,14 @@ use mainstay_storage::StateBatch;
 
 use crate::state::machine::StateRange;
 
-/// What removes all rows but the applied position.
+/// A batch that deletes all rows of a replica except its applied position.
 pub(crate) fn removal(range: &StateRange) -> StateBatch {
     let mut batch = StateBatch::new();
     batch.delete_range(range.from.clone(), range.mark.clone());
-    let mut behind = range.mark.clone();
-    behind.push(0);
-    batch.delete_range(behind, range.to.clone());
+
+    // The smallest key after the position's is that key with a zero byte added.
+    let mut after_position = range.mark.clone();
+    after_position.push(0);
+    batch.delete_range(after_position, range.to.clone());
     batch
 }

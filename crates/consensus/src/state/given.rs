@@ -1,7 +1,7 @@
 //! A group that begins with rows instead of with nothing.
 //!
-//! Its log begins behind them, as after a transfer of state. So members that join later get the rows, and not an empty state with a log that
-//! lacks what was before.
+//! Its log begins after them, as after the install of a snapshot. So members that join later get the rows in a snapshot, and not an
+//! empty state with a log that lacks what was before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use openraft::vote::RaftLeaderId;
 use crate::wire::codec::{self, AppliedPosition};
 use crate::wire::types::{Address, LeaderId, LogId, Membership, StoredMembership};
 
-/// Writes where the log of a new group begins that has rows from the start, and answers the applied position that belongs to them. `index`:
+/// Begins the log of a new group that has rows from the start, and returns the applied position to store with them. `index` is that
 /// of the last entry that the rows contain, in the log that they come from. `node` is the group's only member.
 ///
 /// # Errors
@@ -29,7 +29,8 @@ pub fn begin_with_rows(
             reason: "it has begun already".into(),
         });
     }
-    // Before every term that can be led.
+
+    // Term 0 is before every term that can have a leader.
     let applied = LogId::new(LeaderId::new(0, node).to_committed(), index);
     let members = Membership::new(
         vec![BTreeSet::from([node])],
@@ -43,6 +44,8 @@ pub fn begin_with_rows(
         applied: Some(applied),
         membership,
     });
+
+    // A log that is purged up to the index accepts the next one as its first entry.
     log.write(&[LogOp::Purge {
         group,
         upto: index,

@@ -13,7 +13,7 @@ use crate::wire::codec::{self, AppliedPosition};
 /// One committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the log.
+    /// Its index in the log.
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,
@@ -25,7 +25,7 @@ pub struct Entry {
 /// are there, also the applied position, and no rows of others.
 #[derive(Clone)]
 pub struct StateRange {
-    /// The store, which others may use, too.
+    /// The store, which other groups may share.
     pub store: Arc<dyn StateStore>,
     /// The first key.
     pub from: Vec<u8>,
@@ -37,24 +37,25 @@ pub struct StateRange {
 
 /// A state to which committed entries are applied in order. A node has one for each of its groups.
 pub trait Machine: Send + Sync + 'static {
-    /// What applying an entry answers to its proposer.
+    /// The result of applying an entry, which its proposer gets.
     type Reply: Send + Sync + 'static;
 
-    /// The position that came with the last apply. None before the first.
+    /// The applied position that the last apply has stored. None before the first.
     ///
     /// # Errors
     /// If it cannot be read.
     fn applied(&self) -> Result<Option<Bytes>, StorageError>;
 
-    /// The position as it would be after a crash now.
+    /// The applied position that would survive a crash now.
     ///
     /// # Errors
     /// If it cannot be read.
     fn durable(&self) -> Result<Option<Bytes>, StorageError>;
 
-    /// Applies the first entries in order: at least one, and no more than the machine can hold the changes of. Stores the
-    /// `position_after` their number together with the changes, in one batch, which survives a crash as a whole or not at
-    /// all. Returns an element for each applied entry: its reply, if it has data.
+    /// Applies a prefix of the entries, in order: at least one, and no more than the machine can hold the changes of.
+    ///
+    /// It must store `position_after(n)`, where `n` is the number of applied entries, in one batch with their changes. That batch survives
+    /// a crash as a whole or not at all. Returns an element for each applied entry: its reply, if it has data.
     ///
     /// # Errors
     /// If the state cannot be kept; the node stops then. A refused command is a reply, not an error.
@@ -64,7 +65,7 @@ pub trait Machine: Send + Sync + 'static {
         position_after: &dyn Fn(usize) -> Bytes,
     ) -> Result<Vec<Option<Self::Reply>>, StorageError>;
 
-    /// Is told how long it took to apply so many entries.
+    /// Reports how long it took to apply so many entries, for the measurement of load.
     fn was_busy(&self, _entries: usize, _took: std::time::Duration) {}
 
     /// Makes everything applied so far durable. Blocks.
@@ -73,7 +74,7 @@ pub trait Machine: Send + Sync + 'static {
     /// If the medium failed.
     fn flush(&self) -> Result<(), StorageError>;
 
-    /// Where the state is. A replica that is too far behind gets these rows from another one, byte for byte. So their
+    /// The range of keys that holds the state. A replica that is too far behind gets these rows from another one, byte for byte. So their
     /// keys are the same on all nodes. They do not begin with four bytes 0xff, which are this crate's.
     fn range(&self) -> StateRange;
 
@@ -89,14 +90,14 @@ pub trait Machine: Send + Sync + 'static {
     /// chance to keep them for an operator. May block, and may be called again for the same rows.
     fn keep_evidence(&self, _reason: &str) {}
 
-    /// The rows were replaced by those of another replica. Whatever the machine remembers of the old ones is wrong now.
+    /// Reports that the rows were replaced by those of another replica. The machine must drop whatever it has cached of the old ones.
     ///
     /// # Errors
     /// If they cannot be read; the node stops then.
     fn replaced(&self) -> Result<(), StorageError>;
 }
 
-/// Reads the applied position that a machine answered.
+/// Decodes what [`Machine::applied`] or [`Machine::durable`] has returned.
 pub(crate) fn read_position(
     stored: Result<Option<Bytes>, StorageError>,
 ) -> Result<AppliedPosition, StorageError> {

@@ -23,7 +23,7 @@ use mainstay_base::sync::lock;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_storage::StorageError;
 
-use crate::peer::{RAFT_SERVICE, WeakPeers};
+use crate::peer::{Peers, RAFT_SERVICE, WeakPeers};
 use crate::timing::router::{Offer, Router};
 use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
@@ -34,7 +34,7 @@ const OFFER_EVERY: Knob<Duration> = Knob::near(
     Duration::from_millis(300),
 );
 /// An offer that is not answered in this time counts as refused.
-const OFFER_WITHIN: Knob<Duration> = Knob::near(
+const OFFER_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus timing quiescence: offer within",
     Duration::from_millis(400),
 );
@@ -50,19 +50,19 @@ const WAKE_SPREAD: Knob<Duration> = Knob::near(
 );
 
 const _: () = assert!(
-    OFFER_EVERY.production().as_millis() + OFFER_WITHIN.production().as_millis()
+    OFFER_EVERY.production().as_millis() + OFFER_TIMEOUT.production().as_millis()
         < WAKE_AFTER.production().as_millis(),
     "members would wake between two offers"
 );
 
-/// Whether a replica is quiesced.
+/// The quiescence state of one replica, as a leader or as a follower.
 pub(crate) struct Quiescence<R: Runtime>(Mutex<State<R>>);
 
 struct State<R: Runtime> {
     quiesced: bool,
     /// When something last happened in the group.
     active: R::Instant,
-    /// How long the last accepted offer holds.
+    /// When the last accepted offer expires.
     until: Option<R::Instant>,
     /// The last term in which this replica led and began to hand over.
     handed_over: Option<u64>,
@@ -88,12 +88,12 @@ impl<R: Runtime> Quiescence<R> {
         with(&mut state)
     }
 
-    /// Something happens in the group: it makes no offers for a while.
+    /// Records activity in the group, after which its leader makes no offers for a while.
     pub fn touch(&self) {
         self.state(|state| state.active = R::Instant::now());
     }
 
-    /// Ends the quiescence, and counts as activity. Answers whether the replica was quiesced.
+    /// Ends the quiescence, and counts as activity. Returns whether the replica was quiesced.
     pub fn wake(&self) -> bool {
         self.state(|state| {
             state.active = R::Instant::now();
@@ -112,7 +112,7 @@ impl<R: Runtime> Quiescence<R> {
         });
     }
 
-    /// This leader begins to hand over: it makes no more offers in this term.
+    /// Records that this leader begins a transfer of leadership. It makes no more offers in this term.
     pub fn hand_over(&self, term: u64) {
         self.state(|state| state.handed_over = Some(term));
     }
@@ -150,60 +150,68 @@ pub(crate) async fn run<R: Runtime>(peers: WeakPeers<R>) {
     loop {
         R::sleep(OFFER_EVERY.get()).await;
         let Some(peers) = peers.upgrade() else { return };
+
+        // Gather the offers, so that each node gets one message for all groups.
         let mut by_node: BTreeMap<u64, Vec<Offer>> = BTreeMap::new();
-        let mut made = Vec::new();
-        for group in Router::of(&peers).replicas() {
-            group.check_offers();
-            if let Some((offer, members)) = group.offer() {
-                members
-                    .iter()
-                    .for_each(|node| by_node.entry(*node).or_default().push(offer));
-                made.push((group, offer, members));
+        let mut open_offers = Vec::new();
+        for replica in Router::of(&peers).replicas() {
+            replica.check_offers();
+            if let Some((offer, members)) = replica.offer() {
+                for node in &members {
+                    by_node.entry(*node).or_default().push(offer);
+                }
+                open_offers.push((replica, offer, members));
             }
         }
-        let asked = by_node.into_iter().map(|(node, offers)| {
-            let message = encode(&offers);
+
+        let calls = by_node.into_iter().map(|(node, offers)| {
             let peers = peers.clone();
-            async move {
-                let answer = match peers.is_withdrawn() {
-                    true => None,
-                    false => peers
-                        .call(node, RAFT_SERVICE, message, OFFER_WITHIN.get())
-                        .await
-                        .ok(),
-                };
-                let accepted = answer
-                    .and_then(|answer| decode_answer(answer).ok())
-                    .unwrap_or_default();
-                (
-                    node,
-                    offers
-                        .into_iter()
-                        .zip(accepted)
-                        .filter(|(_, accepted)| *accepted)
-                        .map(|(offer, _)| offer.group),
-                )
-            }
+            async move { (node, send_offers(&peers, node, offers).await) }
         });
-        let mut accepted: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-        for (node, groups) in mainstay_runtime::join_all(asked).await {
-            groups.for_each(|group| accepted.entry(group).or_default().push(node));
+        let mut accepting_nodes: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+        for (node, groups) in mainstay_runtime::join_all(calls).await {
+            for group in groups {
+                accepting_nodes.entry(group).or_default().push(node);
+            }
         }
-        for (group, offer, members) in made {
-            let by = accepted.get(&offer.group);
-            group.settle(
-                offer,
-                members
-                    .iter()
-                    .all(|member| by.is_some_and(|by| by.contains(member))),
-            );
+
+        // A group is quiesced only if all of its members have accepted.
+        for (replica, offer, members) in open_offers {
+            let nodes = accepting_nodes.get(&offer.group);
+            let has_accepted = |member: &u64| nodes.is_some_and(|nodes| nodes.contains(member));
+            replica.settle(offer, members.iter().all(has_accepted));
         }
     }
 }
 
+/// Sends offers to one node, and returns the groups whose offers it has accepted. A failed call counts as a refusal of all.
+async fn send_offers<R: Runtime>(peers: &Peers<R>, node: u64, offers: Vec<Offer>) -> Vec<u32> {
+    // Offers stand in for heartbeats, which a withdrawn node must not send.
+    if peers.is_withdrawn() {
+        return Vec::new();
+    }
+
+    let answer = peers
+        .call(node, RAFT_SERVICE, encode(&offers), OFFER_TIMEOUT.get())
+        .await;
+    let verdicts = answer
+        .ok()
+        .and_then(|answer| decode_answer(answer).ok())
+        .unwrap_or_default();
+
+    offers
+        .into_iter()
+        .zip(verdicts)
+        .filter(|(_, is_accepted)| *is_accepted)
+        .map(|(offer, _)| offer.group)
+        .collect()
+}
+
 fn encode(offers: &[Offer]) -> Bytes {
+    // The message is for several groups, so the group in its head has no meaning.
     let mut out = rpc::head(0, Method::Quiesce, 4 + 20 * offers.len());
     out.put_u32(codec::length(offers.len()));
+
     for Offer { group, term, last } in offers {
         out.put_u32(*group);
         out.put_u64(*term);
@@ -212,6 +220,7 @@ fn encode(offers: &[Offer]) -> Bytes {
     out.freeze()
 }
 
+/// Decodes whether each offer was accepted, in the order of the offers.
 fn decode_answer(answer: Bytes) -> Result<Vec<bool>, StorageError> {
     let mut input = Input::raw(answer, "answer to offers");
     let mut accepted = Vec::new();

@@ -11,10 +11,13 @@ use mainstay_storage::StorageError;
 use crate::wire::trace::Trace;
 use crate::wire::types::{
     Address, Command, LeaderId, LogEntry, LogId, Membership, Payload, StoredMembership, Vote,
+    command_bytes,
 };
 
+/// The first byte of every stored value.
 const VERSION: u8 = 1;
 
+// The kinds of entries.
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
@@ -26,14 +29,11 @@ pub(crate) struct AppliedPosition {
     pub membership: StoredMembership,
 }
 
+/// Encodes an entry for the store.
 pub(crate) fn entry(entry: &LogEntry) -> Bytes {
-    let data = if let Payload::Normal(command) = &entry.payload {
-        command.0.len()
-    } else {
-        0
-    };
-    let mut out = BytesMut::with_capacity(26 + data);
+    let mut out = BytesMut::with_capacity(26 + command_bytes(entry));
     put_entry(&mut out, entry);
+
     let stored = out.freeze();
     debug_assert!(
         read_entry(stored.clone()).as_ref() == Ok(entry),
@@ -42,10 +42,11 @@ pub(crate) fn entry(entry: &LogEntry) -> Bytes {
     stored
 }
 
-/// An entry in its stored form.
+/// Appends an entry in its stored form. A command has no length of its own: it takes the rest of the value.
 pub(crate) fn put_entry(out: &mut BytesMut, entry: &LogEntry) {
     out.put_u8(VERSION);
     put_log_id(out, &entry.log_id);
+
     match &entry.payload {
         Payload::Blank => out.put_u8(BLANK),
         Payload::Normal(command) => {
@@ -59,6 +60,7 @@ pub(crate) fn put_entry(out: &mut BytesMut, entry: &LogEntry) {
     }
 }
 
+/// Decodes a stored entry. Its command shares the buffer.
 pub(crate) fn read_entry(stored: Bytes) -> Result<LogEntry, StorageError> {
     let mut input = Input::new(stored, "log entry")?;
     let log_id = input.log_id()?;
@@ -68,14 +70,17 @@ pub(crate) fn read_entry(stored: Bytes) -> Result<LogEntry, StorageError> {
         MEMBERSHIP => Payload::Membership(input.membership()?),
         kind => return Err(input.corrupt(&format!("unknown kind {kind}"))),
     };
+
     input.end()?;
     Ok(LogEntry { log_id, payload })
 }
 
+/// Encodes a vote for the store.
 pub(crate) fn vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(18);
     out.put_u8(VERSION);
     put_vote(&mut out, vote);
+
     let stored = out.freeze();
     debug_assert!(
         read_vote(stored.clone()).as_ref() == Ok(vote),
@@ -91,10 +96,12 @@ pub(crate) fn read_vote(stored: Bytes) -> Result<Vote, StorageError> {
     Ok(vote)
 }
 
+/// Encodes a log id for the store, as the commit index or the mark of a purge.
 pub(crate) fn log_id(log_id: &LogId) -> Bytes {
     let mut out = BytesMut::with_capacity(25);
     out.put_u8(VERSION);
     put_log_id(&mut out, log_id);
+
     let stored = out.freeze();
     debug_assert!(
         read_log_id(stored.clone()).as_ref() == Ok(log_id),
@@ -110,12 +117,14 @@ pub(crate) fn read_log_id(stored: Bytes) -> Result<LogId, StorageError> {
     Ok(log_id)
 }
 
+/// Encodes an applied position, which a state machine stores with its rows.
 pub(crate) fn position(position: &AppliedPosition) -> Bytes {
     let mut out = BytesMut::with_capacity(96);
     out.put_u8(VERSION);
     put_optional_log_id(&mut out, position.applied.as_ref());
     put_optional_log_id(&mut out, position.membership.log_id().as_ref());
     put_membership(&mut out, position.membership.membership());
+
     let stored = out.freeze();
     debug_assert!(
         read_position(stored.clone()).as_ref() == Ok(position),
@@ -130,13 +139,14 @@ pub(crate) fn read_position(stored: Bytes) -> Result<AppliedPosition, StorageErr
     let members_at = input.optional_log_id()?;
     let membership = StoredMembership::new(members_at, input.membership()?);
     input.end()?;
+
     Ok(AppliedPosition {
         applied,
         membership,
     })
 }
 
-/// A vote without a version of its own.
+/// Appends a vote as a part of a value or a message, so without a version byte.
 pub(crate) fn put_vote(out: &mut BytesMut, vote: &Vote) {
     put_leader(out, &vote.leader_id);
     out.put_u8(vote.committed.into());
@@ -152,7 +162,7 @@ fn put_log_id(out: &mut BytesMut, log_id: &LogId) {
     out.put_u64(log_id.index);
 }
 
-/// A log id, or that there is none.
+/// Appends a flag, and the log id if there is one.
 pub(crate) fn put_optional_log_id(out: &mut BytesMut, log_id: Option<&LogId>) {
     out.put_u8(log_id.is_some().into());
     if let Some(log_id) = log_id {
@@ -160,13 +170,17 @@ pub(crate) fn put_optional_log_id(out: &mut BytesMut, log_id: Option<&LogId>) {
     }
 }
 
+/// Appends the sets of voters, of which a joint configuration has two, and then all nodes with their addresses.
 fn put_membership(out: &mut BytesMut, membership: &Membership) {
     let configs = membership.get_joint_config();
     out.put_u32(length(configs.len()));
     for voters in configs {
         out.put_u32(length(voters.len()));
-        voters.iter().for_each(|id| out.put_u64(*id));
+        for id in voters {
+            out.put_u64(*id);
+        }
     }
+
     let nodes: Vec<_> = membership.nodes().collect();
     out.put_u32(length(nodes.len()));
     for (id, Address(address)) in nodes {
@@ -176,23 +190,25 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
     }
 }
 
-/// The length of a list or of an item in it. All of them have limits far below this one.
+/// Converts the length of a list, or of an item in it, to its stored width. All of them have limits far below 4 GiB.
 pub(crate) fn length(length: usize) -> u32 {
     u32::try_from(length).expect("what is stored or sent is shorter than 4 GiB")
 }
 
-/// What is left of a stored value, or of a message.
+/// A reader for a stored value or a message. Its methods fail, and never panic, if the input is too short.
 pub(crate) struct Input {
     rest: Bytes,
+    /// Names the input in errors.
     what: &'static str,
 }
 
 impl Input {
-    /// Something that does not begin with the version of stored values.
+    /// Reads a message, or any other input that does not begin with the version byte of stored values.
     pub fn raw(rest: Bytes, what: &'static str) -> Self {
         Self { rest, what }
     }
 
+    /// Reads a stored value, after checking its version byte.
     fn new(stored: Bytes, what: &'static str) -> Result<Self, StorageError> {
         let mut input = Self::raw(stored, what);
         match input.u8()? {
@@ -228,7 +244,7 @@ impl Input {
         Ok(self.rest.get_u64())
     }
 
-    /// A number of things that take at least so many bytes each.
+    /// Reads the length of a list whose items take at least `each` bytes. It fails unless so many bytes follow, so it is safe to allocate by it.
     pub fn count(&mut self, each: usize) -> Result<usize, StorageError> {
         self.need(4)?;
         let count = self.rest.get_u32() as usize;
@@ -251,7 +267,7 @@ impl Input {
         })
     }
 
-    /// Bytes with their length before them.
+    /// Reads bytes that are preceded by their length.
     pub fn sized(&mut self) -> Result<Bytes, StorageError> {
         let length = self.count(1)?;
         Ok(self.rest.split_to(length))
@@ -282,26 +298,24 @@ impl Input {
     fn membership(&mut self) -> Result<Membership, StorageError> {
         let mut configs = Vec::new();
         for _ in 0..self.count(4)? {
-            let voters = self.count(8)?;
-            configs.push(
-                (0..voters)
-                    .map(|_| self.u64())
-                    .collect::<Result<BTreeSet<_>, _>>()?,
-            );
+            let voter_count = self.count(8)?;
+            let voters: Result<BTreeSet<u64>, _> = (0..voter_count).map(|_| self.u64()).collect();
+            configs.push(voters?);
         }
+
+        // A node has at least its id and the length of its address.
         let mut nodes = BTreeMap::new();
         for _ in 0..self.count(12)? {
             let id = self.u64()?;
-            let length = self.count(1)?;
-            let address = String::from_utf8(self.rest.split_to(length).to_vec());
-            nodes.insert(
-                id,
-                Address(address.map_err(|_| self.corrupt("an address is not text"))?),
-            );
+            let address = String::from_utf8(self.sized()?.to_vec())
+                .map_err(|_| self.corrupt("an address is not text"))?;
+            nodes.insert(id, Address(address));
         }
+
         Membership::new(configs, nodes).map_err(|error| self.corrupt(&error.to_string()))
     }
 
+    /// Takes all that is left.
     pub fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.rest)
     }
@@ -310,6 +324,7 @@ impl Input {
         self.rest.is_empty()
     }
 
+    /// Fails if anything is left.
     pub fn end(&self) -> Result<(), StorageError> {
         if self.rest.is_empty() {
             Ok(())

@@ -14,7 +14,7 @@ use crate::wire::types::{LogEntry, LogId, Types, Vote};
 
 const VERSION: u8 = 1;
 
-/// Which call it is.
+/// The kinds of calls between replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Append,
@@ -36,6 +36,7 @@ pub(crate) enum Method {
     Committed,
 }
 
+/// A method's number on the wire is its index here, so new ones go at the end.
 const METHODS: [Method; 12] = [
     Method::Append,
     Method::Vote,
@@ -51,32 +52,34 @@ const METHODS: [Method; 12] = [
     Method::Committed,
 ];
 
-/// Begins a call.
+/// Begins a call with its version, method and group. `capacity` is the room to reserve for its fields.
 pub(crate) fn head(group: u32, method: Method, capacity: usize) -> BytesMut {
+    debug_assert!(METHODS.contains(&method), "{method:?} has no number");
+    let number = METHODS
+        .iter()
+        .position(|known| *known == method)
+        .unwrap_or_default();
+
     let mut out = BytesMut::with_capacity(6 + capacity);
     out.put_u8(VERSION);
-    debug_assert!(METHODS.contains(&method), "{method:?} has no number");
-    out.put_u8(
-        METHODS
-            .iter()
-            .position(|known| *known == method)
-            .unwrap_or_default() as u8,
-    );
+    out.put_u8(number as u8);
     out.put_u32(group);
     out
 }
 
-/// The group, the method and its fields.
+/// Splits a call into its group, its method, and the method's fields.
 pub(crate) fn read_head(call: Bytes) -> Result<(u32, Method, Bytes), StorageError> {
     let mut input = Input::raw(call, "call");
     let version = input.u8()?;
     if version != VERSION {
         return Err(input.corrupt(&format!("expected version {VERSION}, got {version}")));
     }
+
     let method = input.u8()?;
     let Some(method) = METHODS.get(usize::from(method)).copied() else {
         return Err(input.corrupt(&format!("unknown method {method}")));
     };
+
     let group = input.u32()?;
     Ok((group, method, input.rest()))
 }
@@ -86,10 +89,11 @@ fn next_index(before: Option<LogId>) -> u64 {
     before.map_or(0, |before| before.index.saturating_add(1))
 }
 
-/// Entries to append, as they travel.
+/// Raft's AppendEntries request. Without entries it is a heartbeat.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Append {
     pub vote: Vote,
+    /// The entry that precedes `entries`, which the follower must have.
     pub prev: Option<LogId>,
     pub commit: Option<LogId>,
     pub entries: Vec<LogEntry>,
@@ -102,8 +106,10 @@ impl Append {
         codec::put_vote(&mut out, &self.vote);
         codec::put_optional_log_id(&mut out, self.prev.as_ref());
         codec::put_optional_log_id(&mut out, self.commit.as_ref());
+
         out.put_u32(codec::length(self.entries.len()));
         for entry in &self.entries {
+            // Each entry is preceded by its length, which is filled in once the entry is encoded.
             let at = out.len();
             out.put_u32(0);
             codec::put_entry(&mut out, entry);
@@ -116,21 +122,26 @@ impl Append {
     pub fn decode(body: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(body, "append call");
         let vote = input.vote()?;
-        let (prev, commit) = (input.optional_log_id()?, input.optional_log_id()?);
+        let prev = input.optional_log_id()?;
+        let commit = input.optional_log_id()?;
+
         let count = input.count(4)?;
         let mut entries: Vec<LogEntry> = Vec::with_capacity(count);
         let mut before = prev;
         for _ in 0..count {
             let entry = codec::read_entry(input.sized()?)?;
-            // The log relies on it, and another node's word is not enough.
-            if entry.log_id.index != next_index(before)
-                || before.is_some_and(|before| before >= entry.log_id)
-            {
+
+            // The log asserts that entries are consecutive and ascending, so a faulty peer must be stopped here.
+            let is_out_of_order = entry.log_id.index != next_index(before)
+                || before.is_some_and(|before| before >= entry.log_id);
+            if is_out_of_order {
                 return Err(input.corrupt(&format!("entry {} after {before:?}", entry.log_id)));
             }
+
             before = Some(entry.log_id);
             entries.push(entry);
         }
+
         input.end()?;
         Ok(Self {
             vote,
@@ -185,14 +196,14 @@ const DONE: u8 = 0;
 const CONFLICT: u8 = 1;
 const HIGHER_VOTE: u8 = 2;
 
-/// What came of an append.
+/// A follower's answer to an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AppendReply {
-    /// The entries are durable there.
+    /// The entries are durable at the follower.
     Done,
-    /// The entry before them is not there.
+    /// The follower lacks the entry that precedes them.
     Conflict,
-    /// Somebody else was voted for.
+    /// The follower has this later vote, so the sender no longer leads.
     HigherVote(Vote),
 }
 
@@ -212,17 +223,18 @@ impl AppendReply {
 
     pub fn decode(answer: Bytes) -> Result<Self, StorageError> {
         let mut input = Input::raw(answer, "append answer");
-        let found = match input.u8()? {
+        let reply = match input.u8()? {
             DONE => Self::Done,
             CONFLICT => Self::Conflict,
             HIGHER_VOTE => Self::HigherVote(input.vote()?),
             other => return Err(input.corrupt(&format!("unknown outcome {other}"))),
         };
         input.end()?;
-        Ok(found)
+        Ok(reply)
     }
 }
 
+/// Encodes a request for a vote or a pre-vote.
 pub(crate) fn vote<R: Runtime, P: Send + Sync + 'static>(
     group: u32,
     method: Method,
@@ -232,6 +244,7 @@ pub(crate) fn vote<R: Runtime, P: Send + Sync + 'static>(
         matches!(method, Method::Vote | Method::PreVote),
         "{method:?} has other fields"
     );
+
     let mut out = head(group, method, 48);
     codec::put_vote(&mut out, &request.vote);
     codec::put_optional_log_id(&mut out, request.last_log_id.as_ref());
@@ -263,9 +276,11 @@ pub(crate) fn read_vote_answer<R: Runtime, P: Send + Sync + 'static>(
     answer: Bytes,
 ) -> Result<VoteResponse<Types<R, P>>, StorageError> {
     let mut input = Input::raw(answer, "vote answer");
-    let (vote, granted) = (input.vote()?, input.flag()?);
+    let vote = input.vote()?;
+    let granted = input.flag()?;
     let last_log_id = input.optional_log_id()?;
     input.end()?;
+
     Ok(VoteResponse {
         vote,
         vote_granted: granted,
@@ -273,11 +288,12 @@ pub(crate) fn read_vote_answer<R: Runtime, P: Send + Sync + 'static>(
     })
 }
 
-/// The answer of a node that takes over.
+/// The answer to a transfer of leadership, if the node has accepted it.
 pub(crate) const TRANSFER_BEGUN: u8 = 0;
-/// The answer of one that does not.
+/// The answer if it has not.
 pub(crate) const TRANSFER_REFUSED: u8 = 1;
 
+/// Encodes a leader's request that another voter take over.
 pub(crate) fn transfer<R: Runtime, P: Send + Sync + 'static>(
     group: u32,
     request: &TransferLeaderRequest<Types<R, P>>,
@@ -293,7 +309,8 @@ pub(crate) fn read_transfer<R: Runtime, P: Send + Sync + 'static>(
     body: Bytes,
 ) -> Result<TransferLeaderRequest<Types<R, P>>, StorageError> {
     let mut input = Input::raw(body, "transfer call");
-    let (from, to) = (input.vote()?, input.u64()?);
+    let from = input.vote()?;
+    let to = input.u64()?;
     let request = TransferLeaderRequest::new(from, to, input.optional_log_id()?);
     input.end()?;
     Ok(request)

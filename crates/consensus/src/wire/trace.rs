@@ -1,14 +1,14 @@
 //! The trace of a proposal, as its log entry carries it on the node that proposed it.
 //!
 //! It is in memory only, and it is emptied when the proposal ends: an entry that stays in memory keeps no span open,
-//! and what happens to it later belongs to no trace. Where nobody exports traces there is nothing to carry.
+//! and what happens to it later belongs to no trace. A node that exports no traces has nothing to carry.
 
 use std::sync::{Arc, Mutex};
 
 use mainstay_base::sync::lock;
 use tracing::Span;
 
-/// The target of spans that are traces.
+/// The tracing target of the spans that are exported as traces.
 pub(crate) const TARGET: &str = "mainstay::trace";
 
 /// The span of a proposal. Most have none.
@@ -19,13 +19,14 @@ pub(crate) struct Trace(Option<Arc<Mutex<Option<Span>>>>);
 pub(crate) struct TraceGuard(Trace);
 
 impl Trace {
-    /// The span that is entered now, if it is one of a trace.
+    /// Captures the current span, if it belongs to a trace. Keep the guard until the proposal has ended.
     pub fn current() -> (Self, TraceGuard) {
         let span = Span::current();
-        let traced = span
+        let is_traced = span
             .metadata()
             .is_some_and(|metadata| metadata.target() == TARGET);
-        let trace = Self(traced.then(|| Arc::new(Mutex::new(Some(span)))));
+
+        let trace = Self(is_traced.then(|| Arc::new(Mutex::new(Some(span)))));
         (trace.clone(), TraceGuard(trace))
     }
 
@@ -37,8 +38,9 @@ impl Trace {
 
 impl Drop for TraceGuard {
     fn drop(&mut self) {
-        if let Some(held) = &self.0.0 {
-            *lock(held) = None;
+        let Self(Trace(span)) = self;
+        if let Some(span) = span {
+            *lock(span) = None;
         }
     }
 }

@@ -13,7 +13,7 @@ use openraft::vote::RaftLeaderId;
 use crate::wire::trace::Trace;
 use crate::wire::vote_limit::LongVotes;
 
-/// Who leads: a term and a node.
+/// A leadership: a term and a node. Two nodes can be candidates of one term, and the pair orders them.
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
@@ -61,17 +61,20 @@ pub(crate) struct StagedSnapshot {
     pub parts: u64,
 }
 
-/// What an entry costs in memory and in messages beside its data.
+/// What an entry costs in memory and in messages besides its command.
 const OVERHEAD: usize = 64;
 
-/// Bytes that an entry takes, roughly.
+/// Estimates the bytes that an entry takes, for limits on caches, queues and appends.
 pub(crate) fn size(entry: &LogEntry) -> usize {
-    OVERHEAD
-        + if let Payload::Normal(command) = &entry.payload {
-            command.0.len()
-        } else {
-            0
-        }
+    OVERHEAD + command_bytes(entry)
+}
+
+/// The bytes of an entry's command; 0 for an entry of Raft itself.
+pub(crate) fn command_bytes(entry: &LogEntry) -> usize {
+    match &entry.payload {
+        Payload::Normal(command) => command.0.len(),
+        Payload::Blank | Payload::Membership(_) => 0,
+    }
 }
 
 /// openraft's type configuration for a runtime and a reply.

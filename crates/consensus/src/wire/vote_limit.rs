@@ -1,10 +1,10 @@
-//! openraft's runtime: the node's own, but with longer time limits for votes and heartbeats, and supervised tasks.
+//! openraft's runtime: the node's own, but with longer timeouts for votes and heartbeats, and supervised tasks.
 //!
 //! openraft gives up a vote after its shortest election timeout, and a voter answers only when its vote is on the disk.
 //! That timeout is some hundred milliseconds here. If a disk needs as long for a sync, no vote ever arrives in time,
 //! and no group gets a leader. openraft has no setting for this limit alone, and the timeout must stay short because it
-//! is also the leader's lease. So openraft gets a timeout that nothing else has ([`VOTE_MARKER`]), and whoever asks
-//! this runtime for a time limit of exactly that length gets [`VOTE_WITHIN`].
+//! is also the leader's lease. So openraft is configured with a duration that nothing else uses ([`VOTE_MARKER`]), and this
+//! runtime replaces a timeout of exactly that length by [`VOTE_WITHIN`].
 //!
 //! Likewise it gives up a heartbeat after the interval between two, so no read would be confirmed over a longer round
 //! trip ([`HEARTBEAT_MARKER`]).
@@ -19,7 +19,7 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 /// What openraft takes for its shortest election timeout. Since its ticks are off, it uses it only as the limit of
 /// votes and hand-overs.
 pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
-/// How long a vote may take: a voter may have to wait for a sync that is under way, for another vote, and then for this
+/// The timeout of a request for a vote: a voter may have to wait for a sync that is under way, for another vote, and then for this
 /// one.
 pub(crate) const VOTE_WITHIN: Knob<Duration> = Knob::new(
     "consensus wire vote limit: vote within",
@@ -29,8 +29,8 @@ pub(crate) const VOTE_WITHIN: Knob<Duration> = Knob::new(
 
 /// What openraft takes for its heartbeat interval. Since its ticks are off, it uses it only as a time limit.
 pub(crate) const HEARTBEAT_MARKER: Duration = Duration::from_millis(199);
-/// The next heartbeat to a peer waits for this one, and must come before that peer's election timeout.
-const HEARTBEAT_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of a heartbeat. The next one to that peer waits for it, and must come before the peer's election timeout.
+const HEARTBEAT_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus wire vote limit: heartbeat within",
     Duration::from_millis(700),
 );
@@ -40,7 +40,7 @@ const _: () = assert!(
     "votes would get less time, not more"
 );
 
-/// The runtime `R` with the longer limit.
+/// The runtime `R`, with the two marker durations replaced by the real timeouts.
 #[derive(Debug)]
 pub(crate) struct LongVotes<R>(R);
 
@@ -79,7 +79,7 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
     ) -> Self::Timeout<R, F> {
         let limit = match duration {
             VOTE_MARKER => VOTE_WITHIN.get(),
-            HEARTBEAT_MARKER => HEARTBEAT_WITHIN.get(),
+            HEARTBEAT_MARKER => HEARTBEAT_TIMEOUT.get(),
             other => other,
         };
         Rt::timeout(limit, future)
