@@ -1,6 +1,7 @@
-//! ScheduleActivityTask and RequestCancelActivityTask.
+//! The commands ScheduleActivityTask and RequestCancelActivityTask.
 
 use mainstay_api::log::ActivityTaskStarted;
+use mainstay_api::record::ActivityRecord;
 use mainstay_api::temporal::command::v1::{Command, ScheduleActivityTaskCommandAttributes};
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
@@ -10,7 +11,7 @@ use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedReq
 use mainstay_base::features;
 
 use super::{CommandResult, Completion, Rejection, check_pending, size_of};
-use crate::state::convert::{duration, json_payloads, nanos};
+use crate::state::convert::{duration, json_payloads, nanos, or_default};
 use crate::state::event::Attributes;
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
@@ -20,147 +21,159 @@ use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
 use crate::tasks::workflow_task::normal_queue;
 
+/// The details, in JSON, of an activity that is cancelled while no worker has it.
 const NOT_STARTED: &str = "\"ACTIVITY_ID_NOT_STARTED\"";
 
 fn bad(text: impl Into<String>) -> Rejection {
     Rejection::Bad(Cause::BadScheduleActivityAttributes, text.into())
 }
 
+/// Writes the Scheduled event of an activity, and dispatches it to its task queue.
+///
+/// An *eager* activity is not dispatched. [`start_eager`] gives it to this worker afterwards.
 pub(super) fn schedule(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &ScheduleActivityTaskCommandAttributes,
+    attributes: &ScheduleActivityTaskCommandAttributes,
 ) -> CommandResult<()> {
-    validate(c.tx, a)?;
-    c.check_size(
+    validate(completion.tx, attributes)?;
+    completion.check_size(
         Cause::BadScheduleActivityAttributes,
-        size_of(a.input.as_ref()),
+        size_of(attributes.input.as_ref()),
         "ScheduleActivityTaskCommandAttributes.Input",
     )?;
     check_pending(
-        c.run.record.activity_count,
+        completion.run.record.activity_count,
         "activities",
         Cause::PendingActivitiesLimitExceeded,
     )?;
-    if activities::by_id(c.tx, c.run, &a.activity_id)?.is_some() {
+    if activities::by_id(completion.tx, completion.run, &attributes.activity_id)?.is_some() {
         let text = format!(
             "invalid history builder state for action: add-activitytask-scheduled-event, ActivityID: {}",
-            a.activity_id
+            attributes.activity_id
         );
         return Err(Rejection::Bad(Cause::ScheduleActivityDuplicateId, text));
     }
-    let queue = a
-        .task_queue
-        .as_ref()
-        .map(|q| q.name.clone())
-        .unwrap_or_default();
-    let timeouts = timeouts(a).normalised(c.run.record.run_timeout_ns);
-    let policy = retry::with_defaults(a.retry_policy.as_ref());
-    #[allow(deprecated)]
-    let attributes = ActivityTaskScheduledEventAttributes {
-        activity_id: a.activity_id.clone(),
-        activity_type: a.activity_type.clone(),
-        task_queue: normal_queue(&queue),
-        header: a.header.clone(),
-        input: a.input.clone(),
+
+    let event = scheduled_attributes(completion, attributes);
+    let mut activity = activities::scheduled(completion.tx.now(), &event);
+    activity.scheduled_event_id = completion.write(
+        command,
+        Attributes::ActivityTaskScheduledEventAttributes(event),
+    );
+
+    // An eager start must not bypass a pause of the workflow, or the queue's limits and rules.
+    let tx = &mut *completion.tx;
+    let run = &mut *completion.run;
+    let is_dispatch_paused = run.is_paused() && tx.has(features::TASKS_OBEY_OPERATORS);
+    let is_eager = attributes.request_eager_execution
+        && !is_dispatch_paused
+        && !claims::needs_queue(tx, &activity.task_queue)?;
+    if is_eager {
+        completion
+            .eager_activities
+            .push(activity.scheduled_event_id);
+    } else {
+        activities::dispatch(tx, run, &mut activity);
+        activities::arm(tx, run, &mut activity);
+    }
+
+    activities::add(tx, run, &activity);
+    Ok(())
+}
+
+/// The attributes of the Scheduled event, with timeouts and retry policy filled in.
+#[allow(deprecated)]
+fn scheduled_attributes(
+    completion: &Completion<'_, '_>,
+    attributes: &ScheduleActivityTaskCommandAttributes,
+) -> ActivityTaskScheduledEventAttributes {
+    let timeouts = timeouts(attributes).normalised(completion.run.record.run_timeout_ns);
+
+    ActivityTaskScheduledEventAttributes {
+        activity_id: attributes.activity_id.clone(),
+        activity_type: attributes.activity_type.clone(),
+        task_queue: normal_queue(&or_default(&attributes.task_queue).name),
+        header: attributes.header.clone(),
+        input: attributes.input.clone(),
         schedule_to_close_timeout: duration(timeouts.schedule_to_close),
         schedule_to_start_timeout: duration(timeouts.schedule_to_start),
         start_to_close_timeout: duration(timeouts.start_to_close),
         heartbeat_timeout: duration(timeouts.heartbeat),
-        workflow_task_completed_event_id: c.completed_event_id,
-        retry_policy: Some(policy),
-        priority: a.priority.clone(),
-        use_workflow_build_id: a.use_workflow_build_id && c.tx.has(features::FAITHFUL_DETAILS),
-    };
-    let mut activity = activities::scheduled(c.tx.now(), &attributes);
-    activity.scheduled_event_id = c.write(
-        command,
-        Attributes::ActivityTaskScheduledEventAttributes(attributes),
-    );
-    let is_dispatch_paused = c.run.is_paused() && c.tx.has(features::TASKS_OBEY_OPERATORS);
-    if a.request_eager_execution && !is_dispatch_paused && !claims::needs_queue(c.tx, &queue)? {
-        c.eager.push(activity.scheduled_event_id);
-    } else {
-        activities::dispatch(c.tx, c.run, &mut activity);
-        activities::arm(c.tx, c.run, &mut activity);
+        workflow_task_completed_event_id: completion.completed_event_id,
+        retry_policy: Some(retry::with_defaults(attributes.retry_policy.as_ref())),
+        priority: attributes.priority.clone(),
+        use_workflow_build_id: attributes.use_workflow_build_id
+            && completion.tx.has(features::FAITHFUL_DETAILS),
     }
-    activities::add(c.tx, c.run, &activity);
-    Ok(())
 }
 
-/// Starts the activities that their worker asked for, once all its commands are done: those that are still there. (Recorded.)
+/// Starts the eager activities of a completion for its worker, and returns their tasks.
+///
+/// This comes after all commands, and skips activities that a later command has cancelled. Temporal
+/// was recorded to do the same.
 pub(super) fn start_eager(
     tx: &mut Transaction<'_>,
     run: &Run,
-    scheduled: Vec<i64>,
+    scheduled_event_ids: Vec<i64>,
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> CommandResult<Vec<ActivityTaskStarted>> {
-    let mut all = Vec::with_capacity(scheduled.len());
-    let (instance_key, control_queue) = (
-        &request.worker_instance_key,
-        &request.worker_control_task_queue,
-    );
     let taker = Taker {
         permit: None,
-        instance_key,
-        control_queue,
+        instance_key: &request.worker_instance_key,
+        control_queue: &request.worker_control_task_queue,
     };
-    for scheduled_event_id in scheduled {
+
+    let mut tasks = Vec::with_capacity(scheduled_event_ids.len());
+    for scheduled_event_id in scheduled_event_ids {
         let Some(mut activity) = activities::by_event(tx, run, scheduled_event_id)? else {
             continue;
         };
+
         let request_id = tx.prng.request_id().to_string();
-        let mut started = activities::start(
-            tx,
-            run,
-            &mut activity,
-            &request.identity,
-            &request_id,
-            taker,
-        )?;
-        // What is not dispatched has no use for the workflow's priority. (Recorded.)
-        started
-            .response
-            .get_or_insert_default()
-            .priority
-            .clone_from(&activity.priority);
-        all.push(started);
+        let identity = &request.identity;
+        let mut task = activities::start(tx, run, &mut activity, identity, &request_id, taker)?;
+
+        // An eager task passes no queue, and Temporal does not fill in its priority from the
+        // workflow's.
+        let response = task.response.get_or_insert_default();
+        response.priority.clone_from(&activity.priority);
+        tasks.push(task);
     }
-    Ok(all)
+    Ok(tasks)
 }
 
-fn timeouts(a: &ScheduleActivityTaskCommandAttributes) -> Timeouts {
+/// The timeouts as the command gives them.
+fn timeouts(attributes: &ScheduleActivityTaskCommandAttributes) -> Timeouts {
     Timeouts {
-        schedule_to_close: nanos(a.schedule_to_close_timeout.as_ref()),
-        schedule_to_start: nanos(a.schedule_to_start_timeout.as_ref()),
-        start_to_close: nanos(a.start_to_close_timeout.as_ref()),
-        heartbeat: nanos(a.heartbeat_timeout.as_ref()),
+        schedule_to_close: nanos(attributes.schedule_to_close_timeout.as_ref()),
+        schedule_to_start: nanos(attributes.schedule_to_start_timeout.as_ref()),
+        start_to_close: nanos(attributes.start_to_close_timeout.as_ref()),
+        heartbeat: nanos(attributes.heartbeat_timeout.as_ref()),
     }
 }
 
-fn validate(tx: &Transaction<'_>, a: &ScheduleActivityTaskCommandAttributes) -> CommandResult<()> {
-    let described = ActivitySpec {
-        id: &a.activity_id,
-        kind: a
-            .activity_type
-            .as_ref()
-            .map(|t| t.name.as_str())
-            .unwrap_or_default(),
-        task_queue: a
-            .task_queue
-            .as_ref()
-            .map(|q| q.name.as_str())
-            .unwrap_or_default(),
-        retry_policy: a.retry_policy.as_ref(),
-        priority: a.priority.as_ref(),
-        timeouts: timeouts(a),
+fn validate(
+    tx: &Transaction<'_>,
+    attributes: &ScheduleActivityTaskCommandAttributes,
+) -> CommandResult<()> {
+    let spec = ActivitySpec {
+        id: &attributes.activity_id,
+        kind: &or_default(&attributes.activity_type).name,
+        task_queue: &or_default(&attributes.task_queue).name,
+        retry_policy: attributes.retry_policy.as_ref(),
+        priority: attributes.priority.as_ref(),
+        timeouts: timeouts(attributes),
     };
-    described.check(tx).map_err(bad)
+    spec.check(tx).map_err(bad)
 }
 
-/// An activity that nobody took is cancelled at once; a running one learns it from its next heartbeat.
+/// Writes the CancelRequested event of an activity.
+///
+/// If no worker has the activity, it is cancelled at once. A running attempt learns of the request
+/// from its next heartbeat, or through its worker's control queue.
 pub(super) fn request_cancel(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
     scheduled_event_id: i64,
 ) -> CommandResult<()> {
@@ -170,40 +183,55 @@ pub(super) fn request_cancel(
             "ScheduledEventId is not set on RequestCancelActivityTaskCommand.".into(),
         ));
     }
-    let found = activities::by_event(c.tx, c.run, scheduled_event_id)?;
-    let again = found
-        .as_ref()
-        .is_some_and(|activity| activity.cancel_requested);
-    if again || (found.is_none() && !c.run.has_buffered_close(c.tx, scheduled_event_id)?) {
+
+    // The request is also valid for an activity whose close the worker has not seen yet.
+    let pending = activities::by_event(completion.tx, completion.run, scheduled_event_id)?;
+    let is_valid = match &pending {
+        Some(activity) => !activity.cancel_requested,
+        None => completion
+            .run
+            .has_buffered_close(completion.tx, scheduled_event_id)?,
+    };
+    if !is_valid {
         return Err(bad(format!(
             "invalid history builder state for action: add-activitytask-cancel-requested-event, ScheduledEventID: {scheduled_event_id}"
         )));
     }
-    let attributes = ActivityTaskCancelRequestedEventAttributes {
+
+    let event = ActivityTaskCancelRequestedEventAttributes {
         scheduled_event_id,
-        workflow_task_completed_event_id: c.completed_event_id,
+        workflow_task_completed_event_id: completion.completed_event_id,
     };
-    let event_id = c.write(
+    let event_id = completion.write(
         command,
-        Attributes::ActivityTaskCancelRequestedEventAttributes(attributes),
+        Attributes::ActivityTaskCancelRequestedEventAttributes(event),
     );
-    let Some(mut activity) = found else {
+
+    let Some(mut activity) = pending else {
         return Ok(());
     };
     activity.cancel_requested = true;
     activity.cancel_requested_event_id = event_id;
-    if activity.started_ns != 0 {
-        claims::push_cancellation(c.tx, &activity);
-        activities::put(c.tx, c.run, &activity);
-        return Ok(());
+
+    if activity.started_ns == 0 {
+        cancel_unstarted(completion, activity);
+    } else {
+        claims::push_cancellation(completion.tx, &activity);
+        activities::put(completion.tx, completion.run, &activity);
     }
-    let details = json_payloads(NOT_STARTED);
-    let attributes = activities::canceled_attributes(&activity, 0, Some(details), &c.identity);
-    c.run.buffer(
-        c.tx,
-        Attributes::ActivityTaskCanceledEventAttributes(attributes),
-    );
-    activities::forget(c.tx, c.run, activity);
-    c.wake = true;
     Ok(())
+}
+
+/// Closes an activity that no worker has as cancelled.
+fn cancel_unstarted(completion: &mut Completion<'_, '_>, activity: ActivityRecord) {
+    let details = json_payloads(NOT_STARTED);
+    let event = activities::canceled_attributes(&activity, 0, Some(details), &completion.identity);
+    // The event is buffered, so that it follows the events of all commands.
+    completion.run.buffer(
+        completion.tx,
+        Attributes::ActivityTaskCanceledEventAttributes(event),
+    );
+
+    activities::forget(completion.tx, completion.run, activity);
+    completion.needs_next_task = true;
 }

@@ -1,4 +1,4 @@
-//! StartChildWorkflowExecution.
+//! The command StartChildWorkflowExecution.
 
 use mainstay_api::temporal::command::v1::{
     Command, StartChildWorkflowExecutionCommandAttributes as ChildAttributes,
@@ -22,115 +22,126 @@ use crate::tasks::workflow_task::normal_queue;
 use crate::tasks::{activities, retry};
 use crate::workflow::start;
 
-const CHILD: &str = "StartChildWorkflowExecutionCommand";
+/// The command's name in error texts.
+const COMMAND: &str = "StartChildWorkflowExecutionCommand";
 
 fn bad(text: String) -> Rejection {
     Rejection::Bad(Cause::BadStartChildExecutionAttributes, text)
 }
 
+/// Writes the Initiated event of a child, and sends the message that starts it.
 #[allow(deprecated)]
 pub(super) fn start(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &ChildAttributes,
+    attributes: &ChildAttributes,
 ) -> CommandResult<()> {
-    let namespace = own_namespace(c, &a.namespace)?;
-    validate(c.tx, a, &namespace)?;
-    let cause = Cause::BadStartChildExecutionAttributes;
-    c.check_size(
-        cause,
-        size_of(a.input.as_ref()),
+    let namespace = own_namespace(completion, &attributes.namespace)?;
+    validate(completion.tx, attributes, &namespace)?;
+    completion.check_size(
+        Cause::BadStartChildExecutionAttributes,
+        size_of(attributes.input.as_ref()),
         "StartChildWorkflowExecutionCommandAttributes. Input",
     )?;
-    check_memo(a)?;
+    check_memo_size(attributes)?;
     check_pending(
-        c.run.record.child_count,
+        completion.run.record.child_count,
         "child workflow executions",
         Cause::PendingChildWorkflowsLimitExceeded,
     )?;
-    let attributes = initiated(c, a, namespace)?;
-    let event = Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(attributes.clone());
-    let initiated_event_id = c.write(command, event);
-    c.started_children.insert(a.workflow_id.clone());
+
+    let initiated = initiated_attributes(completion, attributes, namespace)?;
+    let event = Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated.clone());
+    let initiated_event_id = completion.write(command, event);
+
+    let workflow_id = attributes.workflow_id.clone();
+    completion.started_children.insert(workflow_id);
     children::initiate(
-        c.tx,
-        c.run,
+        completion.tx,
+        completion.run,
         initiated_event_id,
-        &attributes,
+        &initiated,
         command.user_metadata.clone(),
     );
     Ok(())
 }
 
-/// The event of a child: what the command leaves out is filled in, from the defaults or from the parent.
+/// The attributes of the Initiated event. What the command leaves out is filled in from the
+/// defaults or from the parent. Fails if the search attributes are invalid.
 #[allow(deprecated)]
-fn initiated(
-    c: &Completion<'_, '_>,
-    a: &ChildAttributes,
+fn initiated_attributes(
+    completion: &Completion<'_, '_>,
+    attributes: &ChildAttributes,
     namespace: String,
 ) -> CommandResult<InitiatedAttributes> {
-    let search_attributes = match &a.search_attributes {
-        Some(fields) => {
-            let typed = search_attributes::typed(fields, &*c.tx.namespace()?, c.tx.context.version);
-            Some(typed.map_err(|text| Rejection::Bad(Cause::BadSearchAttributes, text))?)
-        }
+    let tx = &*completion.tx;
+    let parent = &completion.run.record;
+
+    let search_attributes = match &attributes.search_attributes {
+        Some(given) => Some(completion.typed_search_attributes(given)?),
         None => None,
     };
-    let queue = a
-        .task_queue
-        .as_ref()
-        .map(|q| q.name.as_str())
-        .filter(|name| !name.is_empty());
-    let execution_timeout = nanos(a.workflow_execution_timeout.as_ref());
-    let run_timeout = least(nanos(a.workflow_run_timeout.as_ref()), execution_timeout);
-    let task_timeout =
-        start::task_timeout(c.tx, nanos(a.workflow_task_timeout.as_ref()), run_timeout);
-    let policy = match a.parent_close_policy() {
+    let task_queue = match &attributes.task_queue {
+        Some(queue) if !queue.name.is_empty() => &queue.name,
+        _ => &parent.task_queue,
+    };
+
+    // Each timeout is capped by the one that encloses it.
+    let execution_timeout = nanos(attributes.workflow_execution_timeout.as_ref());
+    let given_run_timeout = nanos(attributes.workflow_run_timeout.as_ref());
+    let given_task_timeout = nanos(attributes.workflow_task_timeout.as_ref());
+    let run_timeout = least(given_run_timeout, execution_timeout);
+    let task_timeout = start::task_timeout(tx, given_task_timeout, run_timeout);
+
+    let parent_close_policy = match attributes.parent_close_policy() {
         Policy::Unspecified => Policy::Terminate,
         given => given,
     };
-    let reuse = match a.workflow_id_reuse_policy() {
+    let reuse_policy = match attributes.workflow_id_reuse_policy() {
         Reuse::Unspecified => Reuse::AllowDuplicate,
         given => given,
     };
-    let (time_skipping_config, time_skipping_state_propagation) =
-        run_clock::of_child(&c.run.record);
+
+    let given_override = attributes.versioning_override.as_ref();
+    let versioning_override = if tx.has(features::WORKFLOW_VERSIONS) {
+        given_override.map(versioning::newest)
+    } else {
+        given_override.cloned()
+    };
+    let (time_skipping_config, time_skipping_state_propagation) = run_clock::of_child(parent);
+
     Ok(InitiatedAttributes {
         time_skipping_config,
         time_skipping_state_propagation,
         namespace,
-        namespace_id: c.tx.entity.namespace_id.clone(),
-        workflow_id: a.workflow_id.clone(),
-        workflow_type: a.workflow_type.clone(),
-        task_queue: normal_queue(queue.unwrap_or(&c.run.record.task_queue)),
-        input: a.input.clone(),
-        workflow_execution_timeout: a.workflow_execution_timeout,
+        namespace_id: tx.entity.namespace_id.clone(),
+        workflow_id: attributes.workflow_id.clone(),
+        workflow_type: attributes.workflow_type.clone(),
+        task_queue: normal_queue(task_queue),
+        input: attributes.input.clone(),
+        workflow_execution_timeout: attributes.workflow_execution_timeout,
         workflow_run_timeout: duration(run_timeout),
         workflow_task_timeout: duration(task_timeout),
-        parent_close_policy: policy as i32,
-        control: a.control.clone(),
-        workflow_task_completed_event_id: c.completed_event_id,
-        workflow_id_reuse_policy: reuse as i32,
-        retry_policy: a
+        parent_close_policy: parent_close_policy as i32,
+        control: attributes.control.clone(),
+        workflow_task_completed_event_id: completion.completed_event_id,
+        workflow_id_reuse_policy: reuse_policy as i32,
+        retry_policy: attributes
             .retry_policy
             .as_ref()
             .map(|policy| retry::with_defaults(Some(policy))),
-        cron_schedule: a.cron_schedule.clone(),
-        header: a.header.clone(),
-        memo: crate::state::search_attributes::first_memo(c.tx, a.memo.clone()),
+        cron_schedule: attributes.cron_schedule.clone(),
+        header: attributes.header.clone(),
+        memo: search_attributes::first_memo(tx, attributes.memo.clone()),
         search_attributes,
-        inherit_build_id: a.inherit_build_id,
-        priority: a.priority.clone(),
-        versioning_override: if c.tx.has(features::WORKFLOW_VERSIONS) {
-            a.versioning_override.as_ref().map(versioning::newest)
-        } else {
-            a.versioning_override.clone()
-        },
+        inherit_build_id: attributes.inherit_build_id,
+        priority: attributes.priority.clone(),
+        versioning_override,
     })
 }
 
-fn check_memo(a: &ChildAttributes) -> CommandResult<()> {
-    if size_of(a.memo.as_ref()) > limits::MEMO_SIZE_MAX {
+fn check_memo_size(attributes: &ChildAttributes) -> CommandResult<()> {
+    if size_of(attributes.memo.as_ref()) > limits::MEMO_SIZE_MAX {
         let text = "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.";
         return Err(Rejection::Fatal(
             Cause::BadStartChildExecutionAttributes,
@@ -140,74 +151,91 @@ fn check_memo(a: &ChildAttributes) -> CommandResult<()> {
     Ok(())
 }
 
-fn validate(tx: &Transaction<'_>, a: &ChildAttributes, namespace: &str) -> CommandResult<()> {
-    let kind = a
-        .workflow_type
-        .as_ref()
-        .map(|t| t.name.as_str())
-        .unwrap_or_default();
-    let id = a.workflow_id.as_str();
-    for (unset, what, other) in [
-        (id, "WorkflowId", format!("WorkflowType={kind}")),
-        (kind, "WorkflowType", format!("WorkflowId={id}")),
+/// Checks the command's names, timeouts and policies. `namespace` only serves the error texts.
+fn validate(
+    tx: &Transaction<'_>,
+    attributes: &ChildAttributes,
+    namespace: &str,
+) -> CommandResult<()> {
+    let workflow_id = attributes.workflow_id.as_str();
+    let workflow_type = attributes.workflow_type.as_ref();
+    let workflow_type = workflow_type.map_or("", |kind| kind.name.as_str());
+    check_names(workflow_id, workflow_type, namespace)?;
+
+    let context =
+        format!("WorkflowId={workflow_id} WorkflowType={workflow_type} Namespace={namespace}");
+    for (field, timeout) in [
+        (
+            "WorkflowExecutionTimeout",
+            &attributes.workflow_execution_timeout,
+        ),
+        ("WorkflowRunTimeout", &attributes.workflow_run_timeout),
+        ("WorkflowTaskTimeout", &attributes.workflow_task_timeout),
     ] {
-        if unset.is_empty() {
+        if nanos(timeout.as_ref()) < 0 {
             return Err(bad(format!(
-                "Required field {what} is not set on {CHILD}. {other} Namespace={namespace}"
+                "Invalid {field} on {COMMAND}: negative duration. {context}"
             )));
         }
     }
-    let place = format!("WorkflowId={id} WorkflowType={kind} Namespace={namespace}");
-    for (name, text) in [("WorkflowId", id), ("WorkflowType", kind)] {
-        let length = text.chars().count();
-        if length > limits::ID_LENGTH_MAX {
-            let limit = limits::ID_LENGTH_MAX;
-            let text = format!(
-                "{name} on {CHILD} exceeds length limit. WorkflowId={id} Length={length} Limit={limit}"
-            );
-            return Err(bad(format!(
-                "{text} WorkflowType={kind} Namespace={namespace}"
-            )));
-        }
-    }
-    for (name, span) in [
-        ("WorkflowExecutionTimeout", &a.workflow_execution_timeout),
-        ("WorkflowRunTimeout", &a.workflow_run_timeout),
-        ("WorkflowTaskTimeout", &a.workflow_task_timeout),
-    ] {
-        if nanos(span.as_ref()) < 0 {
-            return Err(bad(format!(
-                "Invalid {name} on {CHILD}: negative duration. {place}"
-            )));
-        }
-    }
-    let queue = a
-        .task_queue
-        .as_ref()
-        .map(|queue| queue.name.as_str())
-        .unwrap_or_default();
+
+    let queue = attributes.task_queue.as_ref();
+    let queue = queue.map_or("", |queue| queue.name.as_str());
     if let Err(text) = activities::check_queue(tx, queue) {
-        let text = format!("invalid TaskQueue on {CHILD}: {text}. {place}");
+        let text = format!("invalid TaskQueue on {COMMAND}: {text}. {context}");
         return Err(bad(format!(
             "{text} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL"
         )));
     }
-    if let Some(Err(text)) = a.retry_policy.as_ref().map(rules::check_retry_policy) {
-        return Err(bad(format!(
-            "invalid WorkflowRetryPolicy on {CHILD}: {text}. {place}"
-        )));
-    }
-    if !a.cron_schedule.is_empty()
-        && let Err(error) =
-            mainstay_calendar::CronSchedule::parse_at(tx.context.version, &a.cron_schedule)
+
+    if let Some(policy) = &attributes.retry_policy
+        && let Err(text) = rules::check_retry_policy(policy)
     {
         return Err(bad(format!(
-            "invalid CronSchedule on {CHILD}: {}. {place}",
+            "invalid WorkflowRetryPolicy on {COMMAND}: {text}. {context}"
+        )));
+    }
+
+    let cron = &attributes.cron_schedule;
+    if !cron.is_empty()
+        && let Err(error) = mainstay_calendar::CronSchedule::parse_at(tx.context.version, cron)
+    {
+        return Err(bad(format!(
+            "invalid CronSchedule on {COMMAND}: {}. {context}",
             error.in_short()
         )));
     }
+
     if tx.has(features::WORKFLOW_VERSIONS) {
-        rules::check_versioning_override(a.versioning_override.as_ref()).map_err(bad)?;
+        rules::check_versioning_override(attributes.versioning_override.as_ref()).map_err(bad)?;
     }
-    activities::check_priority(tx, a.priority.as_ref()).map_err(|text| bad(text.into()))
+    activities::check_priority(tx, attributes.priority.as_ref()).map_err(|text| bad(text.into()))
+}
+
+/// Checks that the child's workflow id and type are set, and not too long.
+fn check_names(workflow_id: &str, workflow_type: &str, namespace: &str) -> CommandResult<()> {
+    if workflow_id.is_empty() {
+        return Err(bad(format!(
+            "Required field WorkflowId is not set on {COMMAND}. WorkflowType={workflow_type} Namespace={namespace}"
+        )));
+    }
+    if workflow_type.is_empty() {
+        return Err(bad(format!(
+            "Required field WorkflowType is not set on {COMMAND}. WorkflowId={workflow_id} Namespace={namespace}"
+        )));
+    }
+
+    let limit = limits::ID_LENGTH_MAX;
+    for (field, value) in [("WorkflowId", workflow_id), ("WorkflowType", workflow_type)] {
+        let length = value.chars().count();
+        if length > limit {
+            let text = format!(
+                "{field} on {COMMAND} exceeds length limit. WorkflowId={workflow_id} Length={length} Limit={limit}"
+            );
+            return Err(bad(format!(
+                "{text} WorkflowType={workflow_type} Namespace={namespace}"
+            )));
+        }
+    }
+    Ok(())
 }

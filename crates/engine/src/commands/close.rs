@@ -5,6 +5,7 @@ use mainstay_api::temporal::command::v1::{
     CancelWorkflowExecutionCommandAttributes, Command, CompleteWorkflowExecutionCommandAttributes,
     ContinueAsNewWorkflowExecutionCommandAttributes, FailWorkflowExecutionCommandAttributes,
 };
+use mainstay_api::temporal::common::v1::WorkflowType;
 use mainstay_api::temporal::enums::v1::{
     ContinueAsNewInitiator as Initiator, RetryState, WorkflowExecutionStatus as Status,
     WorkflowTaskFailedCause as Cause,
@@ -20,7 +21,7 @@ use mainstay_base::{features, limits};
 
 use super::{CommandResult, Completion, Rejection, size_of};
 use crate::rules;
-use crate::state::convert::{duration, nanos};
+use crate::state::convert::{duration, least, nanos};
 use crate::state::event::Attributes;
 use crate::state::inherited_version;
 use crate::state::search_attributes;
@@ -30,299 +31,336 @@ use crate::tasks::{activities, retry};
 use crate::workflow::lifecycle::{self, RunClosure, Successor};
 use crate::workflow::start;
 
-fn next_id(next: Option<&Successor>) -> String {
-    next.map(|n| n.run_id.to_string()).unwrap_or_default()
+/// The value of `new_execution_run_id` in a close event: empty if no run follows.
+fn successor_run_id(successor: Option<&Successor>) -> String {
+    successor
+        .map(|successor| successor.run_id.to_string())
+        .unwrap_or_default()
 }
 
-/// Closes the run: the next one begins, or the parent is told.
+/// Closes the run after its close event was written. Either `successor` begins, or the chain ends
+/// and a parent gets `parent_report`.
 fn close(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     status: Status,
-    next: Option<Successor>,
-    report: Close,
+    successor: Option<Successor>,
+    parent_report: Close,
 ) -> CommandResult<()> {
-    let Some(next) = next else {
-        return Ok(lifecycle::close(
-            c.tx,
-            c.run,
-            RunClosure::last(status, report),
-        )?);
-    };
-    lifecycle::close(c.tx, c.run, RunClosure::followed(status))?;
-    Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
+    let Completion { tx, run, .. } = completion;
+    match successor {
+        Some(successor) => {
+            lifecycle::close(tx, run, RunClosure::followed(status))?;
+            lifecycle::begin_successor(tx, run, successor)?;
+        }
+        None => lifecycle::close(tx, run, RunClosure::last(status, parent_report))?,
+    }
+    Ok(())
 }
 
+/// Closes the run as completed. If it has a cron schedule, the next run begins.
 pub(super) fn complete(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &CompleteWorkflowExecutionCommandAttributes,
+    attributes: &CompleteWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
-    c.check_all_seen()?;
-    // The cause is that of an activity, as with Temporal.
-    let cause = Cause::BadScheduleActivityAttributes;
-    c.check_size(
-        cause,
-        size_of(a.result.as_ref()),
+    completion.check_all_seen()?;
+    // The cause names an activity because Temporal's does.
+    completion.check_size(
+        Cause::BadScheduleActivityAttributes,
+        size_of(attributes.result.as_ref()),
         "CompleteWorkflowExecutionCommandAttributes.Result",
     )?;
-    let next = lifecycle::after_cron(c.tx, c.run, a.result.clone(), None)?;
-    let attributes = WorkflowExecutionCompletedEventAttributes {
-        result: a.result.clone(),
-        workflow_task_completed_event_id: c.completed_event_id,
-        new_execution_run_id: next_id(next.as_ref()),
+
+    let last_result = attributes.result.clone();
+    let successor = lifecycle::after_cron(completion.tx, completion.run, last_result, None)?;
+
+    let event = WorkflowExecutionCompletedEventAttributes {
+        result: attributes.result.clone(),
+        workflow_task_completed_event_id: completion.completed_event_id,
+        new_execution_run_id: successor_run_id(successor.as_ref()),
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::WorkflowExecutionCompletedEventAttributes(attributes),
+        Attributes::WorkflowExecutionCompletedEventAttributes(event),
     );
-    let told = ChildWorkflowExecutionCompletedEventAttributes {
-        result: a.result.clone(),
+
+    let parent_report = Close::Completed(ChildWorkflowExecutionCompletedEventAttributes {
+        result: attributes.result.clone(),
         ..Default::default()
-    };
-    close(c, Status::Completed, next, Close::Completed(told))
+    });
+    close(completion, Status::Completed, successor, parent_report)
 }
 
+/// Closes the run as failed. A retry or the next cron run may begin.
 pub(super) fn fail(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &FailWorkflowExecutionCommandAttributes,
+    attributes: &FailWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
-    c.check_all_seen()?;
+    completion.check_all_seen()?;
     let cause = Cause::BadFailWorkflowExecutionAttributes;
-    let Some(failure) = &a.failure else {
-        return Err(Rejection::Bad(
-            cause,
-            "Failure is not set on FailWorkflowExecutionCommand.".into(),
-        ));
+    let Some(failure) = &attributes.failure else {
+        let text = "Failure is not set on FailWorkflowExecutionCommand.";
+        return Err(Rejection::Bad(cause, text.into()));
     };
-    c.check_size(
+    completion.check_size(
         cause,
         size_of(Some(failure)),
         "FailWorkflowExecutionCommandAttributes.Failure",
     )?;
-    let (state, mut next) = lifecycle::after_failure(c.tx, c.run, failure)?;
-    if let Some(next) = next.as_mut().filter(|_| state == RetryState::InProgress)
-        && c.tx.has(features::FAITHFUL_SUCCESSORS)
+
+    let (retry_state, mut successor) =
+        lifecycle::after_failure(completion.tx, completion.run, failure)?;
+    // As in Temporal, a retry after a failure loses the last completion result, while a retry after
+    // a timeout keeps it.
+    if let Some(retry) = &mut successor
+        && retry_state == RetryState::InProgress
+        && completion.tx.has(features::FAITHFUL_SUCCESSORS)
     {
-        // As with Temporal: a run that is retried after a time-out keeps the last result, one that failed does not.
-        next.attributes.last_completion_result = None;
+        retry.attributes.last_completion_result = None;
     }
-    let attributes = WorkflowExecutionFailedEventAttributes {
+
+    let event = WorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
-        retry_state: state as i32,
-        workflow_task_completed_event_id: c.completed_event_id,
-        new_execution_run_id: next_id(next.as_ref()),
+        retry_state: retry_state as i32,
+        workflow_task_completed_event_id: completion.completed_event_id,
+        new_execution_run_id: successor_run_id(successor.as_ref()),
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::WorkflowExecutionFailedEventAttributes(attributes),
+        Attributes::WorkflowExecutionFailedEventAttributes(event),
     );
-    let told = ChildWorkflowExecutionFailedEventAttributes {
+
+    let parent_report = Close::Failed(ChildWorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
-        retry_state: state as i32,
+        retry_state: retry_state as i32,
         ..Default::default()
-    };
-    close(c, Status::Failed, next, Close::Failed(told))
+    });
+    close(completion, Status::Failed, successor, parent_report)
 }
 
+/// Closes the run as cancelled. No run follows, not even with a cron schedule.
 pub(super) fn cancel(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &CancelWorkflowExecutionCommandAttributes,
+    attributes: &CancelWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
-    c.check_all_seen()?;
-    let attributes = WorkflowExecutionCanceledEventAttributes {
-        workflow_task_completed_event_id: c.completed_event_id,
-        details: a.details.clone(),
+    completion.check_all_seen()?;
+
+    let event = WorkflowExecutionCanceledEventAttributes {
+        workflow_task_completed_event_id: completion.completed_event_id,
+        details: attributes.details.clone(),
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::WorkflowExecutionCanceledEventAttributes(attributes),
+        Attributes::WorkflowExecutionCanceledEventAttributes(event),
     );
-    let told = ChildWorkflowExecutionCanceledEventAttributes {
-        details: a.details.clone(),
+
+    let parent_report = Close::Canceled(ChildWorkflowExecutionCanceledEventAttributes {
+        details: attributes.details.clone(),
         ..Default::default()
-    };
-    close(c, Status::Canceled, None, Close::Canceled(told))
+    });
+    close(completion, Status::Canceled, None, parent_report)
 }
 
+/// Closes the run as continued-as-new, and begins the next run of its chain.
 pub(super) fn continue_as_new(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &ContinueAsNewWorkflowExecutionCommandAttributes,
+    attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
 ) -> CommandResult<()> {
-    c.check_all_seen()?;
-    let (kind, queue) = names(c, a);
-    let search_attributes = match &a.search_attributes {
-        Some(fields) => {
-            let namespace = c.tx.namespace()?;
-            let typed = search_attributes::typed(fields, &namespace, c.tx.context.version);
-            Some(typed.map_err(|text| Rejection::Bad(Cause::BadSearchAttributes, text))?)
-        }
+    completion.check_all_seen()?;
+
+    // The workflow type and the task queue stay, unless the command names others.
+    let record = &completion.run.record;
+    let workflow_type = match &attributes.workflow_type {
+        Some(given) if !given.name.is_empty() => &given.name,
+        _ => &record.workflow_type,
+    };
+    let task_queue = match &attributes.task_queue {
+        Some(given) if !given.name.is_empty() => &given.name,
+        _ => &record.task_queue,
+    };
+
+    let search_attributes = match &attributes.search_attributes {
+        Some(given) => Some(completion.typed_search_attributes(given)?),
         None => None,
     };
-    validate(c.tx, a, &kind, &queue)?;
-    let cause = Cause::BadContinueAsNewAttributes;
-    c.check_size(
-        cause,
-        size_of(a.input.as_ref()),
-        "ContinueAsNewWorkflowExecutionCommandAttributes. Input",
-    )?;
-    let (memo_size, memo_name) = (
-        size_of(a.memo.as_ref()),
-        "ContinueAsNewWorkflowExecutionCommandAttributes. Memo",
-    );
-    c.check_size(cause, memo_size, memo_name)?;
-    // Lists show memos, so they do not grow with payloads.
-    if memo_size > limits::MEMO_SIZE_MAX {
-        return Err(Rejection::Fatal(
-            cause,
-            format!("{memo_name} exceeds size limit."),
-        ));
-    }
-    let mut next = new_attributes(c, a, &kind, &queue)?;
-    next.search_attributes = search_attributes.clone();
-    let initiator = match a.initiator() {
-        Initiator::Unspecified => Initiator::Workflow,
-        given => given,
-    };
-    let backoff = nanos(a.backoff_start_interval.as_ref());
-    let is_faithful = c.tx.has(features::FAITHFUL_SUCCESSORS);
-    if initiator == Initiator::Workflow || is_faithful {
-        next.priority.clone_from(&c.run.record.priority);
-    }
-    if initiator == Initiator::Retry && is_faithful {
-        next.attempt = c.run.record.attempt.saturating_add(1);
-    }
-    let mut next = lifecycle::successor(c.tx, c.run, next, initiator, backoff)?;
-    if c.tx.has(features::WORKFLOW_VERSIONS) {
-        inherited_version::continued(
-            c.tx,
-            c.run,
-            &mut next.attributes,
-            a.initial_versioning_behavior(),
-        );
-    }
+    validate_continuation(completion.tx, attributes, workflow_type, task_queue)?;
+    check_continuation_sizes(completion, attributes)?;
+
+    let mut started = continued_attributes(completion, attributes, workflow_type, task_queue)?;
+    started.search_attributes = search_attributes.clone();
+    let successor = continued_run(completion, attributes, started)?;
+
     #[allow(deprecated)]
-    let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
-        new_execution_run_id: next.run_id.to_string(),
-        workflow_type: next.attributes.workflow_type.clone(),
-        task_queue: next.attributes.task_queue.clone(),
-        input: a.input.clone(),
-        workflow_run_timeout: next.attributes.workflow_run_timeout,
-        workflow_task_timeout: next.attributes.workflow_task_timeout,
-        workflow_task_completed_event_id: c.completed_event_id,
-        backoff_start_interval: a.backoff_start_interval,
-        initiator: a.initiator,
-        failure: a.failure.clone(),
-        last_completion_result: a.last_completion_result.clone(),
-        header: a.header.clone(),
-        memo: crate::state::search_attributes::first_memo(c.tx, a.memo.clone()),
+    let event = WorkflowExecutionContinuedAsNewEventAttributes {
+        new_execution_run_id: successor.run_id.to_string(),
+        workflow_type: successor.attributes.workflow_type.clone(),
+        task_queue: successor.attributes.task_queue.clone(),
+        input: attributes.input.clone(),
+        workflow_run_timeout: successor.attributes.workflow_run_timeout,
+        workflow_task_timeout: successor.attributes.workflow_task_timeout,
+        workflow_task_completed_event_id: completion.completed_event_id,
+        backoff_start_interval: attributes.backoff_start_interval,
+        initiator: attributes.initiator,
+        failure: attributes.failure.clone(),
+        last_completion_result: attributes.last_completion_result.clone(),
+        header: attributes.header.clone(),
+        memo: search_attributes::first_memo(completion.tx, attributes.memo.clone()),
         search_attributes,
         ..WorkflowExecutionContinuedAsNewEventAttributes::default()
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(event),
     );
-    lifecycle::close(c.tx, c.run, RunClosure::followed(Status::ContinuedAsNew))?;
-    Ok(lifecycle::begin_successor(c.tx, c.run, next)?)
-}
 
-/// Type and queue of the next run: as given, or as they are.
-fn names(
-    c: &Completion<'_, '_>,
-    a: &ContinueAsNewWorkflowExecutionCommandAttributes,
-) -> (String, String) {
-    let or = |given: Option<&String>, own: &String| match given {
-        Some(name) if !name.is_empty() => name.clone(),
-        _ => own.clone(),
-    };
-    let kind = or(
-        a.workflow_type.as_ref().map(|t| &t.name),
-        &c.run.record.workflow_type,
-    );
-    let queue = or(
-        a.task_queue.as_ref().map(|q| &q.name),
-        &c.run.record.task_queue,
-    );
-    (kind, queue)
-}
-
-fn validate(
-    tx: &Transaction<'_>,
-    a: &ContinueAsNewWorkflowExecutionCommandAttributes,
-    kind: &str,
-    queue: &str,
-) -> CommandResult<()> {
-    let bad = |text: String| {
-        let place =
-            format!("WorkflowType={kind} TaskQueue=name:\"{queue}\"  kind:TASK_QUEUE_KIND_NORMAL");
-        Rejection::Bad(
-            Cause::BadContinueAsNewAttributes,
-            format!("{text}. {place}"),
-        )
-    };
-    let on = "ContinueAsNewWorkflowExecutionCommand";
-    for (name, span) in [
-        ("WorkflowRunTimeout", &a.workflow_run_timeout),
-        ("WorkflowTaskTimeout", &a.workflow_task_timeout),
-        ("BackoffStartInterval", &a.backoff_start_interval),
-    ] {
-        if nanos(span.as_ref()) < 0 {
-            return Err(bad(format!("Invalid {name} on {on}: negative duration")));
-        }
-    }
-    if let Some(policy) = &a.retry_policy {
-        rules::check_retry_policy(policy)
-            .map_err(|text| bad(format!("invalid WorkflowRetryPolicy on {on}: {text}")))?;
-    }
-    activities::check_queue(tx, queue)
-        .map_err(|text| bad(format!("error validating {on} TaskQueue: {text}")))?;
+    let closure = RunClosure::followed(Status::ContinuedAsNew);
+    lifecycle::close(completion.tx, completion.run, closure)?;
+    lifecycle::begin_successor(completion.tx, completion.run, successor)?;
     Ok(())
 }
 
-fn new_attributes(
-    c: &Completion<'_, '_>,
-    a: &ContinueAsNewWorkflowExecutionCommandAttributes,
-    kind: &str,
-    queue: &str,
+/// Prepares the run that follows a continue-as-new. It completes `started` with what the run
+/// inherits: priority, attempt, its place in the chain, and the worker version.
+fn continued_run(
+    completion: &mut Completion<'_, '_>,
+    attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
+    mut started: StartedAttributes,
+) -> CommandResult<Successor> {
+    let Completion { tx, run, .. } = completion;
+    let initiator = match attributes.initiator() {
+        Initiator::Unspecified => Initiator::Workflow,
+        given => given,
+    };
+
+    // The record has the current priority, which an operator may have changed since the start.
+    let is_faithful = tx.has(features::FAITHFUL_SUCCESSORS);
+    if initiator == Initiator::Workflow || is_faithful {
+        started.priority.clone_from(&run.record.priority);
+    }
+    if initiator == Initiator::Retry && is_faithful {
+        started.attempt = run.record.attempt.saturating_add(1);
+    }
+
+    let backoff_ns = nanos(attributes.backoff_start_interval.as_ref());
+    let mut successor = lifecycle::successor(tx, run, started, initiator, backoff_ns)?;
+    if tx.has(features::WORKFLOW_VERSIONS) {
+        let initial_behavior = attributes.initial_versioning_behavior();
+        inherited_version::continued(tx, run, &mut successor.attributes, initial_behavior);
+    }
+    Ok(successor)
+}
+
+/// Checks the durations, the retry policy and the task queue of a continue-as-new.
+fn validate_continuation(
+    tx: &Transaction<'_>,
+    attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
+    workflow_type: &str,
+    task_queue: &str,
+) -> CommandResult<()> {
+    const COMMAND: &str = "ContinueAsNewWorkflowExecutionCommand";
+    let bad = |text: String| {
+        let context = format!(
+            "WorkflowType={workflow_type} TaskQueue=name:\"{task_queue}\"  kind:TASK_QUEUE_KIND_NORMAL"
+        );
+        Rejection::Bad(
+            Cause::BadContinueAsNewAttributes,
+            format!("{text}. {context}"),
+        )
+    };
+
+    for (field, value) in [
+        ("WorkflowRunTimeout", &attributes.workflow_run_timeout),
+        ("WorkflowTaskTimeout", &attributes.workflow_task_timeout),
+        ("BackoffStartInterval", &attributes.backoff_start_interval),
+    ] {
+        if nanos(value.as_ref()) < 0 {
+            return Err(bad(format!(
+                "Invalid {field} on {COMMAND}: negative duration"
+            )));
+        }
+    }
+
+    if let Some(policy) = &attributes.retry_policy {
+        rules::check_retry_policy(policy)
+            .map_err(|text| bad(format!("invalid WorkflowRetryPolicy on {COMMAND}: {text}")))?;
+    }
+    activities::check_queue(tx, task_queue)
+        .map_err(|text| bad(format!("error validating {COMMAND} TaskQueue: {text}")))
+}
+
+/// Checks the sizes of the input and the memo of a continue-as-new. Exceeding one terminates the run.
+fn check_continuation_sizes(
+    completion: &Completion<'_, '_>,
+    attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
+) -> CommandResult<()> {
+    let cause = Cause::BadContinueAsNewAttributes;
+    completion.check_size(
+        cause,
+        size_of(attributes.input.as_ref()),
+        "ContinueAsNewWorkflowExecutionCommandAttributes. Input",
+    )?;
+
+    let memo_field = "ContinueAsNewWorkflowExecutionCommandAttributes. Memo";
+    let memo_size = size_of(attributes.memo.as_ref());
+    completion.check_size(cause, memo_size, memo_field)?;
+    // Lists show memos, so their limit stays even if an operator raises that of payloads.
+    if memo_size > limits::MEMO_SIZE_MAX {
+        let text = format!("{memo_field} exceeds size limit.");
+        return Err(Rejection::Fatal(cause, text));
+    }
+    Ok(())
+}
+
+/// The Started attributes of the run after a continue-as-new, from the command and from the closing
+/// run's own Started event. Timeouts that the command leaves out stay as they are.
+fn continued_attributes(
+    completion: &Completion<'_, '_>,
+    attributes: &ContinueAsNewWorkflowExecutionCommandAttributes,
+    workflow_type: &str,
+    task_queue: &str,
 ) -> CommandResult<StartedAttributes> {
-    let own = lifecycle::started_attributes(c.tx, c.run)?;
-    let run_timeout = match nanos(a.workflow_run_timeout.as_ref()) {
-        0 => c.run.record.run_timeout_ns,
-        given => crate::state::convert::least(given, c.run.record.execution_timeout_ns),
+    let tx = &*completion.tx;
+    let record = &completion.run.record;
+    let previous = lifecycle::started_attributes(tx, completion.run)?;
+
+    let run_timeout = match nanos(attributes.workflow_run_timeout.as_ref()) {
+        0 => record.run_timeout_ns,
+        given => least(given, record.execution_timeout_ns),
     };
-    let task_timeout = match nanos(a.workflow_task_timeout.as_ref()) {
-        0 if !c.tx.has(features::FAITHFUL_SUCCESSORS) => c.run.record.task_timeout_ns,
-        0 => start::task_timeout(c.tx, c.run.record.task_timeout_ns, run_timeout),
-        given => start::task_timeout(c.tx, given, run_timeout),
+    let task_timeout = match nanos(attributes.workflow_task_timeout.as_ref()) {
+        0 if !tx.has(features::FAITHFUL_SUCCESSORS) => record.task_timeout_ns,
+        0 => start::task_timeout(tx, record.task_timeout_ns, run_timeout),
+        given => start::task_timeout(tx, given, run_timeout),
     };
+
     Ok(StartedAttributes {
-        workflow_type: Some(mainstay_api::temporal::common::v1::WorkflowType {
-            name: kind.to_string(),
+        workflow_type: Some(WorkflowType {
+            name: workflow_type.to_string(),
         }),
-        task_queue: normal_queue(queue),
-        input: a.input.clone(),
-        workflow_execution_timeout: own.workflow_execution_timeout,
+        task_queue: normal_queue(task_queue),
+        input: attributes.input.clone(),
+        workflow_execution_timeout: previous.workflow_execution_timeout,
         workflow_run_timeout: duration(run_timeout),
         workflow_task_timeout: duration(task_timeout),
-        retry_policy: a
+        retry_policy: attributes
             .retry_policy
             .as_ref()
             .map(|policy| retry::with_defaults(Some(policy))),
-        cron_schedule: a.cron_schedule.clone(),
-        continued_failure: a.failure.clone(),
-        last_completion_result: a.last_completion_result.clone(),
-        header: a.header.clone(),
-        memo: a.memo.clone(),
-        parent_workflow_namespace: own.parent_workflow_namespace,
-        parent_workflow_namespace_id: own.parent_workflow_namespace_id,
-        parent_workflow_execution: own.parent_workflow_execution,
-        parent_initiated_event_id: own.parent_initiated_event_id,
-        root_workflow_execution: own.root_workflow_execution,
-        completion_callbacks: own.completion_callbacks,
-        priority: own.priority,
+        cron_schedule: attributes.cron_schedule.clone(),
+        continued_failure: attributes.failure.clone(),
+        last_completion_result: attributes.last_completion_result.clone(),
+        header: attributes.header.clone(),
+        memo: attributes.memo.clone(),
+        parent_workflow_namespace: previous.parent_workflow_namespace,
+        parent_workflow_namespace_id: previous.parent_workflow_namespace_id,
+        parent_workflow_execution: previous.parent_workflow_execution,
+        parent_initiated_event_id: previous.parent_initiated_event_id,
+        root_workflow_execution: previous.root_workflow_execution,
+        completion_callbacks: previous.completion_callbacks,
+        priority: previous.priority,
         ..StartedAttributes::default()
     })
 }

@@ -1,4 +1,5 @@
-//! SignalExternalWorkflowExecution and RequestCancelExternalWorkflowExecution. What they cause travels by message.
+//! The commands SignalExternalWorkflowExecution and RequestCancelExternalWorkflowExecution. Both
+//! reach the other workflow as a message through the outbox.
 
 use mainstay_api::temporal::command::v1::{
     Command, RequestCancelExternalWorkflowExecutionCommandAttributes as CancelAttributes,
@@ -17,136 +18,164 @@ use crate::Error;
 use crate::relations::external;
 use crate::state::event::Attributes;
 
+// The commands' names in error texts.
 const SIGNAL: &str = "SignalExternalWorkflowExecutionCommand";
 const CANCEL: &str = "RequestCancelExternalWorkflowExecutionCommand";
 
-/// The namespace that a command means; empty is the workflow's own. Others are not reached.
-pub(super) fn own_namespace(c: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
-    let own = c.tx.namespace()?.name.clone();
-    if name.is_empty() || name == own {
-        Ok(own)
-    } else {
-        Err(Rejection::Refused(Error::NamespaceNotFound(name.into())))
+/// The name of the workflow's namespace, if a command's `name` is that or is empty. Commands cannot
+/// reach another namespace, so any other name refuses the completion.
+pub(super) fn own_namespace(completion: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
+    let namespace = completion.tx.namespace()?;
+    if !name.is_empty() && name != namespace.name {
+        return Err(Rejection::Refused(Error::NamespaceNotFound(name.into())));
     }
+    Ok(namespace.name.clone())
 }
 
+/// Writes the Initiated event of a signal to another workflow, and sends the signal.
 #[allow(deprecated)]
 pub(super) fn signal(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &SignalAttributes,
+    attributes: &SignalAttributes,
 ) -> CommandResult<()> {
-    own_namespace(c, &a.namespace)?;
-    let bad = |text: String| {
-        Err(Rejection::Bad(
-            Cause::BadSignalWorkflowExecutionAttributes,
-            text,
-        ))
-    };
-    let execution = a.execution.clone().unwrap_or_default();
-    let (id, run, space, name) = (
-        &execution.workflow_id,
-        &execution.run_id,
-        &a.namespace,
-        &a.signal_name,
-    );
-    if id.is_empty() {
-        return bad(format!(
-            "WorkflowId is not set on {SIGNAL}. Namespace={space} RunId={run} SignalName={name}"
-        ));
-    }
-    if !run.is_empty() && run.parse::<RunId>().is_err() {
-        let place = format!("WorkflowId={id} Namespace={space} RunId={run} SignalName={name}");
-        return bad(format!("Invalid RunId set on {SIGNAL}. {place}"));
-    }
-    if name.is_empty() {
-        return bad(format!(
-            "SignalName is not set on {SIGNAL}. WorkflowId={id} Namespace={space} RunId={run}"
-        ));
-    }
-    let pending = c.run.record.external_signal_count;
+    let cause = Cause::BadSignalWorkflowExecutionAttributes;
+    let execution = attributes.execution.clone().unwrap_or_default();
+
+    own_namespace(completion, &attributes.namespace)?;
+    validate_signal(attributes, &execution).map_err(|text| Rejection::Bad(cause, text))?;
     check_pending(
-        pending,
+        completion.run.record.external_signal_count,
         "signals to external workflows",
         Cause::PendingSignalsLimitExceeded,
     )?;
-    let cause = Cause::BadSignalWorkflowExecutionAttributes;
-    c.check_size(
+    completion.check_size(
         cause,
-        size_of(a.input.as_ref()),
+        size_of(attributes.input.as_ref()),
         "SignalExternalWorkflowExecutionCommandAttributes.Input",
     )?;
-    let attributes = SignalInitiated {
-        workflow_task_completed_event_id: c.completed_event_id,
-        namespace: a.namespace.clone(),
-        namespace_id: c.tx.entity.namespace_id.clone(),
+
+    let initiated = SignalInitiated {
+        workflow_task_completed_event_id: completion.completed_event_id,
+        namespace: attributes.namespace.clone(),
+        namespace_id: completion.tx.entity.namespace_id.clone(),
         workflow_execution: Some(execution),
-        signal_name: a.signal_name.clone(),
-        input: a.input.clone(),
-        control: a.control.clone(),
-        child_workflow_only: a.child_workflow_only,
-        header: a.header.clone(),
+        signal_name: attributes.signal_name.clone(),
+        input: attributes.input.clone(),
+        control: attributes.control.clone(),
+        child_workflow_only: attributes.child_workflow_only,
+        header: attributes.header.clone(),
     };
     let event =
-        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes.clone());
-    let initiated_event_id = c.write(command, event);
-    external::send_signal(c.tx, c.run, initiated_event_id, &attributes);
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(initiated.clone());
+    let event_id = completion.write(command, event);
+
+    external::send_signal(completion.tx, completion.run, event_id, &initiated);
     Ok(())
 }
 
+/// Checks the target and the name of a signal, and returns Temporal's text if they are invalid.
+#[allow(deprecated)]
+fn validate_signal(
+    attributes: &SignalAttributes,
+    target: &WorkflowExecution,
+) -> Result<(), String> {
+    let WorkflowExecution {
+        workflow_id,
+        run_id,
+    } = target;
+    let namespace = &attributes.namespace;
+    let signal_name = &attributes.signal_name;
+
+    if workflow_id.is_empty() {
+        return Err(format!(
+            "WorkflowId is not set on {SIGNAL}. Namespace={namespace} RunId={run_id} SignalName={signal_name}"
+        ));
+    }
+    if is_malformed(run_id) {
+        return Err(format!(
+            "Invalid RunId set on {SIGNAL}. WorkflowId={workflow_id} Namespace={namespace} RunId={run_id} SignalName={signal_name}"
+        ));
+    }
+    if signal_name.is_empty() {
+        return Err(format!(
+            "SignalName is not set on {SIGNAL}. WorkflowId={workflow_id} Namespace={namespace} RunId={run_id}"
+        ));
+    }
+    Ok(())
+}
+
+/// Writes the Initiated event of a request to cancel another workflow, and sends the request.
 #[allow(deprecated)]
 pub(super) fn request_cancel(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &CancelAttributes,
+    attributes: &CancelAttributes,
 ) -> CommandResult<()> {
-    own_namespace(c, &a.namespace)?;
-    let bad = |text: String| {
-        Err(Rejection::Bad(
-            Cause::BadRequestCancelExternalWorkflowExecutionAttributes,
-            text,
-        ))
-    };
-    let (id, run, space) = (&a.workflow_id, &a.run_id, &a.namespace);
-    if id.is_empty() {
-        return bad(format!(
-            "WorkflowId is not set on {CANCEL}. Namespace={space} RunId={run}"
-        ));
-    }
-    if !run.is_empty() && run.parse::<RunId>().is_err() {
-        return bad(format!(
-            "Invalid RunId set on {CANCEL}. WorkflowId={id} RunId={run} Namespace={space}"
-        ));
-    }
-    if c.started_children.contains(id) {
-        let text =
-            "Start and RequestCancel for child workflow is not allowed in same workflow task.";
-        return bad(format!(
-            "{text} WorkflowId={id} RunId={run} Namespace={space}"
-        ));
-    }
-    let pending = c.run.record.external_cancel_count;
+    let cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;
+    own_namespace(completion, &attributes.namespace)?;
+    validate_cancel(completion, attributes).map_err(|text| Rejection::Bad(cause, text))?;
     check_pending(
-        pending,
+        completion.run.record.external_cancel_count,
         "requests to cancel external workflows",
         Cause::PendingRequestCancelLimitExceeded,
     )?;
-    let attributes = CancelInitiated {
-        workflow_task_completed_event_id: c.completed_event_id,
-        namespace: a.namespace.clone(),
-        namespace_id: c.tx.entity.namespace_id.clone(),
+
+    let initiated = CancelInitiated {
+        workflow_task_completed_event_id: completion.completed_event_id,
+        namespace: attributes.namespace.clone(),
+        namespace_id: completion.tx.entity.namespace_id.clone(),
         workflow_execution: Some(WorkflowExecution {
-            workflow_id: id.clone(),
-            run_id: run.clone(),
+            workflow_id: attributes.workflow_id.clone(),
+            run_id: attributes.run_id.clone(),
         }),
-        control: a.control.clone(),
-        child_workflow_only: a.child_workflow_only,
-        reason: a.reason.clone(),
+        control: attributes.control.clone(),
+        child_workflow_only: attributes.child_workflow_only,
+        reason: attributes.reason.clone(),
     };
     let event = Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(
-        attributes.clone(),
+        initiated.clone(),
     );
-    let initiated_event_id = c.write(command, event);
-    external::send_cancel(c.tx, c.run, initiated_event_id, &attributes);
+    let event_id = completion.write(command, event);
+
+    external::send_cancel(completion.tx, completion.run, event_id, &initiated);
     Ok(())
+}
+
+/// Checks the target of a cancel request, and returns Temporal's text if it is invalid.
+#[allow(deprecated)]
+fn validate_cancel(
+    completion: &Completion<'_, '_>,
+    attributes: &CancelAttributes,
+) -> Result<(), String> {
+    let CancelAttributes {
+        workflow_id,
+        run_id,
+        namespace,
+        ..
+    } = attributes;
+
+    if workflow_id.is_empty() {
+        return Err(format!(
+            "WorkflowId is not set on {CANCEL}. Namespace={namespace} RunId={run_id}"
+        ));
+    }
+    if is_malformed(run_id) {
+        return Err(format!(
+            "Invalid RunId set on {CANCEL}. WorkflowId={workflow_id} RunId={run_id} Namespace={namespace}"
+        ));
+    }
+    if completion.started_children.contains(workflow_id) {
+        let text =
+            "Start and RequestCancel for child workflow is not allowed in same workflow task.";
+        return Err(format!(
+            "{text} WorkflowId={workflow_id} RunId={run_id} Namespace={namespace}"
+        ));
+    }
+    Ok(())
+}
+
+/// Whether a run id is set but is no UUID. An empty one means the target's current run.
+fn is_malformed(run_id: &str) -> bool {
+    !run_id.is_empty() && run_id.parse::<RunId>().is_err()
 }

@@ -11,16 +11,18 @@ use crate::tasks::workflow_task::{TaskFailure, check_token, fail, wake};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, empty};
 
-/// A worker reports that it cannot complete its task.
+/// Handles a worker's report that its workflow task has failed, and schedules the next attempt.
 pub(crate) fn fail_by_worker(
     tx: &mut Transaction<'_>,
     command: &log::FailWorkflowTask,
 ) -> ApplyResult<Reply> {
-    let (token, request) = (or_default(&command.token), or_default(&command.request));
+    let token = or_default(&command.token);
+    let request = or_default(&command.request);
     let mut run = Run::load_open(tx, &token.run_id)?;
     check_token(&run, &token)?;
-    let too_large = request.cause() == Cause::GrpcMessageTooLarge;
-    if too_large {
+
+    if request.cause() == Cause::GrpcMessageTooLarge {
+        // The worker could not send its completion, and a retry would produce the same one.
         lifecycle::terminate(tx, &mut run, Termination::by_history("GrpcMessageTooLarge"))?;
     } else {
         let failure = TaskFailure {
@@ -29,9 +31,10 @@ pub(crate) fn fail_by_worker(
             identity: request.identity.clone(),
         };
         fail(tx, &mut run, failure);
-        updates::seen(&mut run);
+        updates::mark_seen(&mut run);
         wake(tx, &mut run)?;
     }
+
     run.save(tx);
     Ok(empty())
 }

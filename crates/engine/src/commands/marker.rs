@@ -1,4 +1,5 @@
-//! RecordMarker: SDKs keep side effects, versions and local activities in markers; the server only stores them.
+//! The command RecordMarker. SDKs keep side effects, versions and local activities in markers, and
+//! the server only stores them.
 
 use mainstay_api::temporal::command::v1::{Command, RecordMarkerCommandAttributes};
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
@@ -9,39 +10,38 @@ use prost::Message;
 use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;
 
+/// Writes the MarkerRecorded event.
 pub(super) fn record(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &RecordMarkerCommandAttributes,
+    attributes: &RecordMarkerCommandAttributes,
 ) -> CommandResult<()> {
-    let bad = |text: String| Rejection::Bad(Cause::BadRecordMarkerAttributes, text);
-    if a.marker_name.is_empty() {
-        return Err(bad("MarkerName is not set on RecordMarkerCommand.".into()));
+    let cause = Cause::BadRecordMarkerAttributes;
+    let name = &attributes.marker_name;
+    if name.is_empty() {
+        let text = "MarkerName is not set on RecordMarkerCommand.";
+        return Err(Rejection::Bad(cause, text.into()));
     }
-    let length = a.marker_name.chars().count();
+
+    let length = name.chars().count();
     if length > limits::ID_LENGTH_MAX {
-        return Err(bad(format!(
-            "MarkerName on RecordMarkerCommand exceeds length limit. MarkerName={} Length={length} Limit={}",
-            a.marker_name,
+        let text = format!(
+            "MarkerName on RecordMarkerCommand exceeds length limit. MarkerName={name} Length={length} Limit={}",
             limits::ID_LENGTH_MAX
-        )));
+        );
+        return Err(Rejection::Bad(cause, text));
     }
-    let size = a.details.values().map(Message::encoded_len).sum();
-    c.check_size(
-        Cause::BadRecordMarkerAttributes,
-        size,
-        "RecordMarkerCommandAttributes.Details",
-    )?;
-    let attributes = MarkerRecordedEventAttributes {
-        marker_name: a.marker_name.clone(),
-        details: a.details.clone(),
-        workflow_task_completed_event_id: c.completed_event_id,
-        header: a.header.clone(),
-        failure: a.failure.clone(),
-    };
-    c.write(
-        command,
-        Attributes::MarkerRecordedEventAttributes(attributes),
-    );
+
+    let details_size = attributes.details.values().map(Message::encoded_len).sum();
+    completion.check_size(cause, details_size, "RecordMarkerCommandAttributes.Details")?;
+
+    let event = Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
+        marker_name: name.clone(),
+        details: attributes.details.clone(),
+        workflow_task_completed_event_id: completion.completed_event_id,
+        header: attributes.header.clone(),
+        failure: attributes.failure.clone(),
+    });
+    completion.write(command, event);
     Ok(())
 }

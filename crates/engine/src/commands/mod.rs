@@ -1,7 +1,9 @@
-//! Completing a workflow task: all its commands apply, or none.
+//! The completion of a workflow task: all its commands are applied, or none.
 //!
-//! If a command is bad, all that was done is dropped and the task fails with that command's cause. If all are
-//! good, the next workflow task is scheduled where it is needed.
+//! If a command is bad, all changes are discarded and the task fails with that command's cause.
+//! Otherwise the next workflow task is scheduled, if one is needed.
+//!
+//! Each submodule handles one family of commands. Error texts are Temporal's, to the letter.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Workflow tasks".)
 
@@ -23,6 +25,7 @@ use mainstay_api::camel;
 use mainstay_api::log::{self, Reply, TaskToken, WorkflowTaskCompleted, reply};
 use mainstay_api::record::WorkflowTaskRecord;
 use mainstay_api::temporal::command::v1::{Command, command::Attributes as A};
+use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_api::temporal::enums::v1::{
     CommandType, TimeoutType, WorkflowTaskFailedCause as Cause,
 };
@@ -48,16 +51,18 @@ use crate::tasks::{activities, speculative};
 use crate::workflow::lifecycle::{self, Termination};
 use crate::{ApplyResult, Error, Stop, reply_of};
 
-/// A streak of empty completions that only ask for another task may last this long.
-const HEARTBEAT_STREAK_MAX: i64 = 30 * 60 * NANOS_PER_SECOND;
-/// The server's own request id of a task that it starts inline.
+/// How long a worker may keep a workflow task alive with *heartbeats*: completions without commands
+/// that force another task.
+const HEARTBEAT_STREAK_TIMEOUT_NS: i64 = 30 * 60 * NANOS_PER_SECOND;
+/// The poll request id of a workflow task that is started in the reply to a completion.
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
 
 /// Why a completion as a whole is not accepted.
 pub(crate) enum Rejection {
     /// The command is bad: the task fails with this cause.
     Bad(Cause, String),
-    /// The command is bad beyond repair: the task fails and the run is terminated.
+    /// The command exceeds a size limit, so a retry would not help: the task fails and the run is
+    /// terminated.
     Fatal(Cause, String),
     /// The request is refused and nothing changes.
     Refused(Error),
@@ -80,43 +85,46 @@ impl From<Stop> for Rejection {
     }
 }
 
-/// A command's answer.
+/// The result of handling one command.
 pub(crate) type CommandResult<T> = Result<T, Rejection>;
 
-/// What the commands of one completion share.
+/// The state that the commands of one completion share while they are applied.
 pub(crate) struct Completion<'c, 'a> {
     pub(crate) tx: &'c mut Transaction<'a>,
     pub(crate) run: &'c mut Run,
-    /// The Completed event that causes all that follows.
+    /// The WorkflowTaskCompleted event, to which the events of all commands refer.
     pub(crate) completed_event_id: i64,
+    /// The identity of the worker.
     pub(crate) identity: String,
-    /// Events wait that the worker has not seen.
-    pub(crate) unseen: bool,
-    /// Something happened that the workflow must be told.
-    pub(crate) wake: bool,
-    /// The Scheduled events of activities that the worker asks for.
-    pub(crate) eager: Vec<i64>,
-    /// Workflow ids of the children that earlier commands started.
+    /// Whether events were buffered while the worker had the task.
+    pub(crate) has_unseen_events: bool,
+    /// Whether a command had an immediate result, for which the workflow needs another task.
+    pub(crate) needs_next_task: bool,
+    /// The Scheduled event ids of the activities that the worker gets in the reply.
+    pub(crate) eager_activities: Vec<i64>,
+    /// The workflow ids of the children that earlier commands started.
     pub(crate) started_children: BTreeSet<String>,
-    /// Answers to updates that no command has asked for yet.
+    /// The worker's protocol messages about updates that no command has referred to yet.
     pub(crate) messages: Vec<Message>,
     /// The updates that the worker was sent with this task.
-    pub(crate) sent: &'c [update::Request],
-    /// Bytes of what the events quote of those: their senders' doing, not the worker's.
+    pub(crate) sent_updates: &'c [update::Request],
+    /// The bytes of update requests that Accepted events quote. They come from clients, so they do
+    /// not count against the limit of the worker's transaction.
     pub(crate) quoted_bytes: usize,
-    /// Ids of the updates that earlier messages rejected.
-    pub(crate) rejected: BTreeSet<String>,
-    /// What the leader knew for commands that schedule Nexus operations.
+    /// The ids of the updates that earlier messages rejected.
+    pub(crate) rejected_updates: BTreeSet<String>,
+    /// What the leader looked up for the commands that schedule Nexus operations.
     pub(crate) nexus: &'c log::NexusFacts,
-    /// Which of the commands is being applied.
-    pub(crate) position: usize,
+    /// The index of the command that is being applied.
+    pub(crate) command_index: usize,
 }
 
 impl Completion<'_, '_> {
-    /// Writes an event that a command causes.
+    /// Writes the event of a command, with the command's metadata, and returns its id.
     pub(crate) fn write(&mut self, command: &Command, attributes: Attributes) -> i64 {
         let mut event = NewEvent::from(attributes).with_metadata(command.user_metadata.clone());
         event.group_markers = command.event_group_markers.clone();
+
         let event_id = self.run.write(self.tx, event);
         debug_assert!(
             event_id > self.completed_event_id,
@@ -125,25 +133,38 @@ impl Completion<'_, '_> {
         event_id
     }
 
+    /// See [`check_size`].
     pub(crate) fn check_size(&self, cause: Cause, size: usize, what: &str) -> CommandResult<()> {
         check_size(self.tx, cause, size, what)
     }
 
-    /// A close command must not pass over events that the worker has not seen.
+    /// Rejects a command that closes the run, if there are events that the worker has not seen.
     pub(crate) fn check_all_seen(&self) -> CommandResult<()> {
-        if self.unseen {
+        if self.has_unseen_events {
             return Err(Rejection::Bad(Cause::UnhandledCommand, String::new()));
         }
         Ok(())
     }
+
+    /// Validates the search attributes in a command, and returns a copy with their types added.
+    fn typed_search_attributes(&self, given: &SearchAttributes) -> CommandResult<SearchAttributes> {
+        let namespace = self.tx.namespace()?;
+        search_attributes::typed(given, &namespace, self.tx.context.version)
+            .map_err(|text| Rejection::Bad(Cause::BadSearchAttributes, text))
+    }
 }
 
-/// A worker completes its workflow task.
+/// Handles a worker's completion of its workflow task.
+///
+/// Some refusals persist changes too: they record that the task has failed or timed out, or that
+/// the run was terminated.
 pub(crate) fn complete(
     tx: &mut Transaction<'_>,
     command: &log::CompleteWorkflowTask,
 ) -> ApplyResult<Reply> {
-    let (token, request) = (or_default(&command.token), or_default(&command.request));
+    let token = or_default(&command.token);
+    let request = or_default(&command.request);
+
     let mut run = Run::load(tx, &token.run_id)?;
     workflow_task::check_token(&run, &token)?;
     sequence::check(&request.commands)?;
@@ -151,57 +172,61 @@ pub(crate) fn complete(
         let text = "Workflow is paused and force create new workflow task is not allowed.";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
-    if heartbeat_streak_over(tx, &mut run, &request) {
+
+    if time_out_heartbeat_streak(tx, &mut run, &request) {
         workflow_task::wake(tx, &mut run)?;
         run.save(tx);
         tx.keep();
         return Err(Error::not_found("workflow task heartbeat timeout").into());
     }
-    let rejection = match apply(tx, &mut run, &request, command) {
-        Ok(CompletionSummary { size, .. }) if size > tx.context.limits.transaction_size_max() => {
-            return too_large(tx, &token, size);
+
+    match apply(tx, &mut run, &request, command) {
+        Ok(summary) if summary.size > tx.context.limits.transaction_size_max() => {
+            refuse_oversized_completion(tx, &token, summary.size)
         }
-        Ok(CompletionSummary {
-            completed,
-            nothing_to_say,
-            ..
-        }) => {
-            let dropped = completed
-                .response
-                .as_ref()
-                .is_some_and(|r| r.reset_history_event_id != 0);
-            let over = run
-                .over_limit(tx.context.limits.history_size)
-                .filter(|_| run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS));
-            if dropped {
-                run.save_uncounted(tx)
-            } else {
-                run.save(tx)
-            }
-            if let Some(reason) = over {
-                terminate(tx, &token, reason)?;
-            }
-            if nothing_to_say {
-                tx.keep();
-                return Err(Error::not_found("No messages for speculative workflow task.").into());
-            }
-            return Ok(reply_of(reply::Reply::WorkflowTaskCompleted(completed)));
-        }
-        Err(rejection) => rejection,
-    };
-    // Nothing of what the commands did so far may stay.
-    tx.start_over();
-    let run = Run::load(tx, &token.run_id)?;
-    match rejection {
-        Rejection::Bad(cause, text) => reject(tx, run, &request, cause, &text, false),
-        Rejection::Fatal(cause, text) => reject(tx, run, &request, cause, &text, true),
-        Rejection::Refused(error) => Err(error.into()),
-        Rejection::Broken(fault) => Err(fault.into()),
+        Ok(summary) => save_completion(tx, run, &token, summary),
+        Err(rejection) => reject(tx, &token, &request, rejection),
     }
 }
 
-/// Ends a run whose worker asks for too much: only when the worker had its say, since what others send is not the workflow's fault, and
-/// it may still continue as new.
+/// Saves a run to which a completion was applied, and builds the reply.
+fn save_completion(
+    tx: &mut Transaction<'_>,
+    run: Run,
+    token: &TaskToken,
+    summary: CompletionSummary,
+) -> ApplyResult<Reply> {
+    // The limits of history are enforced here, after the worker's commands. What clients and other
+    // workflows send is not the workflow's fault, and it must have a chance to continue as new.
+    let exceeded_limit = if run.is_open() && tx.has(features::LIMITS_SPARE_RECEIVERS) {
+        run.over_limit(tx.context.limits.history_size)
+    } else {
+        None
+    };
+
+    // A speculative task that leaves no trace does not count as a state transition.
+    let response = summary.completed.response.as_ref();
+    let was_task_dropped = response.is_some_and(|response| response.reset_history_event_id != 0);
+    if was_task_dropped {
+        run.save_uncounted(tx);
+    } else {
+        run.save(tx);
+    }
+
+    if let Some(reason) = exceeded_limit {
+        terminate(tx, token, reason)?;
+    }
+
+    if summary.is_next_task_empty {
+        tx.keep();
+        return Err(Error::not_found("No messages for speculative workflow task.").into());
+    }
+    Ok(reply_of(reply::Reply::WorkflowTaskCompleted(
+        summary.completed,
+    )))
+}
+
+/// Loads the run of a task token again, terminates it in the server's name, and saves it.
 fn terminate(tx: &mut Transaction<'_>, token: &TaskToken, reason: &str) -> ApplyResult<()> {
     let mut run = Run::load(tx, &token.run_id)?;
     lifecycle::terminate(tx, &mut run, Termination::by_history(reason))?;
@@ -209,72 +234,90 @@ fn terminate(tx: &mut Transaction<'_>, token: &TaskToken, reason: &str) -> Apply
     Ok(())
 }
 
-/// A completion whose own events are too large ends the run.
-fn too_large(tx: &mut Transaction<'_>, token: &TaskToken, size: usize) -> ApplyResult<Reply> {
+/// Discards a completion whose events exceed the limit of a transaction, and terminates its run.
+fn refuse_oversized_completion(
+    tx: &mut Transaction<'_>,
+    token: &TaskToken,
+    size: usize,
+) -> ApplyResult<Reply> {
     tx.start_over();
     terminate(tx, token, "Transaction size exceeds limit.")?;
     tx.keep();
+
     let max = tx.context.limits.transaction_size_max();
-    Err(Error::InvalidArgument(format!(
-        "transaction size of {size} bytes exceeds limit of {max} bytes"
-    ))
-    .into())
+    let text = format!("transaction size of {size} bytes exceeds limit of {max} bytes");
+    Err(Error::InvalidArgument(text).into())
 }
 
-/// Fails the task because of a bad command. From attempt 2 on nothing is written: the task is left to time out.
+/// Discards the changes of a rejected completion. For a bad command it fails the workflow task
+/// instead, and for a fatal one it also terminates the run. The worker always gets an error.
 fn reject(
     tx: &mut Transaction<'_>,
-    mut run: Run,
+    token: &TaskToken,
     request: &RespondWorkflowTaskCompletedRequest,
-    cause: Cause,
-    text: &str,
-    fatal: bool,
+    rejection: Rejection,
 ) -> ApplyResult<Reply> {
-    let name = camel(
-        cause
-            .as_str_name()
-            .trim_start_matches("WORKFLOW_TASK_FAILED_CAUSE_"),
-    );
-    let message = if text.is_empty() {
-        name
-    } else {
-        format!("{name}: {text}")
+    tx.start_over();
+    let mut run = Run::load(tx, &token.run_id)?;
+
+    let is_fatal = matches!(rejection, Rejection::Fatal(..));
+    let (cause, text) = match rejection {
+        Rejection::Bad(cause, text) | Rejection::Fatal(cause, text) => (cause, text),
+        Rejection::Refused(error) => return Err(error.into()),
+        Rejection::Broken(fault) => return Err(fault.into()),
     };
-    let attempt = run
-        .record
-        .workflow_task
-        .as_ref()
-        .map_or(1, |task| task.attempt);
-    if attempt > 1 && cause != Cause::UnhandledCommand && !fatal {
+    let message = failure_message(cause, &text);
+
+    // From the second attempt on, a bad command changes nothing and the task is left to time out.
+    // After unseen events the worker needs a new task at once, to see them.
+    let pending_task = run.record.workflow_task.as_ref();
+    let is_retry = pending_task.is_some_and(|task| task.attempt > 1);
+    let has_unseen_events = cause == Cause::UnhandledCommand;
+    if is_retry && !has_unseen_events && !is_fatal {
         return Err(Error::InvalidArgument(message).into());
     }
-    let failure = Failure {
-        message: message.clone(),
-        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
-        ..Failure::default()
+
+    let failure = TaskFailure {
+        cause,
+        failure: Some(Failure {
+            message: message.clone(),
+            failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
+            ..Failure::default()
+        }),
+        identity: request.identity.clone(),
     };
-    workflow_task::fail(
-        tx,
-        &mut run,
-        TaskFailure {
-            cause,
-            failure: Some(failure),
-            identity: request.identity.clone(),
-        },
-    );
-    run.record.close_attempted = cause == Cause::UnhandledCommand;
-    if fatal {
+    workflow_task::fail(tx, &mut run, failure);
+    // Signals and updates are refused during the next attempt to close; see `close_attempt`.
+    run.record.close_attempted = has_unseen_events;
+
+    if is_fatal {
         lifecycle::terminate(tx, &mut run, Termination::by_history(message.clone()))?;
     } else {
         workflow_task::wake(tx, &mut run)?;
     }
+
     run.save(tx);
     tx.keep();
     Err(Error::InvalidArgument(message).into())
 }
 
-/// Times the task out if a worker kept it alive for too long without progress.
-fn heartbeat_streak_over(
+/// The message of a failed workflow task: its cause in camel case, and then `text` if there is any.
+fn failure_message(cause: Cause, text: &str) -> String {
+    let name = camel(
+        cause
+            .as_str_name()
+            .trim_start_matches("WORKFLOW_TASK_FAILED_CAUSE_"),
+    );
+    if text.is_empty() {
+        name
+    } else {
+        format!("{name}: {text}")
+    }
+}
+
+/// Times the workflow task out if the request forces another task, and the worker has already kept
+/// this one alive with heartbeats for too long. Returns whether it did.
+fn time_out_heartbeat_streak(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     request: &RespondWorkflowTaskCompletedRequest,
@@ -282,10 +325,11 @@ fn heartbeat_streak_over(
     let Some(task) = run.record.workflow_task.clone() else {
         return false;
     };
-    let streak = tx.now().saturating_sub(task.original_scheduled_ns);
-    if !request.force_create_new_workflow_task || streak <= HEARTBEAT_STREAK_MAX {
+    let streak_ns = tx.now().saturating_sub(task.original_scheduled_ns);
+    if !request.force_create_new_workflow_task || streak_ns <= HEARTBEAT_STREAK_TIMEOUT_NS {
         return false;
     }
+
     workflow_task::take(tx, run);
     workflow_task::write_time_out(tx, run, &task, TimeoutType::StartToClose);
     workflow_task::clear_sticky(run);
@@ -293,16 +337,20 @@ fn heartbeat_streak_over(
     true
 }
 
-/// What a completion did.
+/// The result of applying a completion.
 struct CompletionSummary {
+    /// The reply to the worker.
     completed: WorkflowTaskCompleted,
-    /// Bytes of the events that the worker's answer caused by itself.
+    /// The bytes of events that count against the limit of a transaction.
     size: usize,
-    /// The worker asked for another task, but the only reason for one is an update that a reset brought back, which is never sent as a
-    /// message. The caller gets Temporal's "No messages for speculative workflow task."
-    nothing_to_say: bool,
+    /// The worker asked for the next task, but the only reason for one is an update that a reset
+    /// brought back, which is never sent as a message. The worker then gets Temporal's error "No
+    /// messages for speculative workflow task."
+    is_next_task_empty: bool,
 }
 
+/// Applies a completion to `run`: ends the task, applies commands and messages, and schedules the
+/// next task. The caller saves the run, or discards the transaction after a rejection.
 #[allow(deprecated)]
 fn apply(
     tx: &mut Transaction<'_>,
@@ -311,148 +359,188 @@ fn apply(
     command: &log::CompleteWorkflowTask,
 ) -> CommandResult<CompletionSummary> {
     check_binary(tx, &request.binary_checksum)?;
+
     let mut task = workflow_task::take(tx, run).unwrap_or_default();
     if update::leaves_no_trace(tx, run, &task, request)? {
-        let reset_history_event_id = speculative::drop_completed(run, task);
-        set_sticky(run, request);
-        let response = RespondWorkflowTaskCompletedResponse {
-            reset_history_event_id,
-            ..Default::default()
-        };
-        updates::seen(run);
-        let completed = WorkflowTaskCompleted {
-            response: Some(response),
-            ..WorkflowTaskCompleted::default()
-        };
-        return Ok(CompletionSummary {
-            completed,
-            size: 0,
-            nothing_to_say: false,
-        });
+        return Ok(drop_speculative_task(run, task, request));
     }
-    let wait = updates::wait_after(tx, run, &task)?;
-    let target = task.target.clone();
-    workflow_task::write_start(
-        tx,
-        run,
-        &mut task,
-        &request.identity,
-        worker_build::of_completion(request),
-    );
-    let said = if tx.has(features::WORKFLOW_VERSIONS) {
-        WorkerVersioning::of(request, &run.record)
-    } else {
-        WorkerVersioning::default()
-    };
-    let completed_event_id = write_completed(tx, run, &task, request, &said);
-    run.record.next_task_attempt = 1;
-    run.record.failed_tasks = 0;
-    set_sticky(run, request);
-    let worker = Worker {
-        said,
-        stamp: request.worker_version_stamp.as_ref(),
-        checksum: &request.binary_checksum,
-    };
-    let goes_elsewhere = worker_build::record(tx, run, worker, tx.now(), completed_event_id);
-    run_version::updated(run, target.as_ref());
-    run.record.last_completed_started_event_id = task.started_event_id;
-    if run_version::is_in_transition(run) {
-        // Its next task is for another version's workers.
-        workflow_task::clear_sticky(run);
+
+    // Updates that a reset brought back wait for the next task. New ones wait in the leader.
+    let has_reapplied_updates = updates::need_another_task(tx, run, &task)?;
+    let has_new_updates = command.updates_wait;
+
+    let completed_event_id = complete_task(tx, run, &mut task, request)?;
+    if !has_reapplied_updates && !request.force_create_new_workflow_task {
+        updates::mark_seen(run);
     }
-    if goes_elsewhere {
-        activities::hand_out_again(tx, run)?;
-    }
-    search_attributes::set_problems(tx, run, None);
-    let unseen = run.record.buffered_count > 0;
-    if !wait && !request.force_create_new_workflow_task {
-        updates::seen(run);
-    }
+
     let nexus = or_default(&command.nexus);
     let mut completion = Completion {
+        has_unseen_events: run.record.buffered_count > 0,
         tx,
         run,
         completed_event_id,
         identity: request.identity.clone(),
-        unseen,
-        wake: false,
-        eager: Vec::new(),
+        needs_next_task: false,
+        eager_activities: Vec::new(),
         started_children: BTreeSet::new(),
         messages: request.messages.clone(),
-        sent: &command.sent_updates,
+        sent_updates: &command.sent_updates,
         quoted_bytes: 0,
-        rejected: BTreeSet::new(),
+        rejected_updates: BTreeSet::new(),
         nexus: &nexus,
-        position: 0,
+        command_index: 0,
     };
     for command in &request.commands {
         handle(&mut completion, command)?;
-        completion.position += 1;
+        completion.command_index += 1;
     }
-    update::take_rest(&mut completion)?;
+    update::apply_remaining_messages(&mut completion)?;
+
     let Completion {
         tx,
         run,
-        mut wake,
-        eager,
+        needs_next_task,
+        mut eager_activities,
         quoted_bytes,
         ..
     } = completion;
-    let size = run.written_bytes().saturating_sub(quoted_bytes);
-    // Updates alone make a task that a worker asks for with this completion a speculative one, and any other a normal one.
-    wake |= (command.updates_wait || wait) && !request.return_new_workflow_task;
-    // A task that had started before the transition did not end it.
-    wake |= run_version::is_in_transition(run);
-    let workflow_task = next_task(tx, run, &task, request, wake)?;
-    // As recorded: a speculative task that would tell the worker nothing is none, and the worker is told so.
-    let wants_one = wait && request.return_new_workflow_task && !command.updates_wait;
-    let nothing_to_say = wants_one && workflow_task.is_none() && run.is_open() && !run.is_paused();
-    // The worker of a run that it closed is given nothing more.
-    let eager = if run.is_open() { eager } else { Vec::new() };
-    let completed = WorkflowTaskCompleted {
-        response: Some(RespondWorkflowTaskCompletedResponse::default()),
-        workflow_task,
-        activity_tasks: activity::start_eager(tx, run, eager, request)?,
-    };
+    // Measure before the next task flushes the buffer, whose events are not the worker's.
+    let worker_bytes = run.written_bytes().saturating_sub(quoted_bytes);
+
+    // If the worker wants its next task in the reply, updates alone get a speculative task from the
+    // leader. Otherwise they need a normal task.
+    let returns_task = request.return_new_workflow_task;
+    let updates_need_task = (has_new_updates || has_reapplied_updates) && !returns_task;
+    // A task that had started before a transition does not end it. That takes another task.
+    let is_task_needed = needs_next_task || updates_need_task || run_version::is_in_transition(run);
+    let workflow_task = schedule_next_task(tx, run, &task, request, is_task_needed)?;
+
+    // A speculative task for reapplied updates alone would carry no message. Temporal was recorded
+    // to start none, and to tell the worker so.
+    let is_next_task_empty = returns_task
+        && has_reapplied_updates
+        && !has_new_updates
+        && workflow_task.is_none()
+        && run.is_open()
+        && !run.is_paused();
+
+    // A worker that has closed its run gets no activities.
+    if !run.is_open() {
+        eager_activities.clear();
+    }
+    let activity_tasks = activity::start_eager(tx, run, eager_activities, request)?;
+
     let size = if tx.has(features::LIMITS_SPARE_RECEIVERS) {
-        size
+        worker_bytes
     } else {
         run.written_bytes()
     };
     Ok(CompletionSummary {
-        completed,
+        completed: WorkflowTaskCompleted {
+            response: Some(RespondWorkflowTaskCompletedResponse::default()),
+            workflow_task,
+            activity_tasks,
+        },
         size,
-        nothing_to_say,
+        is_next_task_empty,
     })
 }
 
-/// A worker whose code the namespace has found bad may not decide anything.
-fn check_binary(tx: &Transaction<'_>, checksum: &str) -> CommandResult<()> {
-    let bad = tx
-        .namespace()?
-        .bad_binaries
-        .as_ref()
-        .is_some_and(|all| all.binaries.contains_key(checksum));
-    if !bad {
-        return Ok(());
+/// Completes a speculative task without writing any event. The reply tells the worker to which
+/// event it must rewind its history.
+fn drop_speculative_task(
+    run: &mut Run,
+    task: WorkflowTaskRecord,
+    request: &RespondWorkflowTaskCompletedRequest,
+) -> CompletionSummary {
+    let reset_history_event_id = speculative::drop_completed(run, task);
+    set_sticky(run, request);
+    updates::mark_seen(run);
+
+    let response = RespondWorkflowTaskCompletedResponse {
+        reset_history_event_id,
+        ..Default::default()
+    };
+    CompletionSummary {
+        completed: WorkflowTaskCompleted {
+            response: Some(response),
+            ..WorkflowTaskCompleted::default()
+        },
+        size: 0,
+        is_next_task_empty: false,
     }
-    Err(Rejection::Bad(
-        Cause::BadBinary,
-        format!("binary {checksum} is marked as bad deployment"),
-    ))
 }
 
+/// Writes the events that complete `task`, and records what the completion says about the worker:
+/// its sticky queue, build and version. Returns the id of the Completed event.
+#[allow(deprecated)]
+fn complete_task(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    task: &mut WorkflowTaskRecord,
+    request: &RespondWorkflowTaskCompletedRequest,
+) -> Result<i64, Fault> {
+    // Writing the events of a speculative task takes its target.
+    let speculative_target = task.target.clone();
+    let stamp = worker_build::of_completion(request);
+    workflow_task::write_start(tx, run, task, &request.identity, stamp);
+
+    let versioning = if tx.has(features::WORKFLOW_VERSIONS) {
+        WorkerVersioning::of(request, &run.record)
+    } else {
+        WorkerVersioning::default()
+    };
+    let completed_event_id = write_completed(tx, run, task, request, &versioning);
+    run.record.next_task_attempt = 1;
+    run.record.failed_tasks = 0;
+    set_sticky(run, request);
+
+    let worker = Worker {
+        said: versioning,
+        stamp: request.worker_version_stamp.as_ref(),
+        checksum: &request.binary_checksum,
+    };
+    let must_redispatch = worker_build::record(tx, run, worker, tx.now(), completed_event_id);
+    run_version::record_speculative_revision(run, speculative_target.as_ref());
+    run.record.last_completed_started_event_id = task.started_event_id;
+
+    if run_version::is_in_transition(run) {
+        // The next task is for the workers of another version.
+        workflow_task::clear_sticky(run);
+    }
+    if must_redispatch {
+        activities::hand_out_again(tx, run)?;
+    }
+
+    search_attributes::set_problems(tx, run, None);
+    Ok(completed_event_id)
+}
+
+/// Rejects the completion of a worker whose binary is on the namespace's list of bad binaries.
+fn check_binary(tx: &Transaction<'_>, checksum: &str) -> CommandResult<()> {
+    if let Some(bad_binaries) = &tx.namespace()?.bad_binaries
+        && bad_binaries.binaries.contains_key(checksum)
+    {
+        let text = format!("binary {checksum} is marked as bad deployment");
+        return Err(Rejection::Bad(Cause::BadBinary, text));
+    }
+    Ok(())
+}
+
+/// Writes the WorkflowTaskCompleted event, and returns its id.
 fn write_completed(
     tx: &Transaction<'_>,
     run: &mut Run,
     task: &WorkflowTaskRecord,
     request: &RespondWorkflowTaskCompletedRequest,
-    said: &WorkerVersioning,
+    versioning: &WorkerVersioning,
 ) -> i64 {
     debug_assert!(
         task.started_event_id > 0,
         "only a task that a worker has can be completed"
     );
+
     #[allow(deprecated)]
     let attributes = WorkflowTaskCompletedEventAttributes {
         scheduled_event_id: task.scheduled_event_id,
@@ -462,9 +550,9 @@ fn write_completed(
         worker_version: request.worker_version_stamp.clone(),
         sdk_metadata: request.sdk_metadata.clone(),
         metering_metadata: request.metering_metadata,
-        versioning_behavior: said.behavior as i32,
-        deployment_version: said.version.clone(),
-        worker_deployment_name: said.deployment_name.clone(),
+        versioning_behavior: versioning.behavior as i32,
+        deployment_version: versioning.version.clone(),
+        worker_deployment_name: versioning.deployment_name.clone(),
         ..WorkflowTaskCompletedEventAttributes::default()
     };
     run.write(
@@ -473,17 +561,14 @@ fn write_completed(
     )
 }
 
+/// Stores the sticky queue that a completion names for the next task, or clears it if there is none.
 fn set_sticky(run: &mut Run, request: &RespondWorkflowTaskCompletedRequest) {
-    let attributes = request.sticky_attributes.as_ref();
-    let queue = attributes
-        .and_then(|a| a.worker_task_queue.as_ref())
-        .map(|q| q.name.clone())
-        .unwrap_or_default();
-    run.record.sticky_timeout_ns =
-        attributes.map_or(0, |a| nanos(a.schedule_to_start_timeout.as_ref()));
-    run.record.sticky_queue = queue;
+    let sticky = or_default(&request.sticky_attributes);
+    run.record.sticky_queue = or_default(&sticky.worker_task_queue).name.clone();
+    run.record.sticky_timeout_ns = nanos(sticky.schedule_to_start_timeout.as_ref());
 }
 
+/// Applies one command, by passing it to the handler for its type.
 fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResult<()> {
     match (command.command_type(), &command.attributes) {
         (CommandType::ScheduleActivityTask, Some(A::ScheduleActivityTaskCommandAttributes(a))) => {
@@ -539,7 +624,7 @@ fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResu
             Some(A::RequestCancelExternalWorkflowExecutionCommandAttributes(a)),
         ) => external::request_cancel(completion, command, a),
         (CommandType::ProtocolMessage, Some(A::ProtocolMessageCommandAttributes(a))) => {
-            update::take_named(completion, &a.message_id)
+            update::apply_referenced_message(completion, &a.message_id)
         }
         (
             CommandType::ScheduleNexusOperation,
@@ -568,7 +653,10 @@ fn handle(completion: &mut Completion<'_, '_>, command: &Command) -> CommandResu
     }
 }
 
-/// A command whose attributes are missing, or another command's. (Recorded of server 1.32, but for a child's start, at which it falls.)
+/// The rejection of a command whose attributes are missing, or belong to another type of command.
+///
+/// Causes and texts were recorded from Temporal server 1.32, except for the start of a child, at
+/// which that server crashes.
 fn without_attributes(kind: CommandType) -> Rejection {
     let cause = match kind {
         CommandType::ScheduleActivityTask => Cause::BadScheduleActivityAttributes,
@@ -592,6 +680,7 @@ fn without_attributes(kind: CommandType) -> Rejection {
         CommandType::RequestCancelNexusOperation => Cause::BadRequestCancelNexusOperationAttributes,
         CommandType::Unspecified => Cause::UnhandledCommand,
     };
+
     let text = match kind {
         CommandType::ScheduleNexusOperation => {
             "empty ScheduleNexusOperationCommandAttributes".to_string()
@@ -607,44 +696,54 @@ fn without_attributes(kind: CommandType) -> Rejection {
     Rejection::Bad(cause, text)
 }
 
-/// Schedules the next workflow task if there is a reason, and starts it at once if the worker asked for that.
-fn next_task(
+/// Schedules the workflow task after `completed_task`, if `is_needed` is set, events are buffered,
+/// or the worker forces one. If the worker wants it in the reply, it is started and returned.
+fn schedule_next_task(
     tx: &mut Transaction<'_>,
     run: &mut Run,
-    closed: &WorkflowTaskRecord,
+    completed_task: &WorkflowTaskRecord,
     request: &RespondWorkflowTaskCompletedRequest,
-    wake: bool,
+    is_needed: bool,
 ) -> CommandResult<Option<log::WorkflowTaskStarted>> {
-    let heartbeat = request.force_create_new_workflow_task;
     if run.is_paused() {
+        // For a paused run this only flushes the buffer.
         workflow_task::wake(tx, run)?;
         return Ok(None);
     }
-    if !run.is_open() || !(heartbeat || wake || run.record.buffered_count > 0) {
+
+    let is_forced = request.force_create_new_workflow_task;
+    let has_reason = is_needed || is_forced || run.record.buffered_count > 0;
+    if !run.is_open() || !has_reason {
         return Ok(None);
     }
-    let streak_start = if heartbeat && request.commands.is_empty() {
-        closed.original_scheduled_ns
+
+    // A heartbeat continues its streak. Any command counts as progress and ends the streak.
+    let is_heartbeat = is_forced && request.commands.is_empty();
+    let streak_start_ns = if is_heartbeat {
+        completed_task.original_scheduled_ns
     } else {
         0
     };
+
+    // During a transition the task must go through its queue, to a worker of the new version.
     if !request.return_new_workflow_task || run_version::is_in_transition(run) {
-        workflow_task::schedule(tx, run, streak_start)?;
+        workflow_task::schedule(tx, run, streak_start_ns)?;
         return Ok(None);
     }
-    workflow_task::schedule_undispatched(tx, run, streak_start)?;
-    let worker = worker_build::of_completion(request);
+
+    workflow_task::schedule_undispatched(tx, run, streak_start_ns)?;
     let starter = Starter {
         identity: &request.identity,
         request_id: INLINE_REQUEST_ID,
         sticky: true,
-        worker,
+        worker: worker_build::of_completion(request),
         target: None,
     };
     Ok(Some(workflow_task::start(tx, run, &starter)?))
 }
 
-/// A run may wait for so many items of one kind.
+/// Rejects a command that adds a pending item, if the run has reached the limit with the `count`
+/// that it has of this kind. `what` names the kind in the error text.
 pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> CommandResult<()> {
     let limit = limits::PENDING_MAX;
     if count >= limit as i64 {
@@ -656,7 +755,7 @@ pub(crate) fn check_pending(count: i64, what: &str, cause: Cause) -> CommandResu
     Ok(())
 }
 
-/// A blob in a command over its limit ends the run.
+/// Rejects a command whose field `what` exceeds the blob size limit. That terminates the run.
 pub(crate) fn check_size(
     tx: &Transaction<'_>,
     cause: Cause,
@@ -672,7 +771,7 @@ pub(crate) fn check_size(
     Ok(())
 }
 
-/// The bytes of an optional message.
+/// The encoded size of an optional message, or 0 if it is absent.
 pub(crate) fn size_of<M: prost::Message>(message: Option<&M>) -> usize {
     message.map_or(0, prost::Message::encoded_len)
 }

@@ -1,4 +1,4 @@
-//! ScheduleNexusOperation and RequestCancelNexusOperation.
+//! The commands ScheduleNexusOperation and RequestCancelNexusOperation.
 
 use mainstay_api::record::NexusOperationRecord;
 use mainstay_api::temporal::command::v1::{Command, ScheduleNexusOperationCommandAttributes};
@@ -15,39 +15,87 @@ use crate::rules::{self, HeaderProblem};
 use crate::state::convert::{least, nanos};
 use crate::state::event::{self, Attributes};
 
+/// What error texts call the attributes of the command that schedules an operation.
 const ATTRIBUTES: &str = "ScheduleNexusOperationCommandAttributes";
 
 fn bad(text: String) -> Rejection {
     Rejection::Bad(Cause::BadScheduleNexusOperationAttributes, text)
 }
 
+/// Writes the Scheduled event of a Nexus operation, and adds it as pending.
 pub(super) fn schedule(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &ScheduleNexusOperationCommandAttributes,
+    attributes: &ScheduleNexusOperationCommandAttributes,
 ) -> CommandResult<()> {
-    let endpoint_id = endpoint_id(c, &a.endpoint)?;
-    let asked = least(
-        nanos(a.schedule_to_close_timeout.as_ref()),
-        c.run.record.run_timeout_ns,
-    );
-    let mut capped = NexusOperationRecord {
-        // As in Temporal, the namespace's limit gives no timeout to an operation that has none.
-        schedule_to_close_ns: asked.min(least(asked, c.tx.context.limits.operation_timeout_ns)),
-        schedule_to_start_ns: nanos(a.schedule_to_start_timeout.as_ref()),
-        start_to_close_ns: nanos(a.start_to_close_timeout.as_ref()),
+    let endpoint_id = resolve_endpoint(completion, &attributes.endpoint)?;
+
+    // This record only carries the timeouts through their validation and capping.
+    let mut timeouts = NexusOperationRecord {
+        schedule_to_close_ns: schedule_to_close_ns(completion, attributes),
+        schedule_to_start_ns: nanos(attributes.schedule_to_start_timeout.as_ref()),
+        start_to_close_ns: nanos(attributes.start_to_close_timeout.as_ref()),
         ..NexusOperationRecord::default()
     };
-    validate(c, a, &capped)?;
-    operation::cap_timeouts(&mut capped);
-    let nexus_header = rules::nexus_header(&a.nexus_header).map_err(|problem| match problem {
+    validate(completion, attributes, &timeouts)?;
+    operation::cap_timeouts(&mut timeouts);
+
+    let nexus_header = rules::nexus_header(&attributes.nexus_header).map_err(bad_header)?;
+    check_pending_operations(completion)?;
+
+    let event = NexusOperationScheduledEventAttributes {
+        endpoint: attributes.endpoint.clone(),
+        service: attributes.service.clone(),
+        operation: attributes.operation.clone(),
+        input: attributes.input.clone(),
+        schedule_to_close_timeout: timeout(timeouts.schedule_to_close_ns),
+        nexus_header,
+        workflow_task_completed_event_id: completion.completed_event_id,
+        request_id: completion.tx.prng.request_id().to_string(),
+        endpoint_id,
+        schedule_to_start_timeout: timeout(timeouts.schedule_to_start_ns),
+        start_to_close_timeout: timeout(timeouts.start_to_close_ns),
+    };
+    let mut record = in_workflow::scheduled(0, completion.tx.now(), &event);
+    record.scheduled_event_id = completion.write(
+        command,
+        Attributes::NexusOperationScheduledEventAttributes(event),
+    );
+
+    in_workflow::add(completion.tx, completion.run, record);
+    Ok(())
+}
+
+/// The operation's schedule-to-close timeout: the command's, capped by the run's timeout and by the
+/// namespace's limit. 0 means none.
+fn schedule_to_close_ns(
+    completion: &Completion<'_, '_>,
+    attributes: &ScheduleNexusOperationCommandAttributes,
+) -> i64 {
+    let given_ns = nanos(attributes.schedule_to_close_timeout.as_ref());
+    let timeout_ns = least(given_ns, completion.run.record.run_timeout_ns);
+    let limited_ns = least(
+        timeout_ns,
+        completion.tx.context.limits.operation_timeout_ns,
+    );
+
+    // As in Temporal, the namespace's limit gives no timeout to an operation that has none.
+    timeout_ns.min(limited_ns)
+}
+
+fn bad_header(problem: HeaderProblem) -> Rejection {
+    match problem {
         HeaderProblem::Disallowed(key) => bad(format!(
             "{ATTRIBUTES}.NexusHeader contains a disallowed header key: {key:?}"
         )),
         HeaderProblem::TooLarge => bad(format!("{ATTRIBUTES}.NexusHeader exceeds size limit")),
-    })?;
-    let limit = c.nexus.operations_max;
-    if c.run.record.nexus_operation_count >= i64::from(limit) {
+    }
+}
+
+/// Rejects another operation if the run has reached the namespace's limit of pending ones.
+fn check_pending_operations(completion: &Completion<'_, '_>) -> CommandResult<()> {
+    let limit = completion.nexus.operations_max;
+    if completion.run.record.nexus_operation_count >= i64::from(limit) {
         let text = format!(
             "workflow has reached the pending nexus operation limit of {limit} for this namespace"
         );
@@ -56,81 +104,74 @@ pub(super) fn schedule(
             text,
         ));
     }
-    let attributes = NexusOperationScheduledEventAttributes {
-        endpoint: a.endpoint.clone(),
-        service: a.service.clone(),
-        operation: a.operation.clone(),
-        input: a.input.clone(),
-        schedule_to_close_timeout: timeout(capped.schedule_to_close_ns),
-        nexus_header,
-        workflow_task_completed_event_id: c.completed_event_id,
-        request_id: c.tx.prng.request_id().to_string(),
-        endpoint_id,
-        schedule_to_start_timeout: timeout(capped.schedule_to_start_ns),
-        start_to_close_timeout: timeout(capped.start_to_close_ns),
-    };
-    let mut record = in_workflow::scheduled(0, c.tx.now(), &attributes);
-    record.scheduled_event_id = c.write(
-        command,
-        Attributes::NexusOperationScheduledEventAttributes(attributes),
-    );
-    in_workflow::add(c.tx, c.run, record);
     Ok(())
 }
 
-/// By what the leader knew when it proposed the completion.
-fn endpoint_id(c: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
-    if let Some(invalid) = c
-        .nexus
-        .invalid_inputs
-        .iter()
-        .find(|invalid| invalid.command as usize == c.position)
-    {
-        return Err(bad(invalid.reason.clone()));
+/// The id of the endpoint `name`, according to what the leader looked up when it proposed the
+/// completion.
+///
+/// Rejects the command if the leader found its input invalid, or if the endpoint does not exist or
+/// does not allow this namespace.
+fn resolve_endpoint(completion: &Completion<'_, '_>, name: &str) -> CommandResult<String> {
+    let facts = completion.nexus;
+    for invalid in &facts.invalid_inputs {
+        if invalid.command as usize == completion.command_index {
+            return Err(bad(invalid.reason.clone()));
+        }
     }
-    match c
-        .nexus
+
+    let Some(endpoint) = facts
         .endpoints
         .iter()
         .find(|endpoint| endpoint.name == name)
-    {
-        Some(endpoint) if endpoint.is_allowed => Ok(endpoint.id.clone()),
-        Some(_) => Err(bad(rules::forbidden_caller(&c.tx.namespace()?.name, name))),
-        None => Err(bad(format!("endpoint {name:?} not found"))),
+    else {
+        return Err(bad(format!("endpoint {name:?} not found")));
+    };
+    if !endpoint.is_allowed {
+        let namespace = completion.tx.namespace()?;
+        return Err(bad(rules::forbidden_caller(&namespace.name, name)));
     }
+    Ok(endpoint.id.clone())
 }
 
+/// Checks the names, the timeouts and the size of the input of an operation.
 fn validate(
-    c: &Completion<'_, '_>,
-    a: &ScheduleNexusOperationCommandAttributes,
+    completion: &Completion<'_, '_>,
+    attributes: &ScheduleNexusOperationCommandAttributes,
     timeouts: &NexusOperationRecord,
 ) -> CommandResult<()> {
-    for (field, name) in [("Service", &a.service), ("Operation", &a.operation)] {
+    for (field, name) in [
+        ("Service", &attributes.service),
+        ("Operation", &attributes.operation),
+    ] {
         if name.len() > ID_LENGTH_MAX {
             return Err(bad(format!(
                 "{ATTRIBUTES}.{field} exceeds length limit of {ID_LENGTH_MAX}"
             )));
         }
     }
-    for (field, nanos) in [
+
+    for (field, timeout_ns) in [
         ("ScheduleToCloseTimeout", timeouts.schedule_to_close_ns),
         ("ScheduleToStartTimeout", timeouts.schedule_to_start_ns),
         ("StartToCloseTimeout", timeouts.start_to_close_ns),
     ] {
-        if nanos < 0 {
+        if timeout_ns < 0 {
             return Err(bad(format!(
                 "{ATTRIBUTES}.{field} is invalid: negative duration"
             )));
         }
     }
-    // Temporal accepts it and calls nobody. Without a time-out the workflow would wait for ever, and never be told why.
-    if a.service.is_empty()
-        && timeouts.schedule_to_close_ns == 0
-        && timeouts.schedule_to_start_ns == 0
-    {
+
+    // Temporal accepts an operation without a service, and never starts it. Without a timeout the
+    // workflow would wait for ever and never learn why, so only that case is rejected.
+    let can_time_out_unstarted =
+        timeouts.schedule_to_close_ns != 0 || timeouts.schedule_to_start_ns != 0;
+    if attributes.service.is_empty() && !can_time_out_unstarted {
         return Err(bad(format!("{ATTRIBUTES}.Service is not set")));
     }
-    if size_of(a.input.as_ref()) as u64 > c.tx.context.limits.blob_size {
+
+    if size_of(attributes.input.as_ref()) as u64 > completion.tx.context.limits.blob_size {
         let text = format!("{ATTRIBUTES}.Input exceeds size limit");
         return Err(Rejection::Fatal(
             Cause::BadScheduleNexusOperationAttributes,
@@ -140,40 +181,49 @@ fn validate(
     Ok(())
 }
 
-/// An operation whose end the worker has not seen yet can still be cancelled: then nobody is asked.
+/// Writes the CancelRequested event of a Nexus operation, and requests its cancellation.
+///
+/// The command is also valid for an operation whose close event is still buffered. Then only the
+/// event is written, and the handler is not called.
 pub(super) fn request_cancel(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
     scheduled_event_id: i64,
 ) -> CommandResult<()> {
     let bad = |text: String| Rejection::Bad(Cause::BadRequestCancelNexusOperationAttributes, text);
-    let found = in_workflow::find(c.tx, c.run.id, scheduled_event_id)?;
-    let is_its_end = |event: &mut Attributes| {
+    let closes_operation = |event: &mut Attributes| {
         event::nexus_close(event).is_some_and(|(id, _)| id == scheduled_event_id)
     };
-    if found.is_none() && !c.run.has_buffered(c.tx, is_its_end)? {
+
+    let pending = in_workflow::find(completion.tx, completion.run.id, scheduled_event_id)?;
+    if pending.is_none()
+        && !completion
+            .run
+            .has_buffered(completion.tx, closes_operation)?
+    {
         return Err(bad(format!(
             "requested cancelation for a non-existing or already completed operation with scheduled event ID of {scheduled_event_id}"
         )));
     }
-    if found
-        .as_ref()
-        .is_some_and(|record| record.cancellation.is_some())
+    if let Some(record) = &pending
+        && record.cancellation.is_some()
     {
         return Err(bad(format!(
             "cancelation was already requested for an operation with scheduled event ID {scheduled_event_id}"
         )));
     }
-    let attributes = NexusOperationCancelRequestedEventAttributes {
+
+    let event = NexusOperationCancelRequestedEventAttributes {
         scheduled_event_id,
-        workflow_task_completed_event_id: c.completed_event_id,
+        workflow_task_completed_event_id: completion.completed_event_id,
     };
-    let event_id = c.write(
+    let event_id = completion.write(
         command,
-        Attributes::NexusOperationCancelRequestedEventAttributes(attributes),
+        Attributes::NexusOperationCancelRequestedEventAttributes(event),
     );
-    if let Some(record) = found {
-        in_workflow::request_cancel(c.tx, c.run, record, event_id);
+
+    if let Some(record) = pending {
+        in_workflow::request_cancel(completion.tx, completion.run, record, event_id);
     }
     Ok(())
 }

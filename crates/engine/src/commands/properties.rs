@@ -1,4 +1,5 @@
-//! UpsertWorkflowSearchAttributes and ModifyWorkflowProperties: what lists show of a run, changed by itself.
+//! The commands UpsertWorkflowSearchAttributes and ModifyWorkflowProperties, with which a workflow
+//! changes its own search attributes and memo.
 
 use mainstay_api::temporal::command::v1::{
     Command, ModifyWorkflowPropertiesCommandAttributes,
@@ -15,62 +16,62 @@ use super::{CommandResult, Completion, Rejection};
 use crate::state::event::Attributes;
 use crate::state::search_attributes;
 
+/// Merges search attributes into the run's, and writes the event.
 pub(super) fn upsert_search_attributes(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &UpsertWorkflowSearchAttributesCommandAttributes,
+    attributes: &UpsertWorkflowSearchAttributesCommandAttributes,
 ) -> CommandResult<()> {
-    let bad = |text: String| Rejection::Bad(Cause::BadSearchAttributes, text);
-    let fields = a.search_attributes.clone().unwrap_or_default();
-    if fields.indexed_fields.is_empty() {
+    let upserted = attributes.search_attributes.clone().unwrap_or_default();
+    if upserted.indexed_fields.is_empty() {
         let text = "IndexedFields is not set on UpsertWorkflowSearchAttributesCommand.";
-        return Err(bad(text.into()));
+        return Err(Rejection::Bad(Cause::BadSearchAttributes, text.into()));
     }
-    let namespace = c.tx.namespace()?;
-    let typed = search_attributes::typed(&fields, &namespace, c.tx.context.version).map_err(bad)?;
-    search_attributes::merge(c.tx, c.run, &typed);
-    let attributes = UpsertWorkflowSearchAttributesEventAttributes {
-        workflow_task_completed_event_id: c.completed_event_id,
+
+    let typed = completion.typed_search_attributes(&upserted)?;
+    search_attributes::merge(completion.tx, completion.run, &typed);
+
+    let event = UpsertWorkflowSearchAttributesEventAttributes {
+        workflow_task_completed_event_id: completion.completed_event_id,
         search_attributes: Some(typed),
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::UpsertWorkflowSearchAttributesEventAttributes(attributes),
+        Attributes::UpsertWorkflowSearchAttributesEventAttributes(event),
     );
     Ok(())
 }
 
+/// Merges fields into the run's memo, and writes the event. The size limit applies to the merged
+/// memo, and exceeding it terminates the run.
 pub(super) fn modify(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &ModifyWorkflowPropertiesCommandAttributes,
+    attributes: &ModifyWorkflowPropertiesCommandAttributes,
 ) -> CommandResult<()> {
-    let upserted = a.upserted_memo.clone().unwrap_or_default();
+    let cause = Cause::BadModifyWorkflowPropertiesAttributes;
+    let upserted = attributes.upserted_memo.clone().unwrap_or_default();
     if upserted.fields.is_empty() {
         let text = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";
-        return Err(Rejection::Bad(
-            Cause::BadModifyWorkflowPropertiesAttributes,
-            text.into(),
-        ));
+        return Err(Rejection::Bad(cause, text.into()));
     }
-    let mut memo = c.run.details(c.tx).memo.clone();
+
+    let mut memo = completion.run.details(completion.tx).memo.clone();
     search_attributes::merge_memo(&mut memo, &upserted);
     if memo.as_ref().map_or(0, Message::encoded_len) > limits::MEMO_SIZE_MAX {
         let text = "ModifyWorkflowPropertiesCommandAttributes. Memo exceeds size limit.";
-        return Err(Rejection::Fatal(
-            Cause::BadModifyWorkflowPropertiesAttributes,
-            text.into(),
-        ));
+        return Err(Rejection::Fatal(cause, text.into()));
     }
-    c.run.details_mut(c.tx).memo = memo;
-    c.run.mark_listed();
-    let attributes = WorkflowPropertiesModifiedEventAttributes {
-        workflow_task_completed_event_id: c.completed_event_id,
-        upserted_memo: a.upserted_memo.clone(),
+    completion.run.details_mut(completion.tx).memo = memo;
+    completion.run.mark_listed();
+
+    let event = WorkflowPropertiesModifiedEventAttributes {
+        workflow_task_completed_event_id: completion.completed_event_id,
+        upserted_memo: attributes.upserted_memo.clone(),
     };
-    c.write(
+    completion.write(
         command,
-        Attributes::WorkflowPropertiesModifiedEventAttributes(attributes),
+        Attributes::WorkflowPropertiesModifiedEventAttributes(event),
     );
     Ok(())
 }

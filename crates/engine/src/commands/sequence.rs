@@ -1,4 +1,4 @@
-//! The shape of a completion's command list, checked before anything else: known types, and at most one close command, last.
+//! Checks the list of a completion's commands as a whole, before any of them is applied.
 
 use mainstay_api::camel;
 use mainstay_api::temporal::command::v1::Command;
@@ -7,22 +7,27 @@ use mainstay_base::Reason;
 
 use crate::{ApplyResult, Error};
 
+/// Checks that all commands have known types, and that only the last one closes the run.
+///
 /// # Errors
-/// A wrong list is refused without failing the task: a worker cannot have meant it.
+/// A malformed list is refused without failing the workflow task: no workflow code can have meant it.
 pub(super) fn check(commands: &[Command]) -> ApplyResult<()> {
-    let unknown = commands.iter().find(|c| {
-        CommandType::try_from(c.command_type).map_or(true, |kind| kind == CommandType::Unspecified)
-    });
-    if let Some(command) = unknown {
-        let name = match command.command_type {
-            0 => "Unspecified".to_string(),
-            number => number.to_string(),
+    for command in commands {
+        let name = match CommandType::try_from(command.command_type) {
+            Ok(CommandType::Unspecified) => "Unspecified".to_string(),
+            Err(_) => command.command_type.to_string(),
+            Ok(_) => continue,
         };
         return Err(Error::invalid(format!("unknown command type: {name}")).into());
     }
-    for (at, command) in commands.iter().enumerate() {
-        if closes(command.command_type()) && at + 1 != commands.len() {
-            let names: Vec<String> = commands.iter().map(|c| name_of(c.command_type())).collect();
+
+    for (index, command) in commands.iter().enumerate() {
+        let is_last = index + 1 == commands.len();
+        if closes_run(command.command_type()) && !is_last {
+            let names: Vec<String> = commands
+                .iter()
+                .map(|command| name_of(command.command_type()))
+                .collect();
             let text = format!(
                 "{}: [{}], command {} must be the last command.",
                 Reason::BadCommandSequence.text(),
@@ -35,7 +40,7 @@ pub(super) fn check(commands: &[Command]) -> ApplyResult<()> {
     Ok(())
 }
 
-fn closes(kind: CommandType) -> bool {
+fn closes_run(kind: CommandType) -> bool {
     matches!(
         kind,
         CommandType::CompleteWorkflowExecution
@@ -45,7 +50,7 @@ fn closes(kind: CommandType) -> bool {
     )
 }
 
-/// A command's name in running text.
+/// The name of a command type in error texts, such as `StartTimer`.
 pub(super) fn name_of(kind: CommandType) -> String {
     camel(kind.as_str_name().trim_start_matches("COMMAND_TYPE_"))
 }

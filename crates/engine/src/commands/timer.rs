@@ -1,4 +1,4 @@
-//! StartTimer and CancelTimer.
+//! The commands StartTimer and CancelTimer.
 
 use mainstay_api::record::UserTimerRecord;
 use mainstay_api::temporal::command::v1::{
@@ -15,108 +15,101 @@ use crate::state::convert::nanos;
 use crate::state::event::Attributes;
 use crate::tasks::timers;
 
+/// Writes the TimerStarted event, and arms the timer. Its id must not be that of a pending timer.
 pub(super) fn start(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     command: &Command,
-    a: &StartTimerCommandAttributes,
+    attributes: &StartTimerCommandAttributes,
 ) -> CommandResult<()> {
-    let bad = |text: String| Rejection::Bad(Cause::BadStartTimerAttributes, text);
-    if a.timer_id.is_empty() {
-        return Err(bad("TimerId is not set on StartTimerCommand.".into()));
-    }
-    check_length(
-        Cause::BadStartTimerAttributes,
-        "StartTimerCommand",
-        &a.timer_id,
-    )?;
-    let span = nanos(a.start_to_fire_timeout.as_ref());
-    if span < 0 {
+    let cause = Cause::BadStartTimerAttributes;
+    let timer_id = &attributes.timer_id;
+    check_timer_id(cause, "StartTimerCommand", timer_id)?;
+
+    let timeout_ns = nanos(attributes.start_to_fire_timeout.as_ref());
+    if timeout_ns < 0 {
         let text = "An invalid StartToFireTimeout is set on StartTimerCommand: negative duration.";
-        return Err(bad(format!("{text} TimerId={}", a.timer_id)));
+        return Err(Rejection::Bad(cause, format!("{text} TimerId={timer_id}")));
     }
-    if timers::pending(c.tx, c.run, &a.timer_id)?.is_some() {
+    if timers::pending(completion.tx, completion.run, timer_id)?.is_some() {
         let text = format!(
-            "invalid history builder state for action: add-timer-started-event, TimerID: {}",
-            a.timer_id
+            "invalid history builder state for action: add-timer-started-event, TimerID: {timer_id}"
         );
         return Err(Rejection::Bad(Cause::StartTimerDuplicateId, text));
     }
-    let attributes = TimerStartedEventAttributes {
-        timer_id: a.timer_id.clone(),
-        start_to_fire_timeout: a.start_to_fire_timeout,
-        workflow_task_completed_event_id: c.completed_event_id,
-    };
-    let started_event_id = c.write(command, Attributes::TimerStartedEventAttributes(attributes));
-    let due_ns = c.tx.now().saturating_add(span);
-    timers::add(
-        c.tx,
-        c.run,
-        &UserTimerRecord {
-            timer_id: a.timer_id.clone(),
-            started_event_id,
-            due_ns,
-        },
-    );
-    Ok(())
-}
 
-/// A timer whose firing the worker has not seen yet can still be cancelled: then it never fired.
-pub(super) fn cancel(
-    c: &mut Completion<'_, '_>,
-    command: &Command,
-    a: &CancelTimerCommandAttributes,
-) -> CommandResult<()> {
-    if a.timer_id.is_empty() {
-        let text = "TimerId is not set on CancelTimerCommand.";
-        return Err(Rejection::Bad(Cause::BadCancelTimerAttributes, text.into()));
-    }
-    check_length(
-        Cause::BadCancelTimerAttributes,
-        "CancelTimerCommand",
-        &a.timer_id,
-    )?;
-    let started_event_id = match timers::pending(c.tx, c.run, &a.timer_id)? {
-        Some(pending) => {
-            timers::remove_rows(c.tx, c.run, &pending);
-            c.run.record.timer_count -= 1;
-            pending.started_event_id
-        }
-        None => {
-            let taken = c
-                .run
-                .take_buffered_fire(c.tx, &a.timer_id)?
-                .ok_or_else(|| {
-                    let text = "invalid history builder state for action: add-timer-canceled-event";
-                    Rejection::Bad(
-                        Cause::BadCancelTimerAttributes,
-                        format!("{text}, TimerID: {}", a.timer_id),
-                    )
-                })?;
-            c.unseen &= c.run.record.buffered_count > 0;
-            taken
-        }
-    };
-    let attributes = TimerCanceledEventAttributes {
-        timer_id: a.timer_id.clone(),
+    let event = Attributes::TimerStartedEventAttributes(TimerStartedEventAttributes {
+        timer_id: timer_id.clone(),
+        start_to_fire_timeout: attributes.start_to_fire_timeout,
+        workflow_task_completed_event_id: completion.completed_event_id,
+    });
+    let started_event_id = completion.write(command, event);
+
+    let timer = UserTimerRecord {
+        timer_id: timer_id.clone(),
         started_event_id,
-        workflow_task_completed_event_id: c.completed_event_id,
-        identity: c.identity.clone(),
+        due_ns: completion.tx.now().saturating_add(timeout_ns),
     };
-    c.write(
-        command,
-        Attributes::TimerCanceledEventAttributes(attributes),
-    );
+    timers::add(completion.tx, completion.run, &timer);
     Ok(())
 }
 
-fn check_length(cause: Cause, command: &str, timer_id: &str) -> CommandResult<()> {
-    let length = timer_id.chars().count();
-    if length <= limits::ID_LENGTH_MAX {
-        return Ok(());
+/// Removes a timer, and writes the TimerCanceled event.
+///
+/// A timer that has fired can still be cancelled while its TimerFired event is buffered. The event
+/// is then dropped, as if the timer had never fired.
+pub(super) fn cancel(
+    completion: &mut Completion<'_, '_>,
+    command: &Command,
+    attributes: &CancelTimerCommandAttributes,
+) -> CommandResult<()> {
+    let cause = Cause::BadCancelTimerAttributes;
+    let timer_id = &attributes.timer_id;
+    check_timer_id(cause, "CancelTimerCommand", timer_id)?;
+
+    let tx = &mut *completion.tx;
+    let run = &mut *completion.run;
+    let started_event_id = if let Some(timer) = timers::pending(tx, run, timer_id)? {
+        timers::remove_rows(tx, run, &timer);
+        run.record.timer_count -= 1;
+        timer.started_event_id
+    } else if let Some(started_event_id) = run.take_buffered_fire(tx, timer_id)? {
+        // If that was the only unseen event, a later command may close the run after all.
+        if run.record.buffered_count <= 0 {
+            completion.has_unseen_events = false;
+        }
+        started_event_id
+    } else {
+        let text = "invalid history builder state for action: add-timer-canceled-event";
+        return Err(Rejection::Bad(
+            cause,
+            format!("{text}, TimerID: {timer_id}"),
+        ));
+    };
+
+    let event = Attributes::TimerCanceledEventAttributes(TimerCanceledEventAttributes {
+        timer_id: timer_id.clone(),
+        started_event_id,
+        workflow_task_completed_event_id: completion.completed_event_id,
+        identity: completion.identity.clone(),
+    });
+    completion.write(command, event);
+    Ok(())
+}
+
+/// Rejects a command with `cause` if its timer id is empty or too long.
+fn check_timer_id(cause: Cause, command_name: &str, timer_id: &str) -> CommandResult<()> {
+    if timer_id.is_empty() {
+        let text = format!("TimerId is not set on {command_name}.");
+        return Err(Rejection::Bad(cause, text));
     }
-    let text = format!(
-        "TimerId on {command} exceeds length limit. TimerId={timer_id} Length={length} Limit={}",
-        limits::ID_LENGTH_MAX
-    );
-    Err(Rejection::Bad(cause, text))
+
+    let length = timer_id.chars().count();
+    if length > limits::ID_LENGTH_MAX {
+        let text = format!(
+            "TimerId on {command_name} exceeds length limit. TimerId={timer_id} Length={length} Limit={}",
+            limits::ID_LENGTH_MAX
+        );
+        return Err(Rejection::Bad(cause, text));
+    }
+    Ok(())
 }

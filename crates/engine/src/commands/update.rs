@@ -1,11 +1,15 @@
-//! A worker's answers to updates: protocol messages that accept, reject or complete one.
-//! (Rules: docs/internals/temporal-semantics.md, "Updates".)
+//! The protocol messages with which a worker accepts, rejects or completes updates.
 //!
-//! A ProtocolMessage command gives a message its place among the other commands; what no command names comes after all of them.
-//! An acceptance and a response become events and the row of the update; a rejection leaves nothing behind, and who waits for it is
-//! told by the leader. Which updates the worker was sent is in the leader's memory and comes with the command.
+//! A ProtocolMessage command gives a message its place among the other commands. Messages that no
+//! command refers to are applied after all commands. An acceptance and a response write an event
+//! and the update's row. A rejection writes no event, and the leader tells the waiting callers.
+//!
+//! Which updates the worker was sent is in the leader's memory, and comes with the log entry.
+//!
+//! (Rules: docs/internals/temporal-semantics.md, "Updates".)
 
 use mainstay_api::record::{UpdateRecord, WorkflowTaskRecord};
+use mainstay_api::temporal::common::v1::Link;
 use mainstay_api::temporal::enums::v1::WorkflowTaskFailedCause as Cause;
 use mainstay_api::temporal::history::v1::{
     WorkflowExecutionUpdateAcceptedEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
@@ -25,9 +29,10 @@ use crate::state::store::Fault;
 use crate::state::transaction::Transaction;
 use crate::state::updates::{find, id_of, put};
 
+/// The protobuf package of the bodies of update messages.
 const PACKAGE: &str = "temporal.api.update.v1.";
 
-/// What a message says.
+/// The decoded body of a protocol message.
 enum Body {
     Acceptance(Acceptance),
     Rejection(UpdateRejection),
@@ -35,7 +40,7 @@ enum Body {
 }
 
 impl Body {
-    /// As error texts name it.
+    /// The name of the Go type, as in Temporal's error texts.
     fn name(&self) -> &'static str {
         match self {
             Self::Acceptance(_) => "*update.Acceptance",
@@ -45,33 +50,36 @@ impl Body {
     }
 }
 
-/// Where an update is when a message for it comes.
+/// The state of an update when a message for it is applied.
 enum State {
+    /// It has no row, and the leader does not know of having sent it.
     Unknown,
-    /// The worker was sent it; of one that a reset brought back, history knows the request.
+    /// The worker was sent it, as a message or, after a reset, as an Admitted event in history.
     Sent(UpdateRecord),
     Accepted(UpdateRecord),
     Completed(UpdateRecord),
-    /// By an earlier message of the same completion.
+    /// An earlier message of the same completion has rejected it.
     Rejected,
 }
 
-/// The same as error texts name it. What became of an update by another message of the same completion is provisional: that may yet be
-/// refused as a whole.
-fn name_of(c: &Completion<'_, '_>, state: &State) -> &'static str {
-    let tells_provisional = c.tx.has(features::UPDATES_ANSWERED_ONCE);
+/// The name of an update's state in Temporal's error texts.
+///
+/// A state is *provisional* if an earlier message of this completion caused it, since the
+/// completion may yet be rejected as a whole.
+fn state_name(completion: &Completion<'_, '_>, state: &State) -> &'static str {
+    let is_provisional = |event_id: i64| {
+        event_id > completion.completed_event_id
+            && completion.tx.has(features::UPDATES_ANSWERED_ONCE)
+    };
+
     match state {
-        State::Accepted(_) if !tells_provisional => "Accepted",
-        State::Completed(_) if !tells_provisional => "Completed",
-        State::Accepted(record) if record.accepted_event_id > c.completed_event_id => {
+        State::Sent(_) | State::Unknown => "Sent",
+        State::Accepted(record) if is_provisional(record.accepted_event_id) => {
             "ProvisionallyAccepted"
         }
         State::Accepted(_) => "Accepted",
-        State::Completed(record) if record.completed_event_id <= c.completed_event_id => {
-            "Completed"
-        }
+        State::Completed(record) if !is_provisional(record.completed_event_id) => "Completed",
         State::Completed(_) | State::Rejected => "ProvisionallyCompleted",
-        State::Sent(_) | State::Unknown => "Sent",
     }
 }
 
@@ -82,76 +90,86 @@ fn bad<T>(text: String) -> CommandResult<T> {
     ))
 }
 
-/// The message that a command names.
-pub(super) fn take_named(c: &mut Completion<'_, '_>, id: &str) -> CommandResult<()> {
-    if id.is_empty() {
+/// Handles a ProtocolMessage command, by applying the message that it refers to.
+pub(super) fn apply_referenced_message(
+    completion: &mut Completion<'_, '_>,
+    message_id: &str,
+) -> CommandResult<()> {
+    if message_id.is_empty() {
         return bad("MessageID is not set on ProtocolMessageCommand.".into());
     }
-    let Some(at) = c.messages.iter().position(|message| message.id == id) else {
+
+    let messages = &mut completion.messages;
+    let Some(index) = messages.iter().position(|message| message.id == message_id) else {
         return bad(format!(
-            "ProtocolMessageCommand referenced absent message ID {id}"
+            "ProtocolMessageCommand referenced absent message ID {message_id}"
         ));
     };
-    let message = c.messages.remove(at);
-    take(c, &message)
+    let message = messages.remove(index);
+    apply_message(completion, &message)
 }
 
-/// The messages that no command named. A run that a command closed takes none.
-pub(super) fn take_rest(c: &mut Completion<'_, '_>) -> CommandResult<()> {
-    for message in std::mem::take(&mut c.messages) {
-        if c.run.is_open() {
-            take(c, &message)?;
+/// Applies the messages that no command has referred to, unless a command has closed the run.
+pub(super) fn apply_remaining_messages(completion: &mut Completion<'_, '_>) -> CommandResult<()> {
+    for message in std::mem::take(&mut completion.messages) {
+        if completion.run.is_open() {
+            apply_message(completion, &message)?;
         }
     }
     Ok(())
 }
 
-fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
+/// Applies one message to its update, or rejects the completion if the update's state does not
+/// allow the message.
+fn apply_message(completion: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
     let id = message.protocol_instance_id.as_str();
-    let body = body_of(c.tx, message)?;
-    let state = state_of(c, id)?;
+    let body = decode_body(completion.tx, message)?;
+    let state = state_of(completion, id)?;
+
     match (body, state) {
         (Body::Acceptance(acceptance), State::Sent(record)) => {
-            let sent = c
-                .sent
-                .iter()
-                .find(|request| id_of(Some(request)) == id)
-                .cloned();
-            // What a reset brought back is in its Admitted event.
-            let request = sent.filter(|_| record.admitted_event_id == 0);
-            c.quoted_bytes += size_of(request.as_ref());
-            accept(c, id, acceptance, request, record);
+            // The request of an update that a reset brought back is in its Admitted event already.
+            let request = if record.admitted_event_id == 0 {
+                sent_request(completion, id).cloned()
+            } else {
+                None
+            };
+            accept(completion, id, acceptance, request, record);
         }
-        // The leader forgot it, the worker did not: the message brings it back.
+        // The leader has forgotten the update, but the worker's message quotes its request.
         (Body::Acceptance(mut acceptance), State::Unknown)
             if acceptance.accepted_request.is_some() =>
         {
             let request = acceptance.accepted_request.take();
-            c.quoted_bytes += size_of(request.as_ref());
-            accept(c, id, acceptance, request, UpdateRecord::default());
+            accept(completion, id, acceptance, request, UpdateRecord::default());
         }
+
         (Body::Response(response), State::Accepted(record)) => {
-            complete(c, id, response, record);
-            update_callbacks::completed(c.tx, c.run, id)?;
+            complete(completion, id, response, record);
+            update_callbacks::completed(completion.tx, completion.run, id)?;
         }
+
         (Body::Rejection(rejection), State::Sent(record)) => {
+            // An update that a reset brought back may have callbacks from its earlier acceptance.
             if record.admitted_event_id != 0 {
-                update_callbacks::fail(c.tx, c.run, id, &rejection.failure.unwrap_or_default())?;
+                let failure = rejection.failure.unwrap_or_default();
+                update_callbacks::fail(completion.tx, completion.run, id, &failure)?;
             }
-            c.rejected.insert(id.to_string());
+            completion.rejected_updates.insert(id.to_string());
         }
         (Body::Rejection(rejection), State::Unknown) if rejection.rejected_request.is_some() => {
-            c.rejected.insert(id.to_string());
+            completion.rejected_updates.insert(id.to_string());
         }
+
         (_, State::Unknown) => {
-            let why = "This is most likely a transient error which will be resolved automatically by retries";
-            return bad(format!("update {id} wasn't found on the server. {why}"));
+            let hint = "This is most likely a transient error which will be resolved automatically by retries";
+            return bad(format!("update {id} wasn't found on the server. {hint}"));
         }
         (body, state) => {
-            let state = name_of(c, &state);
-            let what = format!("invalid state transition attempted for Update {id}");
+            let state = state_name(completion, &state);
+            let text = format!("invalid state transition attempted for Update {id}");
             return bad(format!(
-                "{what}: received {} message while in state {state}",
+                "{text}: received {} message while in state {state}",
                 body.name()
             ));
         }
@@ -159,116 +177,153 @@ fn take(c: &mut Completion<'_, '_>, message: &Message) -> CommandResult<()> {
     Ok(())
 }
 
-fn body_of(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
-    let any = message.body.clone().unwrap_or_default();
-    let kind = any.type_url.rsplit('/').next().unwrap_or_default();
-    let cause = Cause::BadUpdateWorkflowExecutionMessage;
+/// The request of an update, if the worker was sent it as a message with this task.
+fn sent_request<'c>(completion: &Completion<'c, '_>, id: &str) -> Option<&'c Request> {
+    completion
+        .sent_updates
+        .iter()
+        .find(|request| id_of(Some(request)) == id)
+}
+
+/// Decodes the body of a message, and checks its size.
+fn decode_body(tx: &Transaction<'_>, message: &Message) -> CommandResult<Body> {
+    let encoded = message.body.clone().unwrap_or_default();
+    let type_name = encoded.type_url.rsplit('/').next().unwrap_or_default();
+    let check_size = |size: usize| {
+        let cause = Cause::BadUpdateWorkflowExecutionMessage;
+        super::check_size(tx, cause, size, &format!("Message type {type_name}"))
+    };
     if !tx.has(features::LIMITS_SPARE_RECEIVERS) {
-        super::check_size(
-            tx,
-            cause,
-            any.encoded_len(),
-            &format!("Message type {kind}"),
-        )?;
+        check_size(encoded.encoded_len())?;
     }
-    let value = any.value.as_slice();
-    let decoded = match kind.strip_prefix(PACKAGE) {
+
+    let value = encoded.value.as_slice();
+    let decoded = match type_name.strip_prefix(PACKAGE) {
         Some("Acceptance") => Acceptance::decode(value).map(Body::Acceptance),
         Some("Rejection") => UpdateRejection::decode(value).map(Body::Rejection),
         Some("Response") => Response::decode(value).map(Body::Response),
-        _ => return bad(format!("unsupported protocol message {kind}")),
+        _ => return bad(format!("unsupported protocol message {type_name}")),
     };
-    let body =
-        decoded.or_else(|error| bad(format!("message {} does not decode: {error}", message.id)))?;
-    // A worker may quote the request that it answers; its size is the sender's doing.
-    let quoted = match &body {
+    let body = match decoded {
+        Ok(body) => body,
+        Err(error) => return bad(format!("message {} does not decode: {error}", message.id)),
+    };
+
+    // A message may quote the update's request. That came from a client, so it does not count
+    // against the worker's limit.
+    let quoted_bytes = match &body {
         Body::Acceptance(acceptance) => size_of(acceptance.accepted_request.as_ref()),
         Body::Rejection(rejection) => size_of(rejection.rejected_request.as_ref()),
         Body::Response(_) => 0,
     };
-    let own = any.encoded_len().saturating_sub(quoted);
-    super::check_size(tx, cause, own, &format!("Message type {kind}"))?;
+    check_size(encoded.encoded_len().saturating_sub(quoted_bytes))?;
     Ok(body)
 }
 
-fn state_of(c: &Completion<'_, '_>, id: &str) -> Result<State, Fault> {
-    if c.rejected.contains(id) && c.tx.has(features::UPDATES_ANSWERED_ONCE) {
+/// The state of an update, including the effects of this completion's earlier messages.
+fn state_of(completion: &Completion<'_, '_>, id: &str) -> Result<State, Fault> {
+    if completion.rejected_updates.contains(id)
+        && completion.tx.has(features::UPDATES_ANSWERED_ONCE)
+    {
         return Ok(State::Rejected);
     }
-    let known = find(c.tx, c.run, id)?;
-    Ok(match known {
+
+    Ok(match find(completion.tx, completion.run, id)? {
         Some(record) if record.completed_event_id != 0 => State::Completed(record),
         Some(record) if record.accepted_event_id != 0 => State::Accepted(record),
         Some(record) => State::Sent(record),
-        None if c.sent.iter().any(|request| id_of(Some(request)) == id) => {
-            State::Sent(UpdateRecord::default())
-        }
+        None if sent_request(completion, id).is_some() => State::Sent(UpdateRecord::default()),
         None => State::Unknown,
     })
 }
 
+/// Writes the Accepted event and the row of an update. `request` is quoted in the event, and is
+/// `None` if an Admitted event already has it.
 fn accept(
-    c: &mut Completion<'_, '_>,
+    completion: &mut Completion<'_, '_>,
     id: &str,
     acceptance: Acceptance,
-    accepted_request: Option<Request>,
+    request: Option<Request>,
     mut record: UpdateRecord,
 ) {
     debug_assert!(
         record.accepted_event_id == 0,
         "the worker would run the update twice when it replays"
     );
-    accepted_request
-        .iter()
-        .for_each(|request| update_callbacks::accepted(c.tx, c.run, id, request));
-    // They lead back to the Nexus operation that has sent the update.
-    let links = accepted_request
-        .iter()
-        .filter(|_| c.tx.has(features::NEXUS))
-        .flat_map(|request| &request.links);
-    let links = links
-        .filter(|link| link.encoded_len() <= limits::LINK_SIZE_MAX)
-        .take(limits::LINKS_MAX)
-        .cloned()
-        .collect();
+    completion.quoted_bytes += size_of(request.as_ref());
+    let Completion { tx, run, .. } = completion;
+
+    let mut links = Vec::new();
+    if let Some(request) = &request {
+        update_callbacks::accepted(tx, run, id, request);
+        if tx.has(features::NEXUS) {
+            links = links_within_limits(request);
+        }
+    }
+
     let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
         protocol_instance_id: id.to_string(),
         accepted_request_message_id: acceptance.accepted_request_message_id,
         accepted_request_sequencing_event_id: acceptance.accepted_request_sequencing_event_id,
-        accepted_request,
+        accepted_request: request,
     };
     let event = NewEvent::from(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(
         attributes,
     ));
-    record.accepted_event_id = c.run.write(c.tx, event.with_links(links));
+    record.accepted_event_id = run.write(tx, event.with_links(links));
+
+    // An update that a reset brought back has a row already, and was counted then.
     if record.admitted_event_id == 0 {
-        c.run.record.update_count += 1;
+        run.record.update_count += 1;
     }
-    c.run.record.open_update_count += 1;
-    put(c.tx, c.run, id, &record);
+    run.record.open_update_count += 1;
+    put(tx, run, id, &record);
 }
 
-fn complete(c: &mut Completion<'_, '_>, id: &str, response: Response, mut record: UpdateRecord) {
+/// The links of an update's request that fit into an event. They lead back to the Nexus operation
+/// that sent the update.
+fn links_within_limits(request: &Request) -> Vec<Link> {
+    request
+        .links
+        .iter()
+        .filter(|link| link.encoded_len() <= limits::LINK_SIZE_MAX)
+        .take(limits::LINKS_MAX)
+        .cloned()
+        .collect()
+}
+
+/// Writes the Completed event of an accepted update, and records in its row where that event is.
+fn complete(
+    completion: &mut Completion<'_, '_>,
+    id: &str,
+    response: Response,
+    mut record: UpdateRecord,
+) {
     debug_assert!(
         record.accepted_event_id != 0 && record.completed_event_id == 0,
         "an update is completed once, after it was accepted"
     );
+    let Completion { tx, run, .. } = completion;
+
     let attributes = WorkflowExecutionUpdateCompletedEventAttributes {
         meta: response.meta,
         accepted_event_id: record.accepted_event_id,
         outcome: response.outcome,
     };
-    record.completed_event_id = c.run.write(
-        c.tx,
+    record.completed_event_id = run.write(
+        tx,
         Attributes::WorkflowExecutionUpdateCompletedEventAttributes(attributes),
     );
-    record.completed_batch_event_id = c.run.batch_event_id();
-    c.run.record.open_update_count -= 1;
-    put(c.tx, c.run, id, &record);
+    record.completed_batch_event_id = run.batch_event_id();
+
+    run.record.open_update_count -= 1;
+    put(tx, run, id, &record);
 }
 
-/// Whether a speculative task can be dropped: the worker did nothing but reject updates, and has seen nothing with it that it
-/// would miss, or can go back.
+/// Whether `task` is speculative and can be dropped without writing its events.
+///
+/// The worker must have done nothing but reject updates. It must also have seen no new events with
+/// the task, or only a few and be able to process them again.
 pub(super) fn leaves_no_trace(
     tx: &Transaction<'_>,
     run: &Run,
@@ -278,20 +333,24 @@ pub(super) fn leaves_no_trace(
     if task.speculative_id == 0 {
         return Ok(false);
     }
+
     for message in &request.messages {
-        let accepted = find(tx, run, &message.protocol_instance_id)?
-            .is_some_and(|known| known.accepted_event_id != 0);
-        if accepted || !matches!(body_of(tx, message), Ok(Body::Rejection(_))) {
+        let record = find(tx, run, &message.protocol_instance_id)?;
+        let was_accepted = record.is_some_and(|record| record.accepted_event_id != 0);
+        if was_accepted || !matches!(decode_body(tx, message), Ok(Body::Rejection(_))) {
             return Ok(false);
         }
     }
-    // Behind the last start comes its Completed event; what its commands added counts as new, as with Temporal.
-    let new_events = task.scheduled_event_id - run.record.last_completed_started_event_id - 2;
-    let can_go_back = request
+    if !request.commands.is_empty() || request.force_create_new_workflow_task {
+        return Ok(false);
+    }
+
+    // Count the events between the previous task's Completed event, which follows its Started
+    // event, and this task. As in Temporal, the events of that task's commands count as new.
+    let new_event_count = task.scheduled_event_id - run.record.last_completed_started_event_id - 2;
+    let can_rewind = request
         .capabilities
         .as_ref()
-        .is_some_and(|c| c.discard_speculative_workflow_task_with_events);
-    Ok(request.commands.is_empty()
-        && !request.force_create_new_workflow_task
-        && (new_events <= 0 || (can_go_back && new_events <= limits::SPECULATIVE_EVENTS_MAX)))
+        .is_some_and(|capabilities| capabilities.discard_speculative_workflow_task_with_events);
+    Ok(new_event_count <= 0 || (can_rewind && new_event_count <= limits::SPECULATIVE_EVENTS_MAX))
 }

@@ -1,4 +1,4 @@
-//! Between the API's times and durations and the integers that records hold.
+//! Conversions between the API's messages and the integers and bytes that records hold.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::state::store::Fault;
 
-/// The smaller of two limits of which 0 means none.
+/// The smaller of two limits, where 0 means no limit.
 pub(crate) fn least(a: i64, b: i64) -> i64 {
     match (a, b) {
         (0, b) => b,
@@ -18,7 +18,8 @@ pub(crate) fn least(a: i64, b: i64) -> i64 {
     }
 }
 
-/// A point `span` after `start`; none for a span of 0.
+/// The time at which a timeout of `span` expires. For a `span` of 0 (no timeout) it is 0 (no
+/// deadline).
 pub(crate) fn deadline(start: i64, span: i64) -> i64 {
     if span == 0 {
         0
@@ -27,37 +28,39 @@ pub(crate) fn deadline(start: i64, span: i64) -> i64 {
     }
 }
 
-/// One payload that holds this JSON text.
+/// Wraps JSON text as a single payload with the encoding `json/plain`.
 pub(crate) fn json_payloads(json: &str) -> Payloads {
     debug_assert!(
         serde_json::from_str::<serde_json::Value>(json).is_ok(),
         "no SDK could decode {json}"
     );
-    let metadata = [("encoding".to_string(), Bytes::from_static(b"json/plain"))].into();
-    let data = Bytes::copy_from_slice(json.as_bytes());
+
+    let payload = Payload {
+        metadata: [("encoding".to_string(), Bytes::from_static(b"json/plain"))].into(),
+        data: Bytes::copy_from_slice(json.as_bytes()),
+        ..Payload::default()
+    };
     Payloads {
-        payloads: vec![Payload {
-            metadata,
-            data,
-            ..Payload::default()
-        }],
+        payloads: vec![payload],
     }
 }
 
-/// A message that is kept encoded: nobody here looks into it.
+/// Encodes a message that a record stores as opaque bytes, because the engine never looks into it.
 pub(crate) fn encoded<M: Message>(message: Option<&M>) -> Option<Bytes> {
     message.map(|message| message.encode_to_vec().into())
 }
 
-/// A message that was kept encoded.
-pub(crate) fn decoded<M: Message + Default>(kept: Option<&Bytes>) -> Result<Option<M>, Fault> {
-    let decode = |bytes: &Bytes| {
-        M::decode(bytes.clone()).map_err(|e| Fault(format!("a kept message does not decode: {e}")))
+/// Decodes a message that was stored with [`encoded`].
+pub(crate) fn decoded<M: Message + Default>(stored: Option<&Bytes>) -> Result<Option<M>, Fault> {
+    let Some(bytes) = stored else {
+        return Ok(None);
     };
-    kept.map(decode).transpose()
+    M::decode(bytes.clone())
+        .map(Some)
+        .map_err(|error| Fault(format!("a kept message does not decode: {error}")))
 }
 
-/// A message's field, or its default: without copying what is there.
+/// Borrows an optional field of a message, or returns its default if it is absent.
 pub(crate) fn or_default<M: Clone + Default>(field: &Option<M>) -> Cow<'_, M> {
     field
         .as_ref()

@@ -1,4 +1,5 @@
-//! History events: their type numbers, and which of them wait while a workflow task is started.
+//! History events: their encoding, their types, and which of them are buffered while a workflow
+//! task is started.
 
 use mainstay_api::temporal::common::v1::{Link, Principal};
 use mainstay_api::temporal::enums::v1::EventType;
@@ -8,7 +9,7 @@ use mainstay_api::temporal::sdk::v1::{EventGroupMarker, UserMetadata};
 use prost::Message;
 use prost::encoding::WireType;
 
-/// Who is named in events where nobody asked: the part of Temporal that acts by itself.
+/// The identity in events that the server causes itself. It is the name of Temporal's component.
 pub const HISTORY_SERVICE: &str = "history-service";
 
 /// An event that has no id yet.
@@ -18,7 +19,7 @@ pub(crate) struct NewEvent {
     pub(crate) user_metadata: Option<UserMetadata>,
     pub(crate) links: Vec<Link>,
     pub(crate) group_markers: Vec<EventGroupMarker>,
-    /// Who asked for it.
+    /// The authenticated caller that caused the event.
     pub(crate) principal: Option<Principal>,
 }
 
@@ -45,13 +46,14 @@ impl NewEvent {
         self
     }
 
+    /// Attributes the event to an authenticated caller.
     pub(crate) fn by(mut self, principal: Option<&Principal>) -> Self {
         self.principal = principal.cloned();
         self
     }
 
-    /// Appends the event to an encoded history, without moving its attributes into a message first: a message is encoded as its
-    /// parts one after the other. It can be done once. Answers the event's size.
+    /// Appends the event to an encoded `History`, and returns the event's size. Call it only once:
+    /// it takes the metadata, links, markers and principal out of `self`.
     pub(crate) fn append(
         &mut self,
         history: &mut Vec<u8>,
@@ -64,6 +66,9 @@ impl NewEvent {
             kind != EventType::Unspecified,
             "no worker knows what an event without a type means"
         );
+
+        // Concatenated protobuf encodings decode as one message. So the attributes are encoded in
+        // place, between the other fields, and need not be moved into a `HistoryEvent`.
         let head = HistoryEvent {
             event_id,
             event_time: crate::state::convert::time(now_ns),
@@ -79,8 +84,10 @@ impl NewEvent {
             event_group_markers: std::mem::take(&mut self.group_markers),
             ..HistoryEvent::default()
         };
+
         let size = head.encoded_len() + self.attributes.encoded_len() + tail.encoded_len();
-        begin(history, size);
+        encode_event_header(history, size);
+
         let start = history.len();
         head.encode_raw(history);
         self.attributes.encode(history);
@@ -93,13 +100,14 @@ impl NewEvent {
         size
     }
 
-    /// The event as stored; id 0 for one that is buffered.
+    /// Converts to a complete `HistoryEvent`. A buffered event gets the id 0.
     pub(crate) fn into_event(self, event_id: i64, now_ns: i64, task_id: i64) -> HistoryEvent {
         let event_type = event_type(&self.attributes);
         debug_assert!(
             event_type != EventType::Unspecified,
             "it would be in history without a type when its turn comes"
         );
+
         HistoryEvent {
             event_id,
             event_time: crate::state::convert::time(now_ns),
@@ -116,10 +124,11 @@ impl NewEvent {
     }
 }
 
-/// Appends an event to an encoded history. Answers the event's size.
+/// Appends a complete event to an encoded `History`, and returns the event's size.
 pub(crate) fn append(history: &mut Vec<u8>, event: &HistoryEvent) -> usize {
     let size = event.encoded_len();
-    begin(history, size);
+    encode_event_header(history, size);
+
     let start = history.len();
     event.encode_raw(history);
     debug_assert_eq!(
@@ -130,14 +139,16 @@ pub(crate) fn append(history: &mut Vec<u8>, event: &HistoryEvent) -> usize {
     size
 }
 
-/// Appends what stands before one of the `repeated HistoryEvent events = 1` of a history.
-fn begin(history: &mut Vec<u8>, size: usize) {
+/// Appends the tag and length that precede an item of `repeated HistoryEvent events = 1`, and
+/// reserves room for the event.
+fn encode_event_header(history: &mut Vec<u8>, size: usize) {
     prost::encoding::encode_key(1, WireType::LengthDelimited, history);
     prost::encoding::encode_varint(size as u64, history);
     history.reserve(size);
 }
 
-/// Whether workers that do not know this type may go on as if it were not there: it means nothing to workflow code.
+/// Whether a worker that does not know this type of event may skip it, because it means nothing to
+/// workflow code.
 fn may_be_ignored(kind: EventType) -> bool {
     matches!(
         kind,
@@ -150,7 +161,7 @@ fn may_be_ignored(kind: EventType) -> bool {
     )
 }
 
-/// The type that belongs to an event's attributes.
+/// The event type for an event's attributes. `Unspecified` for events that the engine never writes.
 pub(crate) fn event_type(attributes: &Attributes) -> EventType {
     use Attributes as A;
     match attributes {
@@ -205,7 +216,7 @@ pub(crate) fn event_type(attributes: &Attributes) -> EventType {
     }
 }
 
-/// The same for events about other workflows.
+/// Continues [`event_type`] with the events about other workflows, and about time skipping.
 fn event_type_of_relative(attributes: &Attributes) -> EventType {
     use Attributes as A;
     match attributes {
@@ -258,7 +269,7 @@ fn event_type_of_relative(attributes: &Attributes) -> EventType {
     }
 }
 
-/// The same for events about Nexus operations; unspecified for any other.
+/// The type of an event about a Nexus operation. `Unspecified` for any other event.
 pub(crate) fn event_type_of_nexus(attributes: &Attributes) -> EventType {
     use Attributes as A;
     match attributes {
@@ -281,7 +292,7 @@ pub(crate) fn event_type_of_nexus(attributes: &Attributes) -> EventType {
     }
 }
 
-/// Whether a run ends with an event.
+/// Whether an event closes its run.
 #[must_use]
 pub fn ends_run(attributes: &Attributes) -> bool {
     use Attributes as A;
@@ -296,8 +307,8 @@ pub fn ends_run(attributes: &Attributes) -> bool {
     )
 }
 
-/// Whether an event waits while a workflow task is started. Events made from commands, and those about the task or the run itself,
-/// never do.
+/// Whether an event is buffered while a workflow task is started. Events that commands write, and
+/// those about the task or the start and close of the run, never are.
 pub(crate) fn is_buffered(attributes: &Attributes) -> bool {
     use Attributes as A;
     matches!(
@@ -335,8 +346,10 @@ pub(crate) fn is_buffered(attributes: &Attributes) -> bool {
     )
 }
 
-/// The ids of the events that began and started what an event closes, an activity or a child: such events move behind all others
-/// when the buffer is flushed, so that a Started event precedes them.
+/// For an event that closes an activity or a child: the id of its Scheduled or Initiated event, and
+/// its field for the id of the Started event.
+///
+/// A flush of the buffer writes such events last, so that their Started events precede them.
 pub(crate) fn item_close(attributes: &mut Attributes) -> Option<(i64, &mut i64)> {
     use Attributes as A;
     match attributes {
@@ -371,7 +384,8 @@ pub(crate) fn item_close(attributes: &mut Attributes) -> Option<(i64, &mut i64)>
     }
 }
 
-/// The Scheduled event and the request id of the Nexus operation that an event ends. Such events move behind others, too.
+/// For an event that closes a Nexus operation: the id of its Scheduled event, and its request id.
+/// A flush of the buffer writes such events last, too.
 pub(crate) fn nexus_close(attributes: &Attributes) -> Option<(i64, &str)> {
     use Attributes as A;
     match attributes {
@@ -383,7 +397,8 @@ pub(crate) fn nexus_close(attributes: &Attributes) -> Option<(i64, &str)> {
     }
 }
 
-/// The Initiated event that an event answers, if it tells whether a message to another workflow did what it was sent for.
+/// For an event that gives the result of starting a child, or of signalling or cancelling another
+/// workflow: the id of the request's Initiated event.
 pub(crate) fn answers(attributes: &Attributes) -> Option<i64> {
     use Attributes as A;
     Some(match attributes {

@@ -2,33 +2,37 @@
 
 use prost_types::FieldMask;
 
-/// The paths of a mask, in the proto files' spelling.
-pub(crate) struct Mask(Vec<String>);
+/// The paths of a field mask, in snake case as in the proto files.
+pub(crate) struct Mask {
+    paths: Vec<String>,
+}
 
 impl Mask {
-    /// A mask's paths; the spelling of JSON (`taskQueue.name`) means the same as that of the proto files.
+    /// Reads a request's mask. It accepts the camel case of JSON (`taskQueue.name`) too. An absent
+    /// mask names no field.
     pub(crate) fn of(mask: Option<&FieldMask>) -> Self {
-        Self(
-            mask.map(|mask| mask.paths.iter().map(|path| snake(path)).collect())
-                .unwrap_or_default(),
-        )
+        let paths = match mask {
+            Some(mask) => mask.paths.iter().map(|path| to_snake_case(path)).collect(),
+            None => Vec::new(),
+        };
+        Self { paths }
     }
 
     /// Whether the mask names exactly this field.
-    pub(crate) fn has(&self, path: &str) -> bool {
-        self.0.iter().any(|own| own == path)
+    pub(crate) fn has(&self, field: &str) -> bool {
+        self.paths.iter().any(|path| path == field)
     }
 
     /// Whether the mask names this field or one inside it.
-    pub(crate) fn has_under(&self, path: &str) -> bool {
-        self.0.iter().any(|own| {
-            own.strip_prefix(path)
+    pub(crate) fn has_under(&self, field: &str) -> bool {
+        self.paths.iter().any(|path| {
+            path.strip_prefix(field)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
         })
     }
 }
 
-fn snake(path: &str) -> String {
+fn to_snake_case(path: &str) -> String {
     let mut out = String::with_capacity(path.len());
     for ch in path.chars() {
         if ch.is_ascii_uppercase() {

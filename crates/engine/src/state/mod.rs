@@ -1,7 +1,9 @@
-//! What everything else stands on: one run in hand, its rows, events and messages, and what clients see of them.
+//! The engine's lowest layer: the transaction of a log entry, the state of a run, its rows, events
+//! and messages, and what clients see of them.
 //!
-//! Nothing here knows the modules above, but for one call: `run` makes a speculative workflow task a normal one before it adds an
-//! event (see [`run::Run::add_at`]).
+//! Nothing here depends on the modules above, with one exception: `run` calls `tasks::speculative`,
+//! to make a speculative workflow task a normal one before it adds an event (see
+//! [`run::Run::add_at`]).
 
 pub mod batch_request_ids;
 pub(crate) mod convert;

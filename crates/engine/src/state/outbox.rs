@@ -1,4 +1,5 @@
-//! Messages to other entities, as their sender writes them: into the outbox of its shard. How they travel is in `messages`.
+//! Sending messages to other entities through the shard's outbox, and a few helpers for their
+//! receivers. Delivery is in `messages`.
 
 use mainstay_api::record::{
     Done, EntityMessage, MessageOutcome, entity_message::Body, message_outcome::Outcome,
@@ -10,20 +11,20 @@ use crate::state::store::MessageId;
 use crate::state::transaction::Transaction;
 use crate::{ApplyResult, Stop};
 
-/// Where a message goes, and why.
+/// The destination of a message.
 pub(crate) struct Address<'a> {
     pub(crate) namespace_id: &'a str,
     pub(crate) workflow_id: &'a str,
-    /// The event that caused it, or 0.
+    /// The event in the sender's history that caused the message, or 0.
     pub(crate) initiated_event_id: i64,
 }
 
-/// Which life of the entity at hand sends a message.
+/// The run of the current entity that sends a message. For a schedule, the id of its incarnation.
 pub(crate) struct Sender<'a> {
     pub(crate) run_id: &'a str,
 }
 
-/// Puts a message of this run into the outbox; answers its sequence.
+/// Puts a message from a workflow's run into the outbox, and returns its sequence.
 pub(crate) fn send(tx: &mut Transaction<'_>, run: &Run, to: &Address<'_>, body: Body) -> u64 {
     let id = tx.next_message_id();
     let message = message(tx, &sender(run), id, to, body);
@@ -38,7 +39,10 @@ pub(crate) fn send_from(tx: &mut Transaction<'_>, from: &Sender<'_>, to: &Addres
     tx.put_message(message);
 }
 
-/// Takes a message of this run back: removes it if nobody can have seen it, else puts another in its place.
+/// Withdraws the message of this run with `sequence`.
+///
+/// If the current entry sent it, it cannot have been delivered and is simply removed. Otherwise a
+/// message with `body` takes its place, under the same id.
 pub(crate) fn replace(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -50,7 +54,8 @@ pub(crate) fn replace(
         source_slot: tx.slot(),
         sequence,
     };
-    if tx.is_own_message(id) {
+
+    if tx.is_sent_by_this_entry(id) {
         tx.remove_message(id);
     } else {
         let message = message(tx, &sender(run), id, to, body);
@@ -84,7 +89,7 @@ fn message(
     }
 }
 
-/// The outcome that says nothing but that the message was executed.
+/// The outcome of a message that was executed and has no result.
 pub(crate) fn done() -> MessageOutcome {
     MessageOutcome {
         outcome: Some(Outcome::Done(Done {})),
@@ -98,13 +103,15 @@ pub(crate) fn below_mark() -> MessageOutcome {
     }
 }
 
-/// Whether a destination could not say what came of a message, because it is below its low-water mark.
+/// Whether the destination did not know a message's outcome, because the message is below the
+/// low-water mark of its source slot.
 #[must_use]
 pub fn is_below_mark(outcome: &MessageOutcome) -> bool {
     matches!(outcome.outcome, Some(Outcome::BelowMark(_)))
 }
 
-/// The run of the entity at hand with this id, if it exists and is open.
+/// Loads a run of the current entity, if it exists and is open. An empty `run_id` means the current
+/// run.
 pub(crate) fn open_run(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Run>> {
     match Run::load(tx, run_id) {
         Ok(run) => Ok(Some(run).filter(Run::is_open)),
@@ -113,15 +120,17 @@ pub(crate) fn open_run(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option
     }
 }
 
-/// Whether this run is a child of the run that sent the message: as recorded, not of one that it was reset to.
+/// Whether `run` is a child of the run that sent `message`. Only the recorded parent run counts,
+/// not a run that was made by resetting it.
 pub(crate) fn is_child_of(tx: &Transaction<'_>, run: &Run, message: &EntityMessage) -> bool {
     if !run.record.is_child {
         return false;
     }
-    let d = run.details(tx);
-    d.parent_namespace_id == message.source_namespace_id
-        && d.parent_workflow_id == message.source_workflow_id
-        && d.parent_run_id == message.source_run_id
+
+    let details = run.details(tx);
+    details.parent_namespace_id == message.source_namespace_id
+        && details.parent_workflow_id == message.source_workflow_id
+        && details.parent_run_id == message.source_run_id
 }
 
 /// The workflow that sent a message.

@@ -1,8 +1,9 @@
-//! What a client asked for once is done once: its request id leads to the run that did it.
+//! Deduplication of client requests across the runs of a workflow id.
 //!
-//! A client repeats a call whose answer was lost. Each run knows the request ids that it has seen; by the time of the repetition, though,
-//! that run may have ended, continued as new or been reset, and another one is current. So a workflow id has rows of its own that
-//! lead from a request id to its run. They go with that run.
+//! A client retries a call whose reply was lost. Each run knows the request ids that it has seen,
+//! but by the time of the retry that run may have ended, continued as new or been reset, and
+//! another run is current. So a workflow id has rows that map a request id to the run that handled
+//! it. They are erased with that run.
 
 use mainstay_base::{RunId, features};
 
@@ -10,11 +11,12 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::Transaction;
 
-/// What was asked for. The same id may be used for different things; the number is part of the stored key and never changes.
+/// The kind of a request. Requests of different kinds may have the same id. The number is part of
+/// the stored key and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// Start a run, or be attached to one.
+    /// A request that started a run, or was attached to a running one.
     Start = 1,
     Signal = 2,
     Cancel = 3,
@@ -35,7 +37,7 @@ fn row(kind: Kind, request_id: &[u8]) -> Row {
     }
 }
 
-/// Notes the run that does what was asked for.
+/// Records that `run` has handled a request. Does nothing for an empty request id.
 pub(crate) fn remember(tx: &mut Transaction<'_>, kind: Kind, request_id: &str, run: RunId) {
     if !request_id.is_empty() && tx.has(features::REQUESTS_PER_WORKFLOW) {
         tx.put_bytes(
@@ -45,7 +47,7 @@ pub(crate) fn remember(tx: &mut Transaction<'_>, kind: Kind, request_id: &str, r
     }
 }
 
-/// The run that did what was asked for, if that was ever asked and the run still exists.
+/// Loads the run that has handled a request, if the request is known and the run still exists.
 pub(crate) fn run_of(
     tx: &Transaction<'_>,
     kind: Kind,
@@ -54,15 +56,16 @@ pub(crate) fn run_of(
     if request_id.is_empty() || !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(None);
     }
-    let Some(id) = tx.get_bytes(&row(kind, request_id.as_bytes()))? else {
+    let Some(value) = tx.get_bytes(&row(kind, request_id.as_bytes()))? else {
         return Ok(None);
     };
-    let id = <[u8; 16]>::try_from(id.as_ref())
+
+    let run_id = <[u8; 16]>::try_from(value.as_ref())
         .map_err(|_| Fault("a stored request leads to no run".into()))?;
-    Run::find(tx, RunId::from_bytes(id))
+    Run::find(tx, RunId::from_bytes(run_id))
 }
 
-/// The run that did what was asked for is being erased.
+/// Deletes the row of a request, when the run that handled it is erased.
 pub(crate) fn forget(tx: &mut Transaction<'_>, kind: Kind, request_id: &[u8]) {
     if !request_id.is_empty() && tx.has(features::REQUESTS_PER_WORKFLOW) {
         tx.delete(row(kind, request_id));

@@ -1,10 +1,14 @@
-//! One run being changed: its record, and the batches of events that this entry adds to its history.
+//! A run while an entry changes it: its record, and the events that the entry adds to its history.
 //!
-//! An event goes into history at once, or, while a workflow task is started and the event comes from outside, into the buffer.
-//! Events that are written together are one row, a batch. A batch ends with the Started event of a workflow task, and when it is large:
-//! one log entry may add many events, since nobody limits what arrives while a worker has a task, but each row must fit into one message.
+//! An event is written to history at once, unless it comes from outside while a worker has a
+//! workflow task. Then it waits in the run's *buffer* until that task ends.
 //!
-//! Before it adds an event, a run makes a speculative workflow task a normal one ([`Run::add_at`]): the only call from here into `tasks`.
+//! Events that are written together are stored as one row, a *batch*. A batch ends with the Started
+//! event of a workflow task, or when it is large. One entry may flush a large buffer, but each row
+//! must fit into one message.
+//!
+//! Before it adds an event, a run makes a speculative workflow task a normal one ([`Run::add_at`]).
+//! `tasks::speculative` is the only module of `tasks` that is called from here.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -29,9 +33,10 @@ use crate::state::transaction::{Transaction, decode, details_row, named, numbere
 use crate::tasks::speculative;
 use crate::{ApplyResult, Error};
 
-/// What most batches fit into.
-const BATCH_SIZE: usize = 512;
-/// A batch of so many bytes takes no further event: with its last one, it fits into one message.
+/// Enough bytes for most batches.
+const INITIAL_BATCH_CAPACITY: usize = 512;
+/// A batch of this many bytes takes no further event, so that it fits into one message even with
+/// the event that filled it.
 pub(crate) const BATCH_SIZE_MAX: Knob<usize> =
     Knob::new("history: bytes of a batch", 1 << 20, &[128, 1_024]);
 
@@ -54,91 +59,116 @@ impl EventPlacement {
     }
 }
 
-/// A run and the events that this entry adds to it. Must be saved.
+/// A loaded run, and the events that this entry adds to it.
+///
+/// Changes to the record, the details and the history are lost unless the run is saved.
 #[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) id: RunId,
     pub(crate) record: RunRecord,
-    /// Read when first asked for.
+    /// Read on first use.
     details: OnceCell<RunDetails>,
     details_changed: bool,
-    /// First event id and events of each, encoded as a history.
-    batches: Vec<(i64, Vec<u8>)>,
-    open_batch: bool,
-    listed_changed: bool,
+    /// The batches that this entry adds to history.
+    batches: Vec<Batch>,
+    /// Whether the next event may join the last batch.
+    is_batch_open: bool,
+    /// Whether saving must also write the run's visibility record.
+    visibility_changed: bool,
+}
+
+/// Consecutive events that are stored as one row of history.
+#[derive(Clone)]
+struct Batch {
+    first_event_id: i64,
+    /// The events, encoded as a `History` message.
+    encoded: Vec<u8>,
 }
 
 impl Run {
+    /// A new run, with an empty history.
     pub(crate) fn new(id: RunId, record: RunRecord, details: RunDetails) -> Self {
         debug_assert!(
             record.run_id == id.to_string(),
             "tasks and timers would lead to another run"
         );
         debug_assert!(record.next_event_id == 1, "a history begins with event 1");
-        let details = OnceCell::from(details);
+
         Self {
             id,
             record,
-            details,
+            details: OnceCell::from(details),
             details_changed: true,
             batches: Vec::new(),
-            open_batch: false,
-            listed_changed: true,
+            is_batch_open: false,
+            visibility_changed: true,
         }
     }
 
-    /// Loads a run: the given one, or the current one if `run_id` is empty.
+    /// Loads the run with `run_id`, or the workflow's current run if that is empty. Refuses the
+    /// command if there is no such run.
     pub(crate) fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         let workflow_id = &tx.entity.workflow_id;
-        let current;
-        let text = if run_id.is_empty() {
-            let found = tx.execution()?;
-            let missing = || Error::not_found(format!("workflow not found for ID: {workflow_id}"));
-            current = found.ok_or_else(missing)?.current_run_id;
-            current.as_str()
+
+        let current_run_id;
+        let run_id = if run_id.is_empty() {
+            let Some(execution) = tx.execution()? else {
+                let text = format!("workflow not found for ID: {workflow_id}");
+                return Err(Error::not_found(text).into());
+            };
+            current_run_id = execution.current_run_id;
+            current_run_id.as_str()
         } else {
             run_id
         };
-        let id: RunId = text.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
-        let missing = || {
-            format!(
+        let id: RunId = run_id
+            .parse()
+            .map_err(|_| Error::invalid("Invalid RunId."))?;
+
+        Self::find(tx, id)?.ok_or_else(|| {
+            let text = format!(
                 "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \"{id}\""
-            )
-        };
-        Ok(Self::find(tx, id)?.ok_or_else(|| Error::not_found(missing()))?)
+            );
+            Error::not_found(text).into()
+        })
     }
 
-    /// Loads a run, if there is one with this id.
+    /// Loads a run if it exists, and switches the transaction to its clock.
+    ///
+    /// If the command carries a speculative workflow task that fits the run, that becomes the run's
+    /// pending task.
     pub(crate) fn find(tx: &Transaction<'_>, id: RunId) -> Result<Option<Self>, Fault> {
         let Some(record) = tx.run_record(id)? else {
             return Ok(None);
         };
+        // Event ids begin at 1, and arithmetic on them must not overflow.
         if !(1..i64::MAX / 2).contains(&record.next_event_id) {
             let next = record.next_event_id;
             return Err(Fault(format!(
                 "run {id} is damaged: its next event would be number {next}"
             )));
         }
+
         let mut run = Self {
             id,
             record,
             details: OnceCell::new(),
             details_changed: false,
             batches: Vec::new(),
-            open_batch: false,
-            listed_changed: false,
+            is_batch_open: false,
+            visibility_changed: false,
         };
         speculative::adopt(tx, &mut run.record);
         run.use_clock(tx);
         Ok(Some(run))
     }
 
-    /// Continues with this run's clock, after another run was loaded.
+    /// Switches the transaction to this run's clock. Call it again after loading another run.
     pub(crate) fn use_clock(&self, tx: &Transaction<'_>) {
         tx.use_clock(&self.record.run_id, run_clock::skipped_ns(&self.record));
     }
 
-    /// Loads a run that must be open.
+    /// Like [`Self::load`], but refuses the command if the run has closed.
     pub(crate) fn load_open(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Self> {
         let run = Self::load(tx, run_id)?;
         if run.is_open() {
@@ -148,8 +178,9 @@ impl Run {
         }
     }
 
-    /// The run's details, which few transitions need; they are read on first use. If the read fails, the transaction notes it, and nothing of
-    /// this transition is written.
+    /// The run's details. Few transitions need them, so they are read on first use.
+    ///
+    /// If the read fails, this returns defaults and fails the transaction, so nothing is written.
     pub(crate) fn details(&self, tx: &Transaction<'_>) -> &RunDetails {
         self.details.get_or_init(|| {
             tx.run_details(self.id).unwrap_or_else(|fault| {
@@ -166,6 +197,7 @@ impl Run {
         self.details.get_mut().expect("just set")
     }
 
+    /// Whether the run has not closed. A paused run is open.
     pub(crate) fn is_open(&self) -> bool {
         matches!(
             self.record.status(),
@@ -173,12 +205,12 @@ impl Run {
         )
     }
 
-    /// Whether nothing of the run may be dispatched.
+    /// Whether the run is paused, so that none of its tasks may be dispatched.
     pub(crate) fn is_paused(&self) -> bool {
         self.record.status() == WorkflowExecutionStatus::Paused
     }
 
-    /// Whether a workflow task is with a worker: then events from outside wait.
+    /// Whether a worker has the run's workflow task. Events from outside are buffered meanwhile.
     pub(crate) fn task_started(&self) -> bool {
         self.record
             .workflow_task
@@ -186,12 +218,13 @@ impl Run {
             .is_some_and(|task| task.started_event_id != 0)
     }
 
-    /// Notes that what lists show of the run has changed, so that saving writes it.
+    /// Marks the run's visibility record, which lists show, as changed. Saving then writes it.
     pub(crate) fn mark_listed(&mut self) {
-        self.listed_changed = true;
+        self.visibility_changed = true;
     }
 
-    /// Adds an event to history, or to the buffer if it must wait.
+    /// Adds an event to history, or to the buffer if it comes from outside while a worker has the
+    /// workflow task. A pending speculative task first becomes a normal one.
     pub(crate) fn add(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -201,7 +234,7 @@ impl Run {
         self.add_at(tx, event, now)
     }
 
-    /// As [`Self::add`], for what happened at another time than now.
+    /// Like [`Self::add`], for an event that happened at `at_ns`.
     pub(crate) fn add_at(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -209,7 +242,9 @@ impl Run {
         at_ns: i64,
     ) -> EventPlacement {
         let event = event.into();
+        // The worker may have been shown the next event ids as those of a speculative task.
         speculative::make_normal(tx, self);
+
         if self.task_started() && event::is_buffered(&event.attributes) {
             self.buffer_at(tx, event, at_ns);
             return EventPlacement::Buffered;
@@ -217,7 +252,8 @@ impl Run {
         EventPlacement::Written(self.write_at(tx, event, at_ns))
     }
 
-    /// Keeps an event until the buffer is flushed: behind what the commands of a completion write.
+    /// Buffers an event even if no workflow task is started. A command uses it for an event that
+    /// must follow the events of all commands of its completion.
     pub(crate) fn buffer(&mut self, tx: &mut Transaction<'_>, event: impl Into<NewEvent>) {
         self.buffer_at(tx, event, tx.now());
     }
@@ -228,31 +264,29 @@ impl Run {
             event::is_buffered(&event.attributes),
             "what commands cause is written in their order"
         );
-        self.buffer_encoded(
-            tx,
-            event
-                .by(tx.principal)
-                .into_event(0, at_ns, 0)
-                .encode_to_vec()
-                .into(),
-        );
+
+        // The event id and task id are assigned when the buffer is flushed.
+        let event = event.by(tx.principal).into_event(0, at_ns, 0);
+        self.buffer_encoded(tx, event.encode_to_vec().into());
     }
 
-    /// Keeps an event until the buffer is flushed: an encoded one without an id.
+    /// Buffers an encoded `HistoryEvent` that has no id yet.
     pub(crate) fn buffer_encoded(&mut self, tx: &mut Transaction<'_>, encoded: Bytes) {
         self.record.buffered_count += 1;
         self.record.buffered_bytes += encoded.len() as i64;
+
         let row = numbered(Table::Buffered, self.id, self.record.buffered_sequence);
         self.record.buffered_sequence += 1;
         tx.put_bytes(row, encoded);
     }
 
-    /// Writes an event into history now, even while a worker has a workflow task.
+    /// Writes an event to history, bypassing the buffer, and returns its id. The run must be open,
+    /// and must have no pending speculative task.
     pub(crate) fn write(&mut self, tx: &Transaction<'_>, event: impl Into<NewEvent>) -> i64 {
         self.write_at(tx, event, tx.now())
     }
 
-    /// Writes an event with the time at which it happened.
+    /// Like [`Self::write`], for an event that happened at `at_ns`.
     pub(crate) fn write_at(
         &mut self,
         tx: &Transaction<'_>,
@@ -262,7 +296,8 @@ impl Run {
         self.write_event(tx, event.into().by(tx.principal), at_ns)
     }
 
-    /// Writes an event that a worker was shown before it was written. It stays as it was then, whoever has it written now.
+    /// Writes an event of a transient or speculative workflow task, which a worker may have been
+    /// shown already. It must stay as it was shown, so it is not attributed to the current caller.
     pub(crate) fn write_foreseen(
         &mut self,
         tx: &Transaction<'_>,
@@ -278,60 +313,78 @@ impl Run {
             "an event would take a foreseen id"
         );
         debug_assert!(self.is_open(), "the history of a closed run would go on");
-        let (id, task_id) = (self.record.next_event_id, self.task_id(tx));
+
+        let id = self.record.next_event_id;
+        let task_id = self.next_task_id(tx);
         self.append(tx, |batch| event.append(batch, id, at_ns, task_id))
     }
 
-    /// The first event of the batch that is being written.
+    /// The id of the first event in the last batch that this entry wrote, or the next event id if
+    /// it wrote none.
     pub(crate) fn batch_event_id(&self) -> i64 {
         self.batches
             .last()
-            .map_or(self.record.next_event_id, |(first, _)| *first)
+            .map_or(self.record.next_event_id, |batch| batch.first_event_id)
     }
 
-    fn task_id(&self, tx: &Transaction<'_>) -> i64 {
+    /// Allocates the `task_id` field of the next event.
+    fn next_task_id(&self, tx: &Transaction<'_>) -> i64 {
         if tx.has(features::FAITHFUL_DETAILS) {
             return tx.next_event_task_id();
         }
+
+        // Earlier levels join the log index with the low ten bits of the event id, so their task
+        // ids do not always increase.
         ((tx.context.log_index << 10) as i64).saturating_add(self.record.next_event_id & 0x3ff)
     }
 
-    /// Adds an event that has the next id to the open batch; `append` writes it and answers its size.
-    fn append(&mut self, tx: &Transaction<'_>, append: impl FnOnce(&mut Vec<u8>) -> usize) -> i64 {
+    /// Adds the next event to the open batch, or to a new one, and returns its id.
+    ///
+    /// `encode` must append the event to the batch and return the event's size.
+    fn append(&mut self, tx: &Transaction<'_>, encode: impl FnOnce(&mut Vec<u8>) -> usize) -> i64 {
         let id = self.record.next_event_id;
         self.record.next_event_id = id + 1;
+
         let size_max = if tx.has(features::LIMITS_SPARE_RECEIVERS) {
             BATCH_SIZE_MAX.get()
         } else {
             usize::MAX
         };
-        let full = |(_, batch): &(i64, Vec<u8>)| batch.len() >= size_max;
+        let last_batch = self.batches.last();
+        let is_batch_full = last_batch.is_some_and(|batch| batch.encoded.len() >= size_max);
         sometimes!(
-            self.open_batch && self.batches.last().is_some_and(full),
+            self.is_batch_open && is_batch_full,
             "history: full batch continued in another"
         );
-        if !self.open_batch || self.batches.last().is_some_and(full) {
+        if !self.is_batch_open || is_batch_full {
             debug_assert!(
-                self.batches.last().is_none_or(|(first, _)| *first < id),
+                last_batch.is_none_or(|batch| batch.first_event_id < id),
                 "a batch would take another's place"
             );
-            self.batches.push((id, Vec::with_capacity(BATCH_SIZE)));
-            self.open_batch = true;
+            self.batches.push(Batch {
+                first_event_id: id,
+                encoded: Vec::with_capacity(INITIAL_BATCH_CAPACITY),
+            });
+            self.is_batch_open = true;
         }
-        if let Some((_, batch)) = self.batches.last_mut() {
-            let size = append(batch);
-            count_event(tx, &mut self.record, &batch[batch.len() - size..]);
+
+        if let Some(Batch { encoded, .. }) = self.batches.last_mut() {
+            let size = encode(encoded);
+            count_event(tx, &mut self.record, &encoded[encoded.len() - size..]);
         }
         id
     }
 
     /// Ends the batch: the next event begins another.
     pub(crate) fn end_batch(&mut self) {
-        self.open_batch = false;
+        self.is_batch_open = false;
     }
 
-    /// Writes the buffered events into history: in order of arrival, but with closes of activities and children last, their Started ids filled in.
-    /// Answers whether there were any.
+    /// Moves the buffered events to history, and returns whether there were any. No workflow task
+    /// may be started.
+    ///
+    /// Events keep their order of arrival, except that those which close an activity, a child or a
+    /// Nexus operation come last. So the id of a Started event is known before its close event.
     pub(crate) fn flush_buffer(&mut self, tx: &mut Transaction<'_>) -> Result<bool, Fault> {
         debug_assert!(
             !self.task_started(),
@@ -340,96 +393,105 @@ impl Run {
         if self.record.buffered_count == 0 {
             return Ok(false);
         }
-        let (mut first, mut last) = (Vec::new(), Vec::new());
-        for (id, value) in tx.scan(Table::Buffered, self.id)? {
-            tx.delete(Row {
-                table: Table::Buffered,
-                run: Some(self.id),
-                id,
-            });
+
+        let mut close_events = Vec::new();
+        let mut other_events = Vec::new();
+        for (row_id, value) in tx.scan(Table::Buffered, self.id)? {
+            tx.delete(self.buffered_row(row_id));
+
             let mut event: HistoryEvent = decode(Table::Buffered, value)?;
-            let closes = event
-                .attributes
-                .as_mut()
-                .is_some_and(|a| event::item_close(a).is_some() || event::nexus_close(a).is_some());
-            if closes {
-                last.push(event)
+            let is_close = event.attributes.as_mut().is_some_and(|attributes| {
+                event::item_close(attributes).is_some() || event::nexus_close(attributes).is_some()
+            });
+            if is_close {
+                close_events.push(event);
             } else {
-                first.push(event)
+                other_events.push(event);
             }
         }
         sometimes!(
-            !first.is_empty() && !last.is_empty(),
+            !other_events.is_empty() && !close_events.is_empty(),
             "buffered events: closes written after other events"
         );
-        let mut started = BTreeMap::new();
-        for mut event in first.into_iter().chain(last) {
-            self.number(tx, &mut event, &mut started)?;
-            // What came by itself is ascribed to whoever has it written. Temporal does so, too.
+
+        let mut started_ids = BTreeMap::new();
+        for mut event in other_events.into_iter().chain(close_events) {
+            self.assign_event_id(tx, &mut event, &mut started_ids)?;
+            // As in Temporal, an event without a principal is attributed to the caller whose
+            // command flushes the buffer.
             event.principal = event.principal.or_else(|| tx.principal.cloned());
+
             let id = self.append(tx, |batch| event::append(batch, &event));
             debug_assert_eq!(
                 id, event.event_id,
                 "the event would be looked for under another id"
             );
         }
+
         self.record.buffered_count = 0;
         self.record.buffered_bytes = 0;
         debug_assert!(
             tx.scan(Table::Buffered, self.id)
-                .map_or(true, |left| left.is_empty()),
+                .map_or(true, |rows| rows.is_empty()),
             "an event that stays in the buffer is written twice"
         );
         Ok(true)
     }
 
-    /// Gives a buffered event its id, and puts that id wherever the event was referred to.
-    fn number(
+    /// The row of a buffered event, given the id that a scan returned.
+    fn buffered_row(&self, id: Vec<u8>) -> Row {
+        Row {
+            table: Table::Buffered,
+            run: Some(self.id),
+            id,
+        }
+    }
+
+    /// Gives a buffered event the next event id, and fills in the references that had to wait for
+    /// an id: in the rows of children and requests, and in close events.
+    ///
+    /// `started_ids` collects the Started events of this flush, by the id of the event that
+    /// scheduled their activity or initiated their child.
+    fn assign_event_id(
         &self,
         tx: &mut Transaction<'_>,
         event: &mut HistoryEvent,
-        started: &mut BTreeMap<i64, i64>,
+        started_ids: &mut BTreeMap<i64, i64>,
     ) -> Result<(), Fault> {
-        event.event_id = self.record.next_event_id;
-        event.task_id = self.task_id(tx);
-        let id = event.event_id;
+        let id = self.record.next_event_id;
+        event.event_id = id;
+        event.task_id = self.next_task_id(tx);
+
         match event.attributes.as_mut() {
-            Some(Attributes::ActivityTaskStartedEventAttributes(a)) => {
-                started.insert(a.scheduled_event_id, id);
+            Some(Attributes::ActivityTaskStartedEventAttributes(started)) => {
+                started_ids.insert(started.scheduled_event_id, id);
             }
-            Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a)) => {
-                started.insert(a.initiated_event_id, id);
-                let row = numbered(Table::Child, self.id, a.initiated_event_id);
-                if let Some(child) = tx.get::<ChildRecord>(&row)? {
-                    tx.put(
-                        row,
-                        &ChildRecord {
-                            started_event_id: id,
-                            ..child
-                        },
-                    );
+            Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(started)) => {
+                started_ids.insert(started.initiated_event_id, id);
+
+                // The row is gone if the child has already closed.
+                let row = numbered(Table::Child, self.id, started.initiated_event_id);
+                if let Some(mut child) = tx.get::<ChildRecord>(&row)? {
+                    child.started_event_id = id;
+                    tx.put(row, &child);
                 }
             }
-            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
-                if !a.request_id.is_empty() =>
+            Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal))
+                if !signal.request_id.is_empty() =>
             {
-                self.remember_signal(tx, &a.request_id, id)?;
+                self.remember_signal(tx, &signal.request_id, id)?;
             }
-            Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a))
-                if !a.attached_request_id.is_empty() =>
+            Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(options))
+                if !options.attached_request_id.is_empty() =>
             {
-                self.remember(
-                    tx,
-                    &a.attached_request_id,
-                    EventType::WorkflowExecutionOptionsUpdated,
-                    id,
-                );
+                let event_type = EventType::WorkflowExecutionOptionsUpdated;
+                self.remember(tx, &options.attached_request_id, event_type, id);
             }
             Some(attributes) => {
-                if let Some((scheduled, started_id)) = event::item_close(attributes)
-                    && let Some(id) = started.get(&scheduled)
+                if let Some((scheduled_id, started_id_field)) = event::item_close(attributes)
+                    && let Some(started_id) = started_ids.get(&scheduled_id)
                 {
-                    *started_id = *id;
+                    *started_id_field = *started_id;
                 }
             }
             None => {}
@@ -437,7 +499,8 @@ impl Run {
         Ok(())
     }
 
-    /// Whether the close of this activity or child is in the buffer.
+    /// Whether the buffer holds the close event of the activity or child that the event
+    /// `scheduled_event_id` began.
     pub(crate) fn has_buffered_close(
         &self,
         tx: &Transaction<'_>,
@@ -448,7 +511,7 @@ impl Run {
         })
     }
 
-    /// Whether such an event is in the buffer.
+    /// Whether the buffer holds an event for which `is_wanted` is true.
     pub(crate) fn has_buffered(
         &self,
         tx: &Transaction<'_>,
@@ -457,6 +520,7 @@ impl Run {
         if self.record.buffered_count == 0 {
             return Ok(false);
         }
+
         let mut buffered = tx.scan_records::<HistoryEvent>(Table::Buffered, self.id)?;
         Ok(buffered
             .iter_mut()
@@ -464,7 +528,8 @@ impl Run {
             .any(is_wanted))
     }
 
-    /// Takes a timer's buffered TimerFired event out of the buffer; answers the id of its Started event.
+    /// Removes the TimerFired event of a timer from the buffer, if it is there. Returns the id of
+    /// the timer's Started event.
     pub(crate) fn take_buffered_fire(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -473,42 +538,37 @@ impl Run {
         if self.record.buffered_count == 0 {
             return Ok(None);
         }
-        for (id, value) in tx.scan(Table::Buffered, self.id)? {
+
+        for (row_id, value) in tx.scan(Table::Buffered, self.id)? {
             let size = value.len() as i64;
             let event: HistoryEvent = decode(Table::Buffered, value)?;
-            if let Some(Attributes::TimerFiredEventAttributes(a)) = event.attributes
-                && a.timer_id == timer_id
+
+            if let Some(Attributes::TimerFiredEventAttributes(fired)) = event.attributes
+                && fired.timer_id == timer_id
             {
-                tx.delete(Row {
-                    table: Table::Buffered,
-                    run: Some(self.id),
-                    id,
-                });
+                tx.delete(self.buffered_row(row_id));
                 self.record.buffered_count -= 1;
                 self.record.buffered_bytes -= size;
-                return Ok(Some(a.started_event_id));
+                return Ok(Some(fired.started_event_id));
             }
         }
         Ok(None)
     }
 
-    /// Drops the buffered events. A run that closes does not write them.
+    /// Discards the buffered events of a run that closes.
     pub(crate) fn drop_buffer(&mut self, tx: &mut Transaction<'_>) -> Result<(), Fault> {
         if self.record.buffered_count > 0 {
-            for (id, _) in tx.scan(Table::Buffered, self.id)? {
-                tx.delete(Row {
-                    table: Table::Buffered,
-                    run: Some(self.id),
-                    id,
-                });
+            for (row_id, _) in tx.scan(Table::Buffered, self.id)? {
+                tx.delete(self.buffered_row(row_id));
             }
         }
+
         self.record.buffered_count = 0;
         self.record.buffered_bytes = 0;
         Ok(())
     }
 
-    /// What a request id that started the run, or was attached to it, caused.
+    /// The event that a start request caused, if the request started this run or was attached to it.
     pub(crate) fn seen(
         &self,
         tx: &Transaction<'_>,
@@ -521,7 +581,8 @@ impl Run {
         }
     }
 
-    /// Whether a signal with this request id was accepted. Ids of signals are apart from those of starts: one may be used for both.
+    /// Whether the run has accepted a signal with this request id. Signals have their own table,
+    /// because one id may be used for both a start and a signal.
     pub(crate) fn seen_signal(
         &self,
         tx: &Transaction<'_>,
@@ -531,30 +592,29 @@ impl Run {
         Ok(!request_id.is_empty() && tx.get_bytes(&row)?.is_some())
     }
 
-    /// Remembers a signal's request id. One that the start had too stays known as the start's, at the signal's event. (Recorded.)
+    /// Records the request id of a signal. `event_id` is 0 while the signal's event is buffered.
     pub(crate) fn remember_signal(
         &self,
         tx: &mut Transaction<'_>,
         request_id: &str,
         event_id: i64,
     ) -> Result<(), Fault> {
-        self.remember(
-            tx,
-            request_id,
-            EventType::WorkflowExecutionSignaled,
-            event_id,
-        );
+        let event_type = EventType::WorkflowExecutionSignaled;
+        self.remember(tx, request_id, event_type, event_id);
+
+        // If a start had the same id, its record keeps its event type but points to the signal's
+        // event from now on. Temporal was recorded to do so.
         if event_id != 0
-            && let Some(known) = self.seen(tx, request_id)?
+            && let Some(mut start_record) = self.seen(tx, request_id)?
         {
-            tx.put(
-                named(Table::RequestId, self.id, request_id),
-                &RequestIdRecord { event_id, ..known },
-            );
+            start_record.event_id = event_id;
+            tx.put(named(Table::RequestId, self.id, request_id), &start_record);
         }
         Ok(())
     }
 
+    /// Records which event a start or signal request caused, so that a retry is recognised. Does
+    /// nothing for an empty request id.
     pub(crate) fn remember(
         &self,
         tx: &mut Transaction<'_>,
@@ -562,63 +622,76 @@ impl Run {
         event_type: EventType,
         event_id: i64,
     ) {
-        let signal = event_type == EventType::WorkflowExecutionSignaled;
-        let starts = matches!(
+        let is_signal = event_type == EventType::WorkflowExecutionSignaled;
+        // A start that is attached to a running workflow causes an OptionsUpdated event.
+        let is_start = matches!(
             event_type,
             EventType::WorkflowExecutionStarted | EventType::WorkflowExecutionOptionsUpdated
         );
         debug_assert!(
-            signal || starts,
+            is_signal || is_start,
             "a repeated start would be answered with another request's event"
         );
-        let table = if signal {
+        if request_id.is_empty() {
+            return;
+        }
+
+        let table = if is_signal {
             Table::SignalRequest
         } else {
             Table::RequestId
         };
-        if !request_id.is_empty() {
-            let record = RequestIdRecord {
-                event_type: event_type as i32,
-                event_id,
-            };
-            tx.put(named(table, self.id, request_id), &record);
-        }
+        let record = RequestIdRecord {
+            event_type: event_type as i32,
+            event_id,
+        };
+        tx.put(named(table, self.id, request_id), &record);
     }
 
-    /// Writes the run: history batches, record, and what lists show if that changed.
+    /// Counts a state transition and writes the run: its new events, its record, and its details
+    /// and visibility record if they have changed.
     pub(crate) fn save(mut self, tx: &mut Transaction<'_>) {
         self.record.state_transition_count += 1;
         self.save_uncounted(tx);
     }
 
-    /// Writes the run after a change that is no transition of the workflow.
+    /// Like [`Self::save`], for a change that does not count as a state transition.
     pub(crate) fn save_uncounted(mut self, tx: &mut Transaction<'_>) {
+        // A speculative task lives in the leader's memory and is never persisted.
         if speculative::pending(&self).is_some() {
             self.record.workflow_task = None;
         }
         invariants::check(tx, &self);
-        for (first, batch) in std::mem::take(&mut self.batches) {
+
+        for batch in std::mem::take(&mut self.batches) {
             debug_assert!(
-                first < self.record.next_event_id && !batch.is_empty(),
+                batch.first_event_id < self.record.next_event_id && !batch.encoded.is_empty(),
                 "a batch holds events of the run"
             );
-            tx.put_bytes(numbered(Table::History, self.id, first), batch.into());
+            let row = numbered(Table::History, self.id, batch.first_event_id);
+            tx.put_bytes(row, batch.encoded.into());
         }
         if self.details_changed {
             tx.put(details_row(self.id), self.details(tx));
         }
         tx.put(run_row(self.id), &self.record);
+
+        // After the handler, `apply` terminates runs that are too large and lets idle runs skip
+        // time. It looks only at those that are registered here.
         early_limits::check(tx, &self);
-        if self.record.clock.is_some() && self.is_open() && !tx.clocked.contains(&self.id) {
+        let may_skip_time = self.record.clock.is_some() && self.is_open();
+        if may_skip_time && !tx.clocked.contains(&self.id) {
             tx.clocked.push(self.id);
         }
-        if self.listed_changed {
-            let listed = self.into_visibility(tx);
-            tx.put_visibility(listed);
+
+        if self.visibility_changed {
+            let visibility = self.into_visibility(tx);
+            tx.put_visibility(visibility);
         }
     }
 
-    /// Why the server ends a run whose worker goes on with it: its history is too long or too large.
+    /// The reason to terminate the run, if its history has more than `size_max` bytes or too many
+    /// events.
     pub(crate) fn over_limit(&self, size_max: i64) -> Option<&'static str> {
         if self.record.history_size_bytes > size_max {
             Some("Workflow history size exceeds limit.")
@@ -629,21 +702,24 @@ impl Run {
         }
     }
 
-    /// Whether its history, with what is to come into it, has no room for signals.
+    /// Whether the run must refuse signals, because its history and buffer together have reached a
+    /// limit of history.
     pub(crate) fn is_full(&self, tx: &Transaction<'_>) -> bool {
-        tx.has(features::LIMITS_SPARE_RECEIVERS)
-            && (self.record.history_size_bytes + self.record.buffered_bytes
-                > tx.context.limits.history_size
-                || self.record.next_event_id + self.record.buffered_count
-                    > limits::HISTORY_COUNT_MAX)
+        if !tx.has(features::LIMITS_SPARE_RECEIVERS) {
+            return false;
+        }
+
+        let record = &self.record;
+        record.history_size_bytes + record.buffered_bytes > tx.context.limits.history_size
+            || record.next_event_id + record.buffered_count > limits::HISTORY_COUNT_MAX
     }
 
     /// Bytes of the events that this entry adds to history.
     pub(crate) fn written_bytes(&self) -> usize {
-        self.batches.iter().map(|(_, batch)| batch.len()).sum()
+        self.batches.iter().map(|batch| batch.encoded.len()).sum()
     }
 
-    /// Sets the execution record from this run, which is the current one.
+    /// Writes the workflow's execution record, with this run as its current run.
     pub(crate) fn make_current(&self, tx: &mut Transaction<'_>) {
         let details = self.details(tx);
         tx.put_execution(&ExecutionRecord {
@@ -654,18 +730,16 @@ impl Run {
         });
     }
 
-    /// What lists show of the run.
+    /// The run's visibility record, which lists show.
     pub(crate) fn into_visibility(mut self, tx: &Transaction<'_>) -> VisibilityRecord {
+        // Load the details into their cell, so that they can be moved out instead of cloned.
         self.details(tx);
-        listed_run(
-            &tx.entity,
-            self.record,
-            self.details.take().unwrap_or_default(),
-        )
+        let details = self.details.take().unwrap_or_default();
+        listed_run(&tx.entity, self.record, details)
     }
 }
 
-/// Adds an encoded event of the run's history to its sizes.
+/// Adds an encoded event to the run's history size, and to its totals of external payloads.
 pub(crate) fn count_event(tx: &Transaction<'_>, record: &mut RunRecord, event: &[u8]) {
     record.history_size_bytes += event.len() as i64;
     if tx.has(features::FAITHFUL_DETAILS) {
@@ -675,34 +749,35 @@ pub(crate) fn count_event(tx: &Transaction<'_>, record: &mut RunRecord, event: &
     }
 }
 
-/// What lists show of a run.
+/// Builds the visibility record of a run, which lists show.
+///
+/// Totals that change with every event, such as the length of history, are shown only once the run
+/// has closed.
 #[must_use]
 pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -> VisibilityRecord {
-    let closed = !matches!(
+    let is_open = matches!(
         run.status(),
         WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused
     );
-    if closed && run.external_payload_count > 0 {
-        let all = &mut details
-            .search_attributes
-            .get_or_insert_default()
-            .indexed_fields;
-        let number = |value: i64| search_attributes::typed_json("Int", &value.to_string());
-        all.insert(
+
+    // These search attributes exist only in the visibility record, and not in the run's details.
+    let attributes = &mut details.search_attributes;
+    if is_open {
+        search_attributes::show_activity_failures(attributes, run.activity_failures);
+    } else if run.external_payload_count > 0 {
+        let fields = &mut attributes.get_or_insert_default().indexed_fields;
+        let int_value = |value: i64| search_attributes::typed_json("Int", &value.to_string());
+        fields.insert(
             search_attributes::EXTERNAL_COUNT.into(),
-            number(run.external_payload_count),
+            int_value(run.external_payload_count),
         );
-        all.insert(
+        fields.insert(
             search_attributes::EXTERNAL_BYTES.into(),
-            number(run.external_payload_bytes),
+            int_value(run.external_payload_bytes),
         );
     }
-    if !closed {
-        search_attributes::show_activity_failures(
-            &mut details.search_attributes,
-            run.activity_failures,
-        );
-    }
+
+    let once_closed = |total: i64| if is_open { 0 } else { total };
     VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
@@ -712,13 +787,9 @@ pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -
         start_ns: run.start_ns,
         execution_ns: run.execution_ns,
         close_ns: run.close_ns,
-        history_length: if closed { run.next_event_id - 1 } else { 0 },
-        history_size_bytes: if closed { run.history_size_bytes } else { 0 },
-        state_transition_count: if closed {
-            run.state_transition_count
-        } else {
-            0
-        },
+        history_length: if is_open { 0 } else { run.next_event_id - 1 },
+        history_size_bytes: once_closed(run.history_size_bytes),
+        state_transition_count: once_closed(run.state_transition_count),
         task_queue: run.task_queue,
         memo: details.memo,
         search_attributes: details.search_attributes,
@@ -730,7 +801,7 @@ pub fn listed_run(entity: &EntityKey, run: RunRecord, mut details: RunDetails) -
     }
 }
 
-/// The answer to anything that needs an open run.
+/// The error for a request that needs an open run, when the run has closed.
 pub(crate) fn already_completed() -> Error {
     Error::not_found("workflow execution already completed")
 }

@@ -1,8 +1,12 @@
-//! Which version of its workers' code a run is on, and how it behaves when another one becomes current: pinned, or upgraded with its next
-//! task.
+//! Worker versioning of a run: the deployment version that it is on, and its behaviour when another
+//! version becomes current. A *pinned* run stays, and an *auto-upgrade* run moves with its next task.
 //!
-//! The first of these counts that there is: a *transition* to the version on which a task has started; an operator's *override*; what the
-//! worker said that completed the last task. A run without any of them is on no version. (Recorded of server 1.32.)
+//! The first of these that exists decides version and behaviour:
+//! 1. A *transition*: a task has started on another version, and none has completed there yet.
+//! 2. An operator's *override*.
+//! 3. What the worker reported with the last completed workflow task.
+//!
+//! A run without any of them is unversioned. The rules were recorded from Temporal server 1.32.
 
 use mainstay_api::record::{
     QueueTarget, RunRecord, RunVersioning, TaskVersioning, VersionTransition,
@@ -26,17 +30,20 @@ use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 use crate::state::versioning;
 
-/// The version of a versioned worker; none if the worker is not versioned, whatever names it tells.
+/// The version of a worker. `None` unless it is in versioned mode, even if it names a deployment.
 pub(crate) fn of_worker(options: Option<&WorkerDeploymentOptions>) -> Option<Version> {
-    let versioned = options
-        .filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)?;
+    let options = options?;
+    if options.worker_versioning_mode() != WorkerVersioningMode::Versioned {
+        return None;
+    }
+
     Some(Version {
-        deployment_name: versioned.deployment_name.clone(),
-        build_id: versioned.build_id.clone(),
+        deployment_name: options.deployment_name.clone(),
+        build_id: options.build_id.clone(),
     })
 }
 
-/// The version that an override names, for good or for one task.
+/// The version that a pinned or one-time override names. Deprecated fields are ignored.
 pub(crate) fn named_by(given: &VersioningOverride) -> Option<&Version> {
     match &given.r#override {
         Some(Override::Pinned(pinned)) => pinned.version.as_ref(),
@@ -45,13 +52,13 @@ pub(crate) fn named_by(given: &VersioningOverride) -> Option<&Version> {
     }
 }
 
-/// The version that an override names, in whichever fields it does.
+/// The version that an override names, in its current or its deprecated fields.
 #[must_use]
 pub fn named_in_any_form(given: &VersioningOverride) -> Option<Version> {
     named_by(&versioning::newest(given)).cloned()
 }
 
-/// What an override makes of a run. One for a single task pins the run until then.
+/// The behaviour that an override imposes. A one-time override pins the run while it lasts.
 fn behavior_by(given: &VersioningOverride) -> Behavior {
     match &given.r#override {
         Some(Override::AutoUpgrade(true)) => Behavior::AutoUpgrade,
@@ -60,7 +67,7 @@ fn behavior_by(given: &VersioningOverride) -> Behavior {
     }
 }
 
-/// A behaviour as people read it.
+/// The name of a behaviour in search attributes and error texts.
 pub(crate) fn name_of(behavior: Behavior) -> &'static str {
     match behavior {
         Behavior::AutoUpgrade => "AutoUpgrade",
@@ -74,131 +81,153 @@ pub(crate) fn is_in_transition(run: &Run) -> bool {
     run.record
         .versioning
         .as_ref()
-        .is_some_and(|v| v.transition.is_some())
+        .is_some_and(|state| state.transition.is_some())
 }
 
-/// How the run behaves now.
-pub(crate) fn behavior(v: &RunVersioning) -> Behavior {
-    if v.transition.is_some() {
+/// The run's effective behaviour. During a transition it is auto-upgrade.
+pub(crate) fn behavior(state: &RunVersioning) -> Behavior {
+    if state.transition.is_some() {
         Behavior::AutoUpgrade
     } else {
-        settled_behavior(v)
+        settled_behavior(state)
     }
 }
 
-/// The version that the run is on now.
-pub(crate) fn version(v: &RunVersioning) -> Option<&Version> {
-    match &v.transition {
+/// The run's effective version. During a transition it is the version that the run moves to.
+pub(crate) fn version(state: &RunVersioning) -> Option<&Version> {
+    match &state.transition {
         Some(transition) => transition.to.as_ref(),
-        None => settled_version(v),
+        None => settled_version(state),
     }
 }
 
-/// How the run behaves, a transition aside: what lists show.
-pub(crate) fn settled_behavior(v: &RunVersioning) -> Behavior {
-    v.versioning_override
-        .as_ref()
-        .map_or(v.behavior(), behavior_by)
+/// The run's behaviour without regard to a transition. Lists show this one.
+pub(crate) fn settled_behavior(state: &RunVersioning) -> Behavior {
+    match &state.versioning_override {
+        Some(versioning_override) => behavior_by(versioning_override),
+        None => state.behavior(),
+    }
 }
 
-/// The version that the run is on, a transition aside.
-pub(crate) fn settled_version(v: &RunVersioning) -> Option<&Version> {
-    let own = v
-        .version
-        .as_ref()
-        .filter(|_| settled_behavior(v) != Behavior::Unspecified);
-    v.versioning_override.as_ref().and_then(named_by).or(own)
+/// The run's version without regard to a transition.
+pub(crate) fn settled_version(state: &RunVersioning) -> Option<&Version> {
+    if let Some(version) = state.versioning_override.as_ref().and_then(named_by) {
+        return Some(version);
+    }
+    if settled_behavior(state) == Behavior::Unspecified {
+        return None;
+    }
+    state.version.as_ref()
 }
 
-/// What the run's record says.
+/// The effective behaviour and version of a run.
 pub(crate) fn of(record: &RunRecord) -> (Behavior, Option<&Version>) {
-    record
-        .versioning
-        .as_ref()
-        .map_or((Behavior::Unspecified, None), |v| (behavior(v), version(v)))
+    match &record.versioning {
+        Some(state) => (behavior(state), version(state)),
+        None => (Behavior::Unspecified, None),
+    }
 }
 
-/// What the run's tasks say of the workers that may have them; none for a run that is on no version.
+/// The routing information in a run's task rows, from which matching decides which workers may get
+/// them. `None` for an unversioned run.
 #[must_use]
 pub fn of_tasks(record: &RunRecord) -> Option<TaskVersioning> {
-    let v = record.versioning.as_ref()?;
-    let is_first = record.last_completed_started_event_id == 0;
-    let version = version(v).cloned();
-    let tasks = TaskVersioning {
-        pinned: behavior(v) == Behavior::Pinned,
-        revision: if version.is_some() {
-            v.revision.max(v.updated_revision)
-        } else {
-            0
-        },
+    let state = record.versioning.as_ref()?;
+    let version = version(state).cloned();
+    let revision = if version.is_some() {
+        state.revision.max(state.updated_revision)
+    } else {
+        0
+    };
+
+    // The previous run can ask for the ramping version. That holds until a task has completed.
+    let has_completed_task = record.last_completed_started_event_id != 0;
+    let wants_ramping_version = state.initial_behavior() == InitialBehavior::UseRampingVersion;
+
+    let routing = TaskVersioning {
+        pinned: behavior(state) == Behavior::Pinned,
+        revision,
         version,
-        ramps: is_first && v.initial_behavior() == InitialBehavior::UseRampingVersion,
+        ramps: wants_ramping_version && !has_completed_task,
         target: None,
     };
-    (tasks != TaskVersioning::default()).then_some(tasks)
+    (routing != TaskVersioning::default()).then_some(routing)
 }
 
-/// What a run begins with: what its first event says that it inherited, and its override.
-pub(crate) fn begun(a: &StartedAttributes) -> Option<RunVersioning> {
-    let mut v = RunVersioning {
-        versioning_override: a.versioning_override.clone(),
+/// The initial versioning state of a run, from the override and the inherited version in its
+/// Started event. `None` if the event has neither.
+pub(crate) fn begun(started: &StartedAttributes) -> Option<RunVersioning> {
+    let mut state = RunVersioning {
+        versioning_override: started.versioning_override.clone(),
         ..RunVersioning::default()
     };
-    if let Some(version) = &a.inherited_pinned_version {
-        v.set_behavior(Behavior::Pinned);
-        v.version = Some(version.clone());
-        let declined = a.declined_target_version_upgrade.as_ref();
-        v.declined = declined
-            .filter(|_| !a.continued_execution_run_id.is_empty())
-            .map(|target| QueueTarget {
-                version: target.deployment_version.clone(),
-                revision: target.revision_number,
+
+    if let Some(version) = &started.inherited_pinned_version {
+        state.set_behavior(Behavior::Pinned);
+        state.version = Some(version.clone());
+
+        let continues_run = !started.continued_execution_run_id.is_empty();
+        if continues_run && let Some(declined) = &started.declined_target_version_upgrade {
+            state.declined = Some(QueueTarget {
+                version: declined.deployment_version.clone(),
+                revision: declined.revision_number,
             });
+        }
     }
-    if let Some(from) = &a.inherited_auto_upgrade_info {
-        v.set_behavior(Behavior::AutoUpgrade);
-        v.version.clone_from(&from.source_deployment_version);
-        v.revision = from.source_deployment_revision_number;
-        v.initial_behavior = from.continue_as_new_initial_versioning_behavior;
+    if let Some(source) = &started.inherited_auto_upgrade_info {
+        state.set_behavior(Behavior::AutoUpgrade);
+        state.version.clone_from(&source.source_deployment_version);
+        state.revision = source.source_deployment_revision_number;
+        state.initial_behavior = source.continue_as_new_initial_versioning_behavior;
     }
-    v.deployment_name = version(&v)
+
+    state.deployment_name = version(&state)
         .map(|version| version.deployment_name.clone())
         .unwrap_or_default();
-    (v != RunVersioning::default()).then_some(v)
+    (state != RunVersioning::default()).then_some(state)
 }
 
-/// What a completed workflow task says of its worker.
+/// What a worker reports about versioning when it completes a workflow task.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WorkerVersioning {
+    /// The worker's version, if it is versioned.
     pub(crate) version: Option<Version>,
+    /// The behaviour that the workflow's code declares.
     pub(crate) behavior: Behavior,
+    /// The worker's deployment, which an unversioned worker may name too.
     pub(crate) deployment_name: String,
 }
 
 impl WorkerVersioning {
+    /// Reads the report from a worker's completion of a task of `run`.
     pub(crate) fn of(request: &RespondWorkflowTaskCompletedRequest, run: &RunRecord) -> Self {
         let options = request.deployment_options.as_ref();
         let version = of_worker(options);
-        // SDKs on sdk-core answer a task without news, as after a pause, by themselves and name no behaviour. The code has not changed its mind.
+
+        // SDKs on sdk-core complete a task without new events, as after a pause, without running
+        // workflow code, and report no behaviour. That must not unpin the run.
         let is_idle =
             request.versioning_behavior() == Behavior::Unspecified && request.commands.is_empty();
-        let is_pinned_here =
-            |v: &RunVersioning| v.behavior() == Behavior::Pinned && v.version == version;
-        let stays_pinned =
-            is_idle && version.is_some() && run.versioning.as_ref().is_some_and(is_pinned_here);
+        let is_pinned_to_worker = version.is_some()
+            && run.versioning.as_ref().is_some_and(|state| {
+                state.behavior() == Behavior::Pinned && state.version == version
+            });
+        let behavior = if is_idle && is_pinned_to_worker {
+            Behavior::Pinned
+        } else {
+            request.versioning_behavior()
+        };
+
         Self {
             version,
-            behavior: if stays_pinned {
-                Behavior::Pinned
-            } else {
-                request.versioning_behavior()
-            },
+            behavior,
             deployment_name: options
                 .map(|options| options.deployment_name.clone())
                 .unwrap_or_default(),
         }
     }
 
+    /// Reads the report from a WorkflowTaskCompleted event, when a history is replayed.
     pub(crate) fn of_event(event: &CompletedEvent) -> Self {
         Self {
             version: event.deployment_version.clone(),
@@ -207,130 +236,167 @@ impl WorkerVersioning {
         }
     }
 
-    fn says_nothing(&self) -> bool {
+    fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Takes what a completed task says. Answers whether activities that wait must be handed out anew: none is given to a worker during a
-/// transition, and others may go elsewhere now.
-pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, said: &WorkerVersioning) -> bool {
-    if run.record.versioning.is_none() && said.says_nothing() {
+/// Applies a worker's report from a completed workflow task to the run.
+///
+/// Returns whether waiting activities must be dispatched again: either a transition has ended,
+/// during which none could start, or the run's tasks now go to other workers.
+pub(crate) fn complete(tx: &Transaction<'_>, run: &mut Run, reported: &WorkerVersioning) -> bool {
+    if run.record.versioning.is_none() && reported.is_empty() {
         return false;
     }
-    let before = of_tasks(&run.record);
-    let v = run.record.versioning.get_or_insert_default();
-    let has_arrived = v
+    let routing_before = of_tasks(&run.record);
+    let state = run.record.versioning.get_or_insert_default();
+
+    let ends_transition = state
         .transition
         .as_ref()
-        .is_some_and(|transition| transition.to == said.version);
-    if has_arrived {
-        v.transition = None;
+        .is_some_and(|transition| transition.to == reported.version);
+    if ends_transition {
+        state.transition = None;
     }
-    v.behavior = said.behavior as i32;
-    v.version = said
-        .version
-        .clone()
-        .filter(|_| said.behavior != Behavior::Unspecified);
-    v.deployment_name.clone_from(&said.deployment_name);
-    let is_done = |given: &VersioningOverride| {
-        matches!(given.r#override, Some(Override::OneTime(_)))
-            && said.version.is_some()
-            && named_by(given) == said.version.as_ref()
+
+    state.behavior = reported.behavior as i32;
+    state.version = match reported.behavior {
+        Behavior::Unspecified => None,
+        Behavior::Pinned | Behavior::AutoUpgrade => reported.version.clone(),
     };
-    if v.versioning_override.as_ref().is_some_and(is_done) {
-        v.versioning_override = None;
+    state.deployment_name.clone_from(&reported.deployment_name);
+
+    // A one-time override ends with the first task that its version completes.
+    let ends_override = state.versioning_override.as_ref().is_some_and(|current| {
+        matches!(current.r#override, Some(Override::OneTime(_)))
+            && reported.version.is_some()
+            && named_by(current) == reported.version.as_ref()
+    });
+    if ends_override {
+        state.versioning_override = None;
         run.details_mut(tx).versioning_override = None;
     }
-    let after = of_tasks(&run.record);
-    let places = |tasks: Option<TaskVersioning>| tasks.map(|tasks| (tasks.pinned, tasks.version));
-    has_arrived || places(before) != places(after)
+
+    let routing_after = of_tasks(&run.record);
+    let destination = |routing: TaskVersioning| (routing.pinned, routing.version);
+    ends_transition || routing_before.map(destination) != routing_after.map(destination)
 }
 
-/// A speculative task was completed where its queue had sent the run: nobody sends the run back by an older routing.
-pub(crate) fn updated(run: &mut Run, target: Option<&QueueTarget>) {
-    if let (Some(v), Some(target)) = (run.record.versioning.as_mut(), target)
-        && target.version == v.version
-        && target.revision > v.revision
+/// Records the routing revision of a completed speculative task, if the run is now on the version
+/// to which its queue had sent it. An older routing can then not send the run back.
+pub(crate) fn record_speculative_revision(run: &mut Run, target: Option<&QueueTarget>) {
+    if let Some(state) = &mut run.record.versioning
+        && let Some(target) = target
+        && target.version == state.version
+        && target.revision > state.revision
     {
-        v.updated_revision = target.revision;
+        state.updated_revision = target.revision;
     }
 }
 
-/// A worker of another version than the run's has started a task of it. The run's version is that one from now on, but not for good before
-/// a task completes there.
+/// Begins to move a run that is not pinned to the version `to`, or to unversioned workers.
+///
+/// `to` is the run's effective version from now on, but is settled only when a workflow task
+/// completes there. `target` is where the run's task queue routes it, if that is known.
 pub(crate) fn begin_transition(run: &mut Run, to: Option<Version>, target: Option<&QueueTarget>) {
-    let v = run.record.versioning.get_or_insert_default();
+    let state = run.record.versioning.get_or_insert_default();
     debug_assert!(
-        behavior(v) != Behavior::Pinned,
+        behavior(state) != Behavior::Pinned,
         "a pinned run would leave its version"
     );
-    debug_assert!(version(v) != to.as_ref(), "the run is there already");
+    debug_assert!(version(state) != to.as_ref(), "the run is there already");
+
     if to.is_none() {
-        v.revision = 0;
-    } else if let Some(target) = target.filter(|target| target.version == to) {
-        v.revision = target.revision;
+        state.revision = 0;
+    } else if let Some(target) = target
+        && target.version == to
+    {
+        state.revision = target.revision;
     }
-    v.transition = Some(VersionTransition { to });
+    state.transition = Some(VersionTransition { to });
 }
 
-/// Sets or removes an operator's override. Answers whether the run's tasks go elsewhere now. If its version or behaviour is another now, a
-/// transition is over.
-pub(crate) fn set_override(run: &mut Run, given: Option<&VersioningOverride>) -> bool {
+/// Sets or removes an operator's override. Returns whether the routing of the run's tasks has
+/// changed.
+///
+/// During a transition the effective version and behaviour do not depend on the override, so it
+/// takes effect only when the transition has ended.
+pub(crate) fn set_override(run: &mut Run, new_override: Option<&VersioningOverride>) -> bool {
     let before = run.record.versioning.clone().unwrap_or_default();
-    let tasks_before = of_tasks(&run.record);
-    let v = run.record.versioning.get_or_insert_default();
-    v.versioning_override = given.cloned();
-    match given {
-        Some(given) => {
-            if let Some(named) = named_by(given) {
-                v.deployment_name.clone_from(&named.deployment_name);
+    let routing_before = of_tasks(&run.record);
+    let state = run.record.versioning.get_or_insert_default();
+
+    state.versioning_override = new_override.cloned();
+    match new_override {
+        Some(new_override) => {
+            if let Some(version) = named_by(new_override) {
+                state.deployment_name.clone_from(&version.deployment_name);
             }
         }
         None => {
-            v.deployment_name = v
+            state.deployment_name = state
                 .version
                 .as_ref()
-                .map(|own| own.deployment_name.clone())
+                .map(|version| version.deployment_name.clone())
                 .unwrap_or_default();
         }
     }
-    if (behavior(v), version(v)) != (behavior(&before), version(&before)) {
-        v.transition = None;
+
+    if behavior(state) != behavior(&before) || version(state) != version(&before) {
+        state.transition = None;
     }
-    if *v == RunVersioning::default() {
+    if *state == RunVersioning::default() {
         run.record.versioning = None;
     }
-    of_tasks(&run.record) != tasks_before
+
+    of_tasks(&run.record) != routing_before
 }
 
-/// What a task's start tells of other versions: `target` is where the run's queue sends new workflows of its id, if somebody looked. A pinned
-/// run is told when that is not its own version, until it continues as new; then it is only told of what is newer.
-pub(crate) fn notice(v: &mut RunVersioning, target: Option<&QueueTarget>) {
-    if behavior(v) == Behavior::Unspecified {
+/// Decides at the start of a workflow task whether a pinned run is notified of another version.
+///
+/// `target` is where the run's task queue sends new workflows of its id, if that is known. A pinned
+/// run is notified while that is not its own version. If it then continues as new on the old
+/// version, it has *declined* the target, and the next run is notified only of later revisions.
+pub(crate) fn observe_target(state: &mut RunVersioning, target: Option<&QueueTarget>) {
+    if behavior(state) == Behavior::Unspecified {
         return;
     }
-    if v.versioning_override.is_some() {
-        (v.told, v.declined) = (None, None);
+    // With an override, the operator decides the version and not the workflow.
+    if state.versioning_override.is_some() {
+        state.told = None;
+        state.declined = None;
         return;
     }
-    let Some(target) = target.filter(|_| behavior(v) == Behavior::Pinned) else {
+    let Some(target) = target else {
         return;
     };
+    if behavior(state) != Behavior::Pinned {
+        return;
+    }
+
+    // Ignore a routing that is older than one which the run has already seen.
     let revision = |seen: &Option<QueueTarget>| seen.as_ref().map_or(0, |seen| seen.revision);
-    let is_older = target.revision < revision(&v.told).max(revision(&v.declined));
-    if version(v) == target.version.as_ref() && !is_older {
-        (v.told, v.declined) = (None, None);
-    } else if !is_older
-        && v.declined
-            .as_ref()
-            .is_none_or(|declined| target.revision > declined.revision)
-    {
-        (v.told, v.declined) = (Some(target.clone()), None);
+    if target.revision < revision(&state.told).max(revision(&state.declined)) {
+        return;
+    }
+
+    let is_on_target = version(state) == target.version.as_ref();
+    let was_declined = state
+        .declined
+        .as_ref()
+        .is_some_and(|declined| target.revision <= declined.revision);
+    if is_on_target {
+        state.told = None;
+        state.declined = None;
+    } else if !was_declined {
+        state.told = Some(target.clone());
+        state.declined = None;
     }
 }
 
-/// Whether the worker of the task that starts now is told so.
-pub(crate) fn is_target_changed(v: &RunVersioning) -> bool {
-    behavior(v) == Behavior::Pinned && v.told.is_some()
+/// Whether the Started event of a workflow task tells the worker that new workflows go to another
+/// version. Call [`observe_target`] first.
+pub(crate) fn is_target_changed(state: &RunVersioning) -> bool {
+    behavior(state) == Behavior::Pinned && state.told.is_some()
 }

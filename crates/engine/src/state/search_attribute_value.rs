@@ -1,14 +1,15 @@
-//! Whether a search attribute's value has its type. Values stay as they were encoded.
+//! Checks the value of a search attribute against the attribute's type, without re-encoding it.
 
 use bytes::Bytes;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 use serde_json::Value;
 
-/// Checks a value; answers whether there is one. Null and an empty list are none, and fit every type.
+/// Checks that a payload has the type `kind`, and returns whether it holds a value. Null and an
+/// empty list hold none, and fit every type.
 ///
 /// # Errors
-/// The value as error texts show it.
+/// The offending value, formatted for Temporal's error text.
 pub(crate) fn check(kind: Type, payload: &Payload) -> Result<bool, String> {
     if payload.metadata.get("encoding").map(Bytes::as_ref) == Some(b"binary/null") {
         return Ok(false);
@@ -16,20 +17,22 @@ pub(crate) fn check(kind: Type, payload: &Payload) -> Result<bool, String> {
     let Ok(value) = serde_json::from_slice::<Value>(&payload.data) else {
         return Err("value from <payload that is not JSON>".into());
     };
-    let scalar = match &value {
+
+    let unwrapped = match &value {
         Value::Null => return Ok(false),
         Value::Array(items) if items.is_empty() => return Ok(false),
+        // A scalar may be given as a list of one item.
         Value::Array(items) if items.len() == 1 && kind != Type::KeywordList => &items[0],
         other => other,
     };
-    if fits(kind, scalar) {
+    if has_type(unwrapped, kind) {
         Ok(true)
     } else {
-        Err(shown(&value))
+        Err(format_like_go(&value))
     }
 }
 
-fn fits(kind: Type, value: &Value) -> bool {
+fn has_type(value: &Value, kind: Type) -> bool {
     match kind {
         Type::Text | Type::Keyword => value.is_string(),
         Type::KeywordList => value
@@ -43,83 +46,106 @@ fn fits(kind: Type, value: &Value) -> bool {
     }
 }
 
-/// RFC 3339, as strictly as Go reads it. Date libraries also take a small `z`, a space for the `T` or a 60th second, and refuse fractions of
-/// more than nine digits.
+/// Whether a text is a time in RFC 3339, as strictly as Go parses it.
+///
+/// Date libraries differ from Go: they accept a small `z`, a space for the `T` or a 60th second,
+/// and refuse fractions of more than nine digits.
 fn is_time(text: &str) -> bool {
-    let bytes = text.as_bytes();
-    let digits = |from: usize, to: usize| -> Option<u32> {
-        let part = bytes.get(from..to)?;
-        if part.iter().all(u8::is_ascii_digit) {
-            std::str::from_utf8(part).ok()?.parse().ok()
-        } else {
-            None
-        }
+    let Some((date_time, mut rest)) = text
+        .as_bytes()
+        .split_at_checked("2006-01-02T15:04:05".len())
+    else {
+        return false;
     };
-    let mark = |at: usize, expected: u8| bytes.get(at) == Some(&expected);
-    let day_and_time = || -> Option<bool> {
-        let (year, month, day) = (digits(0, 4)?, digits(5, 7)?, digits(8, 10)?);
-        let (hour, minute, second) = (digits(11, 13)?, digits(14, 16)?, digits(17, 19)?);
-        let marks =
-            mark(4, b'-') && mark(7, b'-') && mark(10, b'T') && mark(13, b':') && mark(16, b':');
-        let date = (1..=12).contains(&month) && day >= 1 && day <= days_of(year, month);
-        Some(marks && date && hour < 24 && minute < 60 && second < 60)
-    };
-    if day_and_time() != Some(true) {
+    if !is_date(&date_time[..10]) || date_time[10] != b'T' || !is_time_of_day(&date_time[11..]) {
         return false;
     }
-    let mut at = 19;
-    if mark(at, b'.') {
-        let fraction = bytes[at + 1..]
-            .iter()
-            .take_while(|b| b.is_ascii_digit())
-            .count();
-        if fraction == 0 {
+
+    // An optional fraction of a second has at least one digit.
+    if let [b'.', fraction @ ..] = rest {
+        let digit_count = fraction.iter().take_while(|b| b.is_ascii_digit()).count();
+        if digit_count == 0 {
             return false;
         }
-        at += 1 + fraction;
+        rest = &fraction[digit_count..];
     }
-    match bytes.get(at) {
-        Some(b'Z') => at + 1 == bytes.len(),
-        Some(b'+' | b'-') => {
-            let (hours, minutes) = (digits(at + 1, at + 3), digits(at + 4, at + 6));
-            mark(at + 3, b':')
-                && at + 6 == bytes.len()
-                && hours.is_some_and(|h| h < 24)
-                && minutes.is_some_and(|m| m < 60)
-        }
+
+    match rest {
+        [b'Z'] => true,
+        [b'+' | b'-', offset @ ..] => is_hour_and_minute(offset),
         _ => false,
     }
 }
 
-fn days_of(year: u32, month: u32) -> u32 {
+/// Whether the bytes are a valid `YYYY-MM-DD`.
+fn is_date(bytes: &[u8]) -> bool {
+    let &[y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = bytes else {
+        return false;
+    };
+    let year = parse_digits(&[y1, y2, y3, y4]);
+    let month = parse_digits(&[m1, m2]);
+    let day = parse_digits(&[d1, d2]);
+
+    match (year, month, day) {
+        (Some(year), Some(month @ 1..=12), Some(day @ 1..)) => day <= days_in_month(year, month),
+        _ => false,
+    }
+}
+
+/// Whether the bytes are a valid `hh:mm:ss`.
+fn is_time_of_day(bytes: &[u8]) -> bool {
+    let &[ref hour_and_minute @ .., b':', s1, s2] = bytes else {
+        return false;
+    };
+    is_hour_and_minute(hour_and_minute) && matches!(parse_digits(&[s1, s2]), Some(0..60))
+}
+
+/// Whether the bytes are a valid `hh:mm`.
+fn is_hour_and_minute(bytes: &[u8]) -> bool {
+    let &[h1, h2, b':', m1, m2] = bytes else {
+        return false;
+    };
+    matches!(parse_digits(&[h1, h2]), Some(0..24)) && matches!(parse_digits(&[m1, m2]), Some(0..60))
+}
+
+/// Parses a decimal number. Unlike `str::parse`, it refuses a sign.
+fn parse_digits(digits: &[u8]) -> Option<u32> {
+    if !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+fn days_in_month(year: u32, month: u32) -> u32 {
+    let is_leap_year =
+        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     match month {
         4 | 6 | 9 | 11 => 30,
-        2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => {
-            29
-        }
+        2 if is_leap_year => 29,
         2 => 28,
         _ => 31,
     }
 }
 
-/// A JSON value as Go prints it.
-fn shown(value: &Value) -> String {
+/// Formats a JSON value as Go prints it, so that error texts equal Temporal's.
+fn format_like_go(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!(
-            "[{}]",
-            items.iter().map(shown).collect::<Vec<_>>().join(" ")
-        ),
+        Value::Array(items) => {
+            let items: Vec<String> = items.iter().map(format_like_go).collect();
+            format!("[{}]", items.join(" "))
+        }
         Value::Object(fields) => {
             let fields: Vec<String> = fields
                 .iter()
-                .map(|(key, value)| format!("{key}:{}", shown(value)))
+                .map(|(key, value)| format!("{key}:{}", format_like_go(value)))
                 .collect();
             format!("map[{}]", fields.join(" "))
         }
-        Value::Number(number) => number
-            .as_f64()
-            .map_or_else(|| number.to_string(), |number| number.to_string()),
+        Value::Number(number) => match number.as_f64() {
+            Some(float) => float.to_string(),
+            None => number.to_string(),
+        },
         Value::Null => "<nil>".into(),
         Value::Bool(value) => value.to_string(),
     }

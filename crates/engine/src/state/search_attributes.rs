@@ -1,6 +1,8 @@
-//! Search attributes: which exist, which may be set, whether values have their type, and how commands change them.
+//! Search attributes and memos: which attributes exist and may be set, how commands change them,
+//! and the attributes that the server maintains itself.
 //!
-//! Values stay as they were encoded; only the type is added to their metadata, since SDKs decode by it.
+//! A value stays as its client encoded it. Only its type is added to its metadata, since SDKs need
+//! that to decode it.
 
 use bytes::Bytes;
 use mainstay_api::record::NamespaceRecord;
@@ -13,22 +15,27 @@ use crate::state::search_attribute_value as value;
 use crate::state::transaction::Transaction;
 use crate::state::versioning;
 
+// Keys in a payload's metadata.
 const TYPE: &str = "type";
 const ENCODING: &str = "encoding";
+
 const JSON: &[u8] = b"json/plain";
+
 pub(crate) const BUILD_IDS: &str = "BuildIds";
 pub(crate) const BEHAVIOR: &str = "TemporalWorkflowVersioningBehavior";
-/// The build of a worker that has no version, and what the others' begin with.
+/// The item in `BuildIds` that marks a run as unversioned. With a colon, it is also the prefix of
+/// the builds of unversioned workers.
 pub(crate) const UNVERSIONED: &str = "unversioned";
 pub(crate) const EXTERNAL_COUNT: &str = "TemporalExternalPayloadCount";
 pub(crate) const EXTERNAL_BYTES: &str = "TemporalExternalPayloadSizeBytes";
 const CHECKSUMS: &str = "BinaryChecksums";
 const PROBLEMS: &str = "TemporalReportedProblems";
 const PAUSE_INFO: &str = "TemporalPauseInfo";
-/// Only rows of lists have it. Workflow code never sees it, so it cannot make a replay differ.
+/// Only visibility records have this attribute. Workflow code never sees it, so it cannot make a
+/// replay differ.
 const ACTIVITY_FAILURES: &str = "MainstayActivityFailures";
 pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
-/// What rows of the system show as their task queue.
+/// The task queue that lists show for the system's own entities: schedules and batch jobs.
 pub(crate) const SYSTEM_TASK_QUEUE: &str = "temporal-sys-per-ns-tq";
 
 /// Attributes that only the server sets.
@@ -87,30 +94,33 @@ pub fn type_name(kind: Type) -> &'static str {
     }
 }
 
-/// The type of an attribute that a client or a workflow may set.
+/// The registered type of an attribute that a client or a workflow may set. For a system attribute
+/// or an unknown name, it returns Temporal's error text.
 fn type_of(name: &str, namespace: &NamespaceRecord) -> Result<Type, String> {
     if SYSTEM.iter().any(|(system, _)| *system == name) {
         return Err(format!("{name} attribute can't be set in SearchAttributes"));
     }
-    let predefined = PREDEFINED
+
+    if let Some((_, kind)) = PREDEFINED
         .iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, kind)| *kind);
-    let custom = || {
-        namespace
-            .search_attributes
-            .get(name)
-            .and_then(|kind| Type::try_from(*kind).ok())
-    };
-    predefined.or_else(custom).ok_or_else(|| {
-        format!(
-            "Namespace {} has no mapping defined for search attribute {name}",
-            namespace.name
-        )
-    })
+        .find(|(predefined, _)| *predefined == name)
+    {
+        return Ok(*kind);
+    }
+    if let Some(number) = namespace.search_attributes.get(name)
+        && let Ok(kind) = Type::try_from(*number)
+    {
+        return Ok(kind);
+    }
+
+    Err(format!(
+        "Namespace {} has no mapping defined for search attribute {name}",
+        namespace.name
+    ))
 }
 
-/// Checks a name and its value and adds the type to the value. Answers whether there is a value: null and an empty list are none.
+/// Validates one attribute, and adds its registered type to the metadata of `value`. Returns
+/// whether it holds a value: null and an empty list do not. `level` is the feature level.
 ///
 /// # Errors
 /// Temporal's text of the refusal.
@@ -125,31 +135,37 @@ pub fn add_type(
     let is_set = value::check(kind, value).map_err(|shown| {
         format!("invalid value for search attribute {name} of type {registered}: {shown}")
     })?;
+
+    // Workflow code finds a value only under the type with which it was set. So another type that
+    // the client has named stays, and the registered one goes under a key of its own.
     let mut key = TYPE;
     if level >= features::CLIENT_ATTRIBUTE_TYPES {
         value.metadata.remove(mainstay_api::INDEXED_TYPE);
-        let mut others = (1..)
-            .map_while(|number| Type::try_from(number).ok())
-            .filter(|other| *other != kind);
-        // Workflow code finds a value only under the type with which it was set.
-        if value
-            .metadata
-            .get(TYPE)
-            .is_some_and(|named| others.any(|other| named == type_name(other)))
-        {
+        if names_other_type(value, kind) {
             key = mainstay_api::INDEXED_TYPE;
         }
     }
+
     value
         .metadata
         .insert(key.into(), Bytes::from_static(registered.as_bytes()));
     Ok(is_set)
 }
 
-/// Checks names and values and adds each value's type.
+/// Whether the metadata of a value names a valid type other than `registered`.
+fn names_other_type(value: &Payload, registered: Type) -> bool {
+    let Some(named) = value.metadata.get(TYPE) else {
+        return false;
+    };
+
+    let mut valid_types = (1..).map_while(|number| Type::try_from(number).ok());
+    valid_types.any(|kind| kind != registered && named == type_name(kind))
+}
+
+/// Validates all attributes, and returns a copy in which each value has its type; see [`add_type`].
 ///
 /// # Errors
-/// The text of the refusal.
+/// Temporal's text of the refusal.
 pub(crate) fn typed(
     fields: &SearchAttributes,
     namespace: &NamespaceRecord,
@@ -162,7 +178,7 @@ pub(crate) fn typed(
     Ok(typed)
 }
 
-/// Whether a payload says that the value is to be removed.
+/// Whether a payload encodes null, which in an upsert removes the field.
 fn is_null(value: &Payload) -> bool {
     let encoding = value.metadata.get(ENCODING).map(|e| e.as_ref());
     match encoding {
@@ -172,31 +188,42 @@ fn is_null(value: &Payload) -> bool {
     }
 }
 
+/// Whether upserting this value removes a search attribute: it is null or an empty list.
 fn is_removal(value: &Payload) -> bool {
     is_null(value) || value.data.trim_ascii() == b"[]"
 }
 
-/// Sets what is given and removes what is null or an empty list.
-pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, fields: &SearchAttributes) {
-    let all = run
-        .details_mut(tx)
-        .search_attributes
-        .get_or_insert_with(SearchAttributes::default);
-    for (name, value) in &fields.indexed_fields {
+/// Upserts search attributes of a run. Null or an empty list removes an attribute.
+pub(crate) fn merge(tx: &Transaction<'_>, run: &mut Run, upserted: &SearchAttributes) {
+    let attributes = attributes_mut(tx, run);
+    for (name, value) in &upserted.indexed_fields {
         if is_removal(value) {
-            all.indexed_fields.remove(name);
+            attributes.indexed_fields.remove(name);
         } else {
-            all.indexed_fields.insert(name.clone(), value.clone());
+            attributes
+                .indexed_fields
+                .insert(name.clone(), value.clone());
         }
     }
+
+    // The record caches facts about two attributes, which the upsert may have changed.
     run.record.problems_reported = has_problems(run.details(tx).search_attributes.as_ref());
-    if fields.indexed_fields.contains_key(BUILD_IDS) {
+    if upserted.indexed_fields.contains_key(BUILD_IDS) {
         run.record.last_build = None;
     }
+
     run.mark_listed();
 }
 
-/// Sets what is given in a memo and removes what is null.
+/// The run's search attributes, to be changed. The caller must call [`Run::mark_listed`] for lists
+/// to show the change.
+fn attributes_mut<'a>(tx: &Transaction<'_>, run: &'a mut Run) -> &'a mut SearchAttributes {
+    run.details_mut(tx)
+        .search_attributes
+        .get_or_insert_default()
+}
+
+/// Upserts fields of a memo. Null removes a field.
 pub(crate) fn merge_memo(into: &mut Option<Memo>, upserted: &Memo) {
     let memo = into.get_or_insert_with(Memo::default);
     for (name, value) in &upserted.fields {
@@ -208,160 +235,168 @@ pub(crate) fn merge_memo(into: &mut Option<Memo>, upserted: &Memo) {
     }
 }
 
-/// The memo with which a run begins: a null field is none.
+/// Normalises the memo with which a run starts: null fields are dropped, and an empty memo counts
+/// as none. Each rule applies only from its feature level on.
 pub(crate) fn first_memo(tx: &Transaction<'_>, memo: Option<Memo>) -> Option<Memo> {
-    let mut memo =
-        memo.filter(|memo| !memo.fields.is_empty() || !tx.has(features::FAITHFUL_TIMEOUTS))?;
-    if !tx.has(features::FAITHFUL_DETAILS) || !memo.fields.values().any(is_null) {
-        return Some(memo);
+    let mut memo = memo?;
+    if memo.fields.is_empty() && tx.has(features::FAITHFUL_TIMEOUTS) {
+        return None;
     }
-    memo.fields.retain(|_, value| !is_null(value));
-    (!memo.fields.is_empty()).then_some(memo)
+
+    if tx.has(features::FAITHFUL_DETAILS) && memo.fields.values().any(is_null) {
+        memo.fields.retain(|_, value| !is_null(value));
+        if memo.fields.is_empty() {
+            return None;
+        }
+    }
+    Some(memo)
 }
 
-/// Lists the binary checksums of the run's reset points.
+/// Sets `BinaryChecksums` to the checksums of the run's reset points.
 #[allow(deprecated)]
 pub(crate) fn show_checksums(tx: &Transaction<'_>, run: &mut Run) {
-    let details = run.details_mut(tx);
-    let points = details.reset_points.iter().flat_map(|all| &all.points);
-    let checksums: Vec<String> = points
+    let reset_points = &run.details(tx).reset_points;
+    let checksums: Vec<String> = reset_points
+        .iter()
+        .flat_map(|reset_points| &reset_points.points)
         .map(|point| point.binary_checksum.clone())
-        .filter(|it| !it.is_empty())
+        .filter(|checksum| !checksum.is_empty())
         .collect();
-    details
-        .search_attributes
-        .get_or_insert_default()
+
+    attributes_mut(tx, run)
         .indexed_fields
         .insert(CHECKSUMS.into(), keyword_list(&checksums));
     run.mark_listed();
 }
 
-/// Adds a worker's build to the list of builds that worked on the run.
-pub(crate) fn add_build_id(tx: &Transaction<'_>, run: &mut Run, build: &str) {
-    let details = run.details(tx);
-    let unspecified = versioning::behavior(details.versioning_override.as_ref())
-        == VersioningBehavior::Unspecified;
-    let all = run
-        .details_mut(tx)
-        .search_attributes
-        .get_or_insert_with(SearchAttributes::default);
-    let present = all
-        .indexed_fields
+/// Adds a worker's build to `BuildIds`, unless `build_id` is empty, and marks the run as
+/// unversioned unless it has an override.
+///
+/// This is for runs without versioning state. Others use `version_attributes`.
+pub(crate) fn add_build_id(tx: &Transaction<'_>, run: &mut Run, build_id: &str) {
+    let behavior = versioning::behavior(run.details(tx).versioning_override.as_ref());
+    let fields = &mut attributes_mut(tx, run).indexed_fields;
+    let before = fields
         .get(BUILD_IDS)
-        .map(|p| builds_in(tx, p))
+        .map(|list| builds_in(tx, list))
         .unwrap_or_default();
-    let mut list = present.clone();
-    let own = (!build.is_empty()).then(|| format!("{UNVERSIONED}:{build}"));
-    for id in unspecified
-        .then(|| UNVERSIONED.to_string())
-        .into_iter()
-        .chain(own)
-    {
-        if !list.contains(&id) {
-            list.push(id);
+
+    let mut builds = before.clone();
+    let mut add_once = |item: String| {
+        if !builds.contains(&item) {
+            builds.push(item);
         }
+    };
+    if behavior == VersioningBehavior::Unspecified {
+        add_once(UNVERSIONED.to_string());
     }
-    if list != present {
-        all.indexed_fields
-            .insert(BUILD_IDS.into(), keyword_list(&list));
+    if !build_id.is_empty() {
+        add_once(format!("{UNVERSIONED}:{build_id}"));
+    }
+
+    if builds != before {
+        fields.insert(BUILD_IDS.into(), keyword_list(&builds));
         run.mark_listed();
     }
 }
 
-/// Says how the run's override has it versioned; while one has, it does not count as unversioned. So at level 1; later levels show more
-/// (`version_attributes`).
+/// Shows the behaviour of the run's override, at feature level 1. Later levels show more, with
+/// `version_attributes`.
+///
+/// A run with an override is not marked as unversioned in `BuildIds`.
 pub(crate) fn show_versioning(tx: &Transaction<'_>, run: &mut Run) {
     let behavior = versioning::behavior(run.details(tx).versioning_override.as_ref());
-    let all = &mut run
-        .details_mut(tx)
-        .search_attributes
-        .get_or_insert_with(SearchAttributes::default)
-        .indexed_fields;
-    let mut builds = all
-        .remove(BUILD_IDS)
-        .map(|p| builds_in(tx, &p))
-        .unwrap_or_default();
-    builds.retain(|build| build != UNVERSIONED);
-    let shown = match behavior {
+    let behavior_name = match behavior {
         VersioningBehavior::AutoUpgrade => Some("AutoUpgrade"),
         VersioningBehavior::Pinned => Some("Pinned"),
         VersioningBehavior::Unspecified => None,
     };
-    match shown {
-        Some(name) => all.insert(BEHAVIOR.into(), typed_json("Keyword", &quote(name))),
-        None => {
-            builds.insert(0, UNVERSIONED.into());
-            all.remove(BEHAVIOR)
-        }
-    };
+
+    let fields = &mut attributes_mut(tx, run).indexed_fields;
+    let mut builds = fields
+        .remove(BUILD_IDS)
+        .map(|list| builds_in(tx, &list))
+        .unwrap_or_default();
+    builds.retain(|build| build != UNVERSIONED);
+
+    if let Some(name) = behavior_name {
+        fields.insert(BEHAVIOR.into(), typed_json("Keyword", &quote(name)));
+    } else {
+        fields.remove(BEHAVIOR);
+        builds.insert(0, UNVERSIONED.into());
+    }
+
     if !builds.is_empty() {
-        all.insert(BUILD_IDS.into(), keyword_list(&builds));
+        fields.insert(BUILD_IDS.into(), keyword_list(&builds));
     }
     run.mark_listed();
 }
 
-/// Whether search attributes say that something is wrong with the run's workflow task.
-pub(crate) fn has_problems(all: Option<&SearchAttributes>) -> bool {
-    all.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS))
+/// Whether `TemporalReportedProblems` is set, which says that a run's workflow task keeps failing.
+pub(crate) fn has_problems(attributes: Option<&SearchAttributes>) -> bool {
+    attributes.is_some_and(|attributes| attributes.indexed_fields.contains_key(PROBLEMS))
 }
 
-/// Shows or hides what is wrong with the run's workflow task: category and cause.
-pub(crate) fn set_problems(tx: &Transaction<'_>, run: &mut Run, problem: Option<(&str, String)>) {
+/// Why a run's workflow task keeps failing, as `TemporalReportedProblems` shows it.
+pub(crate) struct Problem {
+    pub(crate) category: &'static str,
+    pub(crate) cause: String,
+}
+
+/// Sets `TemporalReportedProblems`, or removes it if there is no problem.
+pub(crate) fn set_problems(tx: &Transaction<'_>, run: &mut Run, problem: Option<Problem>) {
+    // Every completion comes here, and should not have to read the run's details.
     if problem.is_none() && !run.record.problems_reported {
         return;
     }
     run.record.problems_reported = problem.is_some();
-    let all = &mut run
-        .details_mut(tx)
-        .search_attributes
-        .get_or_insert_with(SearchAttributes::default)
-        .indexed_fields;
-    let changed = match problem {
-        Some((category, cause)) => {
+
+    let fields = &mut attributes_mut(tx, run).indexed_fields;
+    let has_changed = match problem {
+        Some(Problem { category, cause }) => {
             let list = keyword_list(&[format!("category={category}"), format!("cause={cause}")]);
-            all.insert(PROBLEMS.into(), list.clone()) != Some(list)
+            let previous = fields.insert(PROBLEMS.into(), list.clone());
+            previous != Some(list)
         }
-        None => all.remove(PROBLEMS).is_some(),
+        None => fields.remove(PROBLEMS).is_some(),
     };
-    if changed {
+    if has_changed {
         run.mark_listed();
     }
 }
 
-/// Adds to a list row how often an activity has failed in a row, if it has.
-pub(crate) fn show_activity_failures(all: &mut Option<SearchAttributes>, failures: i32) {
+/// Adds the count of an activity's consecutive failures to the attributes of a visibility record,
+/// unless it is 0.
+pub(crate) fn show_activity_failures(attributes: &mut Option<SearchAttributes>, failures: i32) {
     if failures > 0 {
-        all.get_or_insert_default().indexed_fields.insert(
+        attributes.get_or_insert_default().indexed_fields.insert(
             ACTIVITY_FAILURES.into(),
             typed_json("Int", &failures.to_string()),
         );
     }
 }
 
-/// Lists what is paused of the run.
+/// Sets `TemporalPauseInfo` to `entries`, or removes it if there are none.
 pub(crate) fn set_paused(tx: &Transaction<'_>, run: &mut Run, entries: &[String]) {
-    let list = (!entries.is_empty()).then(|| keyword_list(entries));
-    let present = run
+    let new_value = (!entries.is_empty()).then(|| keyword_list(entries));
+    let old_value = run
         .details(tx)
         .search_attributes
         .as_ref()
-        .and_then(|all| all.indexed_fields.get(PAUSE_INFO));
-    if present == list.as_ref() {
+        .and_then(|attributes| attributes.indexed_fields.get(PAUSE_INFO));
+    if old_value == new_value.as_ref() {
         return;
     }
-    let all = &mut run
-        .details_mut(tx)
-        .search_attributes
-        .get_or_insert_default()
-        .indexed_fields;
-    match list {
-        Some(list) => all.insert(PAUSE_INFO.into(), list),
-        None => all.remove(PAUSE_INFO),
+
+    let fields = &mut attributes_mut(tx, run).indexed_fields;
+    match new_value {
+        Some(list) => fields.insert(PAUSE_INFO.into(), list),
+        None => fields.remove(PAUSE_INFO),
     };
     run.mark_listed();
 }
 
-/// A list of strings as the server itself encodes it.
+/// Encodes strings as the value of a KeywordList attribute.
 pub(crate) fn keyword_list(list: &[String]) -> Payload {
     let quoted: Vec<String> = list.iter().map(|id| quote(id)).collect();
     let payload = typed_json("KeywordList", &format!("[{}]", quoted.join(",")));
@@ -373,12 +408,13 @@ pub(crate) fn keyword_list(list: &[String]) -> Payload {
     payload
 }
 
-/// A value as the server itself encodes it.
+/// Wraps JSON text as the value of an attribute whose type has the name `kind`.
 pub(crate) fn typed_json(kind: &'static str, json: &str) -> Payload {
     debug_assert!(
         serde_json::from_str::<serde_json::Value>(json).is_ok(),
         "no filter could compare {json}"
     );
+
     let metadata = [
         (ENCODING.to_string(), Bytes::from_static(JSON)),
         (TYPE.to_string(), Bytes::from_static(kind.as_bytes())),
@@ -390,14 +426,18 @@ pub(crate) fn typed_json(kind: &'static str, json: &str) -> Payload {
     }
 }
 
-/// Says that a row belongs to a part of the system, so that lists hide it unless they are asked for that part.
+/// Sets `TemporalNamespaceDivision`, which marks a visibility record as the system's. Lists hide it
+/// unless their filter names the division.
 pub(crate) fn put_division(attributes: &mut SearchAttributes, division: &str) {
     attributes
         .indexed_fields
         .insert(DIVISION.into(), typed_json("Keyword", &quote(division)));
 }
 
-/// A string as JSON. Not by `serde_json`, which writes `\n` where stored rows have `\u000a`: replicas must agree to the byte.
+/// Encodes a string as JSON.
+///
+/// `serde_json` cannot be used: it writes `\n` where stored rows have `\u000a`, and replicas must
+/// agree to the byte.
 pub(crate) fn quote(text: &str) -> String {
     let mut out = String::from("\"");
     for ch in text.chars() {
@@ -412,7 +452,7 @@ pub(crate) fn quote(text: &str) -> String {
     out
 }
 
-/// The builds in a list, which the server wrote or a client set.
+/// Decodes the value of `BuildIds`, which the server or a client has set.
 fn builds_in(tx: &Transaction<'_>, list: &Payload) -> Vec<String> {
     if tx.has(features::BUILDS_READ_AS_JSON) {
         parse_json(&list.data)
@@ -421,29 +461,34 @@ fn builds_in(tx: &Transaction<'_>, list: &Payload) -> Vec<String> {
     }
 }
 
+/// Decodes a JSON list of strings. Anything else gives an empty list.
 pub(crate) fn parse_json(data: &[u8]) -> Vec<String> {
     serde_json::from_slice(data).unwrap_or_default()
 }
 
-/// As level 1 reads a list: `\u000a` becomes the letters `u000a`. Never changed: old logs are applied with it for ever.
+/// Decodes a list of strings as feature level 1 does. It only drops the backslash of an escape, so
+/// `\u000a` becomes the letters `u000a`.
+///
+/// This must never change, because old logs are still applied with it.
 fn parse_early(data: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(data);
-    let (mut items, mut current, mut inside, mut escaped) =
-        (Vec::new(), String::new(), false, false);
-    for ch in text.chars() {
-        match (inside, escaped, ch) {
-            (true, true, c) => {
-                current.push(c);
-                escaped = false;
-            }
-            (true, false, '\\') => escaped = true,
-            (true, false, '"') => {
-                items.push(std::mem::take(&mut current));
-                inside = false;
-            }
-            (true, false, c) => current.push(c),
-            (false, _, '"') => inside = true,
-            _ => {}
+    let mut items = Vec::new();
+    let mut item = String::new();
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
+    for ch in String::from_utf8_lossy(data).chars() {
+        if !is_in_string {
+            is_in_string = ch == '"';
+        } else if is_escaped {
+            item.push(ch);
+            is_escaped = false;
+        } else if ch == '\\' {
+            is_escaped = true;
+        } else if ch == '"' {
+            items.push(std::mem::take(&mut item));
+            is_in_string = false;
+        } else {
+            item.push(ch);
         }
     }
     items

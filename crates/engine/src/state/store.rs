@@ -1,7 +1,9 @@
-//! The seam between the engine and the shard: rows of one entity in, changes out.
+//! The interface between the engine and the shard: the engine reads rows through [`Store`] and
+//! returns a list of [`Change`]s.
 //!
-//! The engine names rows by table, run and id, and never a key; the shard maps rows to keys and never learns what an activity
-//! is. Index rows (tasks, timers, visibility) are changes of their own kind, because the shard orders them across entities.
+//! The engine names a row by table, run and id, and never sees a storage key. The shard maps rows
+//! to keys and never learns what an activity is. Index rows (tasks, timers, visibility) have their
+//! own kinds of change, because the shard orders them across entities.
 
 use std::sync::Arc;
 
@@ -12,17 +14,17 @@ use mainstay_api::record::{
 };
 use mainstay_base::{EntityKind, RunId};
 
-/// The key of a workflow execution: all its runs live in one shard under it.
+/// The key of an entity, such as a workflow. All its runs are stored under it, in one shard.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntityKey {
     /// The namespace's id, not its name.
     pub namespace_id: String,
-    /// The workflow id.
+    /// The workflow id, or for another kind of entity the result of [`EntityKind::entity_id`].
     pub workflow_id: String,
 }
 
 impl EntityKey {
-    /// The entity of this kind that users know by this id.
+    /// The key of the entity of `kind` that users know as `id`.
     #[must_use]
     pub fn new(kind: EntityKind, namespace_id: &str, id: &str) -> Self {
         Self {
@@ -100,7 +102,7 @@ tables! {
     Request = 27,
     /// `TaskQueueConfig` of the namespace whose entity has no workflow id; no run, id by [`crate::task_queue_config::row_id`].
     TaskQueueConfig = 17,
-    /// `ScheduleRecord`; no run, empty id. With the id `requests`, what `schedule::requests` remembers.
+    /// `ScheduleRecord`; no run, empty id. The row with the id `requests` belongs to `schedule::requests`.
     Schedule = 20,
     /// `ScheduleDefinition`; no run, empty id.
     ScheduleDefinition = 21,
@@ -127,7 +129,7 @@ tables! {
 }
 
 impl Table {
-    /// Whether its rows belong to one run, and are removed with it.
+    /// Whether the table's rows belong to one run of a workflow, and are erased with that run.
     #[must_use]
     pub fn is_of_run(self) -> bool {
         match self {
@@ -151,45 +153,48 @@ impl Table {
     }
 }
 
-/// One row of an entity.
+/// The address of one row of an entity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Row {
-    /// What it holds.
+    /// The table, which determines the type of the value.
     pub table: Table,
-    /// The run it belongs to; none for rows of the execution itself.
+    /// The run that the row belongs to. `None` for rows of the entity itself.
     pub run: Option<RunId>,
-    /// Which one, within table and run; ordered bytewise.
+    /// Identifies the row within its table and run. Ids are ordered bytewise.
     pub id: Vec<u8>,
 }
 
 impl Row {
-    /// Whether it holds a `ScheduleRecord`: its table has something else of schedules, too.
+    /// Whether the row holds a `ScheduleRecord`. The table alone does not tell, since it also
+    /// holds a schedule's request ids.
     #[must_use]
     pub fn is_schedule(&self) -> bool {
         self.table == Table::Schedule && self.id.is_empty()
     }
 }
 
-/// The identity of a message: increasing sequences of each source slot.
+/// The id of a message between entities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
-    /// Hash slot of the entity that sent it.
+    /// The hash slot of the sending entity.
     pub source_slot: u16,
-    /// Its place among the messages of that slot.
+    /// Increases with each message from that slot.
     pub sequence: u64,
 }
 
-/// A failure below the engine: an I/O error, or bytes that do not decode. Nothing of the command may be written after one.
+/// A failure below the engine: an I/O error, or stored bytes that do not decode. After a fault,
+/// none of the command's changes may be written.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Fault(pub String);
 
-/// Reads of the shard's records, as they were before the command at hand.
+/// Read access to the shard's rows, as they were before the current command.
 pub trait Store {
-    /// One row.
+    /// The value of a row, if it exists.
     fn get(&self, entity: &EntityKey, row: &Row) -> Result<Option<Bytes>, Fault>;
 
-    /// All rows of a table of a run whose id is at least `from`, in order of id, until `visit` answers false.
+    /// Visits the rows of one table and run in order of id, beginning at the id `from`. Stops when
+    /// `visit` returns false.
     fn scan(
         &self,
         entity: &EntityKey,
@@ -199,7 +204,7 @@ pub trait Store {
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), Fault>;
 
-    /// The namespace as this shard's log knows it.
+    /// The shard's copy of a namespace's record.
     fn namespace(&self, id: &str) -> Result<Option<Arc<NamespaceRecord>>, Fault>;
 
     /// Whether this row is in the timer index.
@@ -208,10 +213,11 @@ pub trait Store {
     /// A message of this shard's outbox.
     fn message(&self, id: MessageId) -> Result<Option<EntityMessage>, Fault>;
 
-    /// What came of a message that this shard received.
+    /// The stored outcome of a message that this shard has received.
     fn outcome(&self, id: MessageId) -> Result<Option<MessageOutcome>, Fault>;
 
-    /// Messages of this source slot below this sequence are settled and never executed again; 0 at first.
+    /// The sequence below which messages from `source_slot` are settled, and are never executed
+    /// again. Initially 0.
     fn low_water_mark(&self, source_slot: u16) -> Result<u64, Fault>;
 
     /// The workflow id for which a test wants the engine to panic: see [`mainstay_base::Failpoint`].
@@ -220,7 +226,7 @@ pub trait Store {
     }
 }
 
-/// For checks that need no rows.
+/// A store without rows, for validations that run outside a shard.
 pub(crate) struct EmptyStore;
 
 impl Store for EmptyStore {
@@ -279,7 +285,7 @@ pub enum Change {
     AddTimer(TimerRow),
     /// Removes from the timer index, if there.
     RemoveTimer(TimerRow),
-    /// Sets what a list shows of a run, replacing what it showed.
+    /// Inserts or replaces the visibility record of a run, which lists show.
     PutVisibility(Box<VisibilityRecord>),
     /// Removes a run from lists: by namespace id and run id.
     RemoveVisibility(Box<VisibilityRecord>),
@@ -291,7 +297,7 @@ pub enum Change {
     PutMessage(Box<EntityMessage>),
     /// Removes a message from the outbox.
     RemoveMessage(MessageId),
-    /// Remembers what came of a received message.
+    /// Stores the outcome of a received message, so that a duplicate gets the same reply.
     PutOutcome(MessageId, MessageOutcome),
     /// Sets the low-water mark of a source slot and forgets the outcomes below it.
     RaiseLowWaterMark(MessageId),

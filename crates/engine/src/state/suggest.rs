@@ -1,30 +1,25 @@
-//! When a worker is told that its run should continue as new: the history is long or large, or has seen many updates.
+//! The suggestion to continue as new, which a worker gets when the run's history is long or large,
+//! or has many updates.
 //!
-//! It is decided when a workflow task starts and kept with the task, so that every look at the task shows the same.
+//! It is decided when a workflow task starts and is stored with the task, so that the task's
+//! Started event is the same whenever it is shown.
 
 use mainstay_api::record::RunRecord;
 use mainstay_api::temporal::enums::v1::SuggestContinueAsNewReason as Reason;
 use mainstay_base::{Limits, limits};
 
-/// Why a run should continue as new whose next workflow task starts now; nothing if it should not.
+/// The reasons to suggest continue-as-new with a workflow task that starts now, as values of
+/// `SuggestContinueAsNewReason`. Empty if there is no suggestion.
 pub(crate) fn reasons(limits: &Limits, record: &RunRecord) -> Vec<i32> {
-    let reasons = [
-        (
-            record.history_size_bytes >= limits.history_size_suggest,
-            Reason::HistorySizeTooLarge,
-        ),
-        (
-            record.next_event_id > limits.history_count_suggest,
-            Reason::TooManyHistoryEvents,
-        ),
-        (
-            record.update_count >= limits::UPDATES_SUGGEST as i64,
-            Reason::TooManyUpdates,
-        ),
-    ];
+    let mut reasons = Vec::new();
+    if record.history_size_bytes >= limits.history_size_suggest {
+        reasons.push(Reason::HistorySizeTooLarge as i32);
+    }
+    if record.next_event_id > limits.history_count_suggest {
+        reasons.push(Reason::TooManyHistoryEvents as i32);
+    }
+    if record.update_count >= limits::UPDATES_SUGGEST as i64 {
+        reasons.push(Reason::TooManyUpdates as i32);
+    }
     reasons
-        .into_iter()
-        .filter(|(given, _)| *given)
-        .map(|(_, reason)| reason as i32)
-        .collect()
 }

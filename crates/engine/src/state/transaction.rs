@@ -1,4 +1,7 @@
-//! The working set of one entry: reads see earlier writes of the same entry, and all writes end as one list of changes.
+//! The transaction of one log entry. It buffers all writes and ends as one list of [`Change`]s.
+//!
+//! Reads of an entity's rows and of timers see the transaction's earlier writes. Reads of
+//! namespaces, messages, outcomes and low-water marks see the state before the entry.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,9 +23,11 @@ use prost::Message;
 use crate::state::store::{Change, EntityKey, Fault, MessageId, Row, Store, Table};
 use crate::{Context, Error, Note, ScheduleNote, Stop};
 
-/// Sequences of tasks and messages are the entry's log index and a count within the entry.
+/// The sequence of a task or message is the entry's log index, followed by a counter of this many
+/// bits.
 const SEQUENCE_BITS: u32 = 20;
-/// What one entry writes of work that the server makes for itself. Frozen, since rows depend on it.
+/// About how many bytes one entry may write for work that the server generates itself: fired
+/// timers, delivered messages and a schedule's starts. It must never change, since rows depend on it.
 pub(crate) const PACED_BYTES: Knob<usize> = Knob::new(
     "apply: bytes of paced work of an entry",
     4 << 20,
@@ -34,42 +39,50 @@ const _: () = assert!(
     "a run that closes could have too many children to tell"
 );
 
-/// As many as most entries make.
-const CHANGES: usize = 16;
+/// Enough for the changes of most entries.
+const INITIAL_CHANGES_CAPACITY: usize = 16;
 
-/// Reads and writes of one entity at a time.
+/// The reads and writes of one log entry.
+///
+/// It works on one entity at a time, the *current entity*; [`Self::switch`] moves to another.
 pub(crate) struct Transaction<'a> {
     pub(crate) context: Context,
     store: &'a dyn Store,
+    /// The current entity.
     pub(crate) entity: Arc<EntityKey>,
+    /// The rows that were written for the current entity. `None` is a deletion.
     rows: BTreeMap<Row, Option<Bytes>>,
+    /// All other writes, in order, including the rows of earlier entities.
     changes: Vec<Change>,
+    /// Seeded by the entry, so that all replicas draw the same numbers.
     pub(crate) prng: Prng,
     /// Open runs that were saved above their limits; see [`crate::state::early_limits`].
     pub(crate) oversized: Vec<RunId>,
     /// Open runs that were saved with a clock of their own, and may skip time.
     pub(crate) clocked: Vec<RunId>,
-    /// How far the run at hand is ahead of the shard.
+    /// How far the clock in use is ahead of the shard's; see [`Self::use_clock`].
     skipped_ns: Cell<i64>,
-    /// The same for each run that was at hand, unless it is 0.
+    /// The same offset for each run whose clock was used, by run id. Offsets of 0 are left out.
     skipped_by_run: RefCell<BTreeMap<String, i64>>,
+    /// Becomes [`crate::Outcome::notes`].
     pub(crate) notes: Vec<Note>,
-    /// The speculative tasks that the command carries.
+    /// The speculative workflow tasks that the command carries.
     pub(crate) speculative: &'a [SpeculativeTask],
-    /// What the command says of versions in task queues.
+    /// Which worker versions poll which task queues, according to the command.
     pub(crate) queue_versions: &'a [QueueVersion],
-    /// Whom the events name that are added now, if callers are known.
+    /// The authenticated caller, if any. New events are attributed to it.
     pub(crate) principal: Option<&'a Principal>,
-    /// Of all messages, and of the rows of the entities before the one at hand.
+    /// The bytes of all messages sent, and of the rows written for entities before the current one.
     pub(crate) written_bytes: usize,
-    tasks: u64,
-    messages: u64,
-    events: Cell<u64>,
-    /// Whether what was written stays if the command is refused.
-    keeps: bool,
-    /// The last namespace that was looked at.
-    namespace: RefCell<Option<Arc<NamespaceRecord>>>,
-    /// The first failure of a read whose caller could not be told.
+    /// How many task sequences, message ids and event task ids this entry has allocated.
+    task_count: u64,
+    message_count: u64,
+    event_count: Cell<u64>,
+    /// Whether the writes are persisted even if the command is refused.
+    keeps_writes: bool,
+    /// The namespace that was read last.
+    cached_namespace: RefCell<Option<Arc<NamespaceRecord>>>,
+    /// The first fault that was passed to [`Self::fail`].
     fault: RefCell<Option<Fault>>,
 }
 
@@ -81,7 +94,7 @@ impl<'a> Transaction<'a> {
             store,
             entity,
             rows: BTreeMap::new(),
-            changes: Vec::with_capacity(CHANGES),
+            changes: Vec::with_capacity(INITIAL_CHANGES_CAPACITY),
             prng,
             oversized: Vec::new(),
             clocked: Vec::new(),
@@ -92,59 +105,58 @@ impl<'a> Transaction<'a> {
             queue_versions: &[],
             principal: None,
             written_bytes: 0,
-            tasks: 0,
-            messages: 0,
-            events: Cell::new(0),
-            keeps: false,
-            namespace: RefCell::default(),
+            task_count: 0,
+            message_count: 0,
+            event_count: Cell::new(0),
+            keeps_writes: false,
+            cached_namespace: RefCell::default(),
             fault: RefCell::default(),
         }
     }
 
-    /// Whether this entry is applied with a change of behaviour: one of [`mainstay_base::features`].
+    /// Whether the entry's feature level includes `feature`, one of [`mainstay_base::features`].
     pub(crate) fn has(&self, feature: u32) -> bool {
         self.context.version >= feature
     }
 
-    /// Whether workers of a version poll a task queue, if the leader knew when it made the command.
+    /// Whether workers of `version` poll `task_queue`. `None` if the leader did not know when it
+    /// proposed the command.
     pub(crate) fn is_version_in(
         &self,
         task_queue: &str,
         version: &WorkerDeploymentVersion,
     ) -> Option<bool> {
-        let asked = |known: &&QueueVersion| {
-            known.task_queue == task_queue && known.version.as_ref() == Some(version)
-        };
         self.queue_versions
             .iter()
-            .find(asked)
-            .map(|known| known.is_there)
+            .find(|fact| fact.task_queue == task_queue && fact.version.as_ref() == Some(version))
+            .map(|fact| fact.is_there)
     }
 
-    /// Keeps what was written even if the command is refused. Without this, a refused command leaves nothing.
+    /// Has the writes persisted even if the command is refused. By default a refusal discards them.
     pub(crate) fn keep(&mut self) {
-        self.keeps = true;
+        self.keeps_writes = true;
     }
 
-    /// The command is refused: forgets what was written, unless that was to stay.
+    /// Discards the writes of a refused command, unless [`Self::keep`] was called.
     pub(crate) fn refused(&mut self) {
-        if !self.keeps {
+        if !self.keeps_writes {
             self.start_over();
         }
     }
 
-    /// Notes that a read failed whose caller goes on with a default: the transition is not going to be written.
+    /// Records a failed read, for a caller that cannot return an error and goes on with a default.
+    /// [`Self::into_changes`] then fails, so nothing of the entry is written.
     pub(crate) fn fail(&self, fault: Fault) {
         self.fault.borrow_mut().get_or_insert(fault);
     }
 
-    /// Notes what the schedule at hand did.
+    /// Adds a note about what the current entity, a schedule, has done.
     pub(crate) fn note_schedule(&mut self, what: ScheduleNote) {
         let namespace_id = self.entity.namespace_id.clone();
         self.notes.push(Note::Schedule { namespace_id, what });
     }
 
-    /// The id of a run that this entry makes.
+    /// Draws the id for a new run.
     pub(crate) fn new_run_id(&mut self) -> RunId {
         self.prng.run_id(self.context.now)
     }
@@ -157,7 +169,10 @@ impl<'a> Transaction<'a> {
             .saturating_add(self.skipped_ns.get())
     }
 
-    /// Continues with the clock of a run. Handlers see its times alone: its timer rows are translated here.
+    /// Switches to the clock of a run, which is `skipped_ns` ahead of the shard's.
+    ///
+    /// Handlers then work only with the run's times. The transaction converts the run's timer rows
+    /// to the shard's time.
     pub(crate) fn use_clock(&self, run_id: &str, skipped_ns: i64) {
         self.skipped_ns.set(skipped_ns);
         if skipped_ns != 0 {
@@ -167,16 +182,18 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// A time of the run at hand since its last skip, as the shard's clock showed it.
+    /// Converts a time on the clock in use to the shard's clock. This is exact only for times since
+    /// the run's last skip.
     pub(crate) fn shard_time(&self, run_ns: i64) -> i64 {
         run_ns.saturating_sub(self.skipped_ns.get())
     }
 
-    /// Continues with the shard's clock.
+    /// Switches back to the shard's clock.
     pub(crate) fn use_shard_clock(&self) {
         self.skipped_ns.set(0);
     }
 
+    /// How far the clock of a run is ahead of the shard's.
     fn skipped_by(&self, run_id: &str) -> i64 {
         self.skipped_by_run
             .borrow()
@@ -185,6 +202,7 @@ impl<'a> Transaction<'a> {
             .unwrap_or(0)
     }
 
+    /// Converts a timer's due time from the clock of its run to the shard's.
     fn in_shard_time(&self, row: TimerRow) -> TimerRow {
         TimerRow {
             due_ns: row.due_ns.saturating_sub(self.skipped_by(&row.run_id)),
@@ -192,25 +210,29 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Forgets all that was written, so that the entry can be applied in another way.
+    /// Discards all writes and notes, so that the entry can be applied in another way. Random
+    /// numbers and sequences begin again. A recorded fault stays.
     pub(crate) fn start_over(&mut self) {
-        debug_assert!(!self.keeps, "what was to stay would be forgotten");
-        let fault = self.fault.take();
-        let (speculative, queue_versions, principal) =
-            (self.speculative, self.queue_versions, self.principal);
-        *self = Self::new(self.context, self.store, Arc::clone(&self.entity));
-        self.fault = RefCell::new(fault);
-        self.speculative = speculative;
-        self.queue_versions = queue_versions;
-        self.principal = principal;
+        debug_assert!(!self.keeps_writes, "what was to stay would be forgotten");
+
+        *self = Self {
+            speculative: self.speculative,
+            queue_versions: self.queue_versions,
+            principal: self.principal,
+            fault: RefCell::new(self.fault.take()),
+            ..Self::new(self.context, self.store, Arc::clone(&self.entity))
+        };
     }
 
-    /// The entity at hand as it was before this entry.
+    /// A new transaction that reads the current entity as it was before this entry.
     pub(crate) fn before(&self) -> Self {
         Self::new(self.context, self.store, Arc::clone(&self.entity))
     }
 
-    /// Continues with another entity. What was written for the last one stays among the changes, but reads no longer see it.
+    /// Makes `entity` the current entity, with the shard's clock.
+    ///
+    /// The rows written for the previous entity stay among the changes, but reads no longer see
+    /// them, not even after switching back.
     pub(crate) fn switch(&mut self, entity: EntityKey) {
         if entity != *self.entity {
             debug_assert!(
@@ -220,11 +242,12 @@ impl<'a> Transaction<'a> {
             self.flush_rows();
             self.entity = Arc::new(entity);
         }
+
         self.use_shard_clock();
         self.hit_failpoint();
     }
 
-    /// Panics if a test asks for that, for the entity at hand.
+    /// Panics if a test has set a failpoint for the current entity.
     pub(crate) fn hit_failpoint(&self) {
         assert!(
             self.store.failpoint() != Some(&self.entity.workflow_id),
@@ -233,10 +256,10 @@ impl<'a> Transaction<'a> {
         );
     }
 
-    /// All that was written, in order.
+    /// Ends the transaction, and returns its writes in the order in which to apply them.
     ///
     /// # Errors
-    /// The failure of a read, if there was one.
+    /// The first fault that was passed to [`Self::fail`].
     pub(crate) fn into_changes(mut self) -> Result<Vec<Change>, Fault> {
         if let Some(fault) = self.fault.take() {
             return Err(fault);
@@ -245,6 +268,7 @@ impl<'a> Transaction<'a> {
         Ok(self.changes)
     }
 
+    /// Moves the buffered rows of the current entity to the list of changes.
     fn flush_rows(&mut self) {
         for (row, value) in std::mem::take(&mut self.rows) {
             self.written_bytes += value.as_ref().map_or(0, Bytes::len);
@@ -256,6 +280,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Reads and decodes a row of the current entity.
     pub(crate) fn get<M: NamedMessage>(&self, row: &Row) -> Result<Option<M>, Fault> {
         let value = match self.rows.get(row) {
             Some(value) => value.clone(),
@@ -264,6 +289,7 @@ impl<'a> Transaction<'a> {
         value.map(|bytes| decode(row.table, bytes)).transpose()
     }
 
+    /// Reads a row of the current entity without decoding it.
     pub(crate) fn get_bytes(&self, row: &Row) -> Result<Option<Bytes>, Fault> {
         match self.rows.get(row) {
             Some(value) => Ok(value.clone()),
@@ -271,6 +297,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Encodes and writes a row of the current entity.
     pub(crate) fn put<M: Message>(&mut self, row: Row, record: &M) {
         self.put_bytes(row, record.encode_to_vec().into());
     }
@@ -293,32 +320,36 @@ impl<'a> Transaction<'a> {
         self.rows.insert(row, None);
     }
 
-    /// All rows of a run's table, in order of id.
+    /// The ids and values of all rows in one table of a run, in order of id.
     pub(crate) fn scan(&self, table: Table, run: RunId) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
-        let mut found = BTreeMap::new();
+        let mut values_by_id = BTreeMap::new();
         self.store
             .scan(&self.entity, table, Some(run), &[], &mut |id, value| {
-                found.insert(id.to_vec(), value);
+                values_by_id.insert(id.to_vec(), value);
                 true
             })?;
-        let from = Row {
+
+        // The transaction's own writes and deletions override the stored rows.
+        let first_row = Row {
             table,
             run: Some(run),
             id: Vec::new(),
         };
-        let own = self
+        let written = self
             .rows
-            .range(from..)
+            .range(first_row..)
             .take_while(|(row, _)| row.table == table && row.run == Some(run));
-        for (row, value) in own {
+        for (row, value) in written {
             match value {
-                Some(value) => found.insert(row.id.clone(), value.clone()),
-                None => found.remove(&row.id),
+                Some(value) => values_by_id.insert(row.id.clone(), value.clone()),
+                None => values_by_id.remove(&row.id),
             };
         }
-        Ok(found.into_iter().collect())
+
+        Ok(values_by_id.into_iter().collect())
     }
 
+    /// The decoded values of all rows in one table of a run, in order of id.
     pub(crate) fn scan_records<M: NamedMessage>(
         &self,
         table: Table,
@@ -330,46 +361,40 @@ impl<'a> Transaction<'a> {
             .collect()
     }
 
+    /// The record that names the workflow's current run, if it has one.
     pub(crate) fn execution(&self) -> Result<Option<ExecutionRecord>, Fault> {
-        self.get(&Row {
-            table: Table::Execution,
-            run: None,
-            id: Vec::new(),
-        })
+        self.get(&execution_row())
     }
 
     pub(crate) fn put_execution(&mut self, record: &ExecutionRecord) {
-        self.put(
-            Row {
-                table: Table::Execution,
-                run: None,
-                id: Vec::new(),
-            },
-            record,
-        );
+        self.put(execution_row(), record);
     }
 
     pub(crate) fn run_record(&self, run: RunId) -> Result<Option<RunRecord>, Fault> {
         self.get(&run_row(run))
     }
 
+    /// The details of a run that is known to exist. A missing row is a fault.
     pub(crate) fn run_details(&self, run: RunId) -> Result<RunDetails, Fault> {
         let missing = || Fault(format!("run {run} has no details"));
         self.get(&details_row(run))?.ok_or_else(missing)
     }
 
+    /// The record of the current entity's namespace. Refuses the command if the shard has none.
     pub(crate) fn namespace(&self) -> Result<Arc<NamespaceRecord>, Stop> {
-        let mut known = self.namespace.borrow_mut();
-        if let Some(record) = known
-            .as_ref()
-            .filter(|record| record.id == self.entity.namespace_id)
+        let namespace_id = &self.entity.namespace_id;
+        let mut cache = self.cached_namespace.borrow_mut();
+        if let Some(record) = cache.as_ref()
+            && record.id == *namespace_id
         {
             return Ok(Arc::clone(record));
         }
-        let found = self.store.namespace(&self.entity.namespace_id)?;
-        let record =
-            found.ok_or_else(|| Error::NamespaceNotFound(self.entity.namespace_id.clone()))?;
-        Ok(Arc::clone(known.insert(record)))
+
+        let Some(record) = self.store.namespace(namespace_id)? else {
+            return Err(Error::NamespaceNotFound(namespace_id.clone()).into());
+        };
+        *cache = Some(Arc::clone(&record));
+        Ok(record)
     }
 
     /// Refuses a new entity in a namespace that is deleted. A start can wait for any time, in an outbox or for admission, and
@@ -393,19 +418,29 @@ impl<'a> Transaction<'a> {
         self.changes.push(Change::RemoveNamespace(id));
     }
 
+    /// Whether a timer is in the timer index, counting this entry's changes. Its due time is by the
+    /// clock of its run.
     pub(crate) fn has_timer(&self, row: &TimerRow) -> Result<bool, Fault> {
-        let translated =
-            (self.skipped_by(&row.run_id) != 0).then(|| self.in_shard_time(row.clone()));
-        let row = translated.as_ref().unwrap_or(row);
-        let last = self.changes.iter().rev().find_map(|change| match change {
-            Change::AddTimer(other) if other == row => Some(true),
-            Change::RemoveTimer(other) if other == row => Some(false),
-            _ => None,
-        });
-        last.map_or_else(|| self.store.has_timer(row), Ok)
+        let converted;
+        let row = if self.skipped_by(&row.run_id) == 0 {
+            row
+        } else {
+            converted = self.in_shard_time(row.clone());
+            &converted
+        };
+
+        // The latest change of the row decides.
+        for change in self.changes.iter().rev() {
+            match change {
+                Change::AddTimer(added) if added == row => return Ok(true),
+                Change::RemoveTimer(removed) if removed == row => return Ok(false),
+                _ => {}
+            }
+        }
+        self.store.has_timer(row)
     }
 
-    /// A row of the timer index for the entity at hand.
+    /// Builds a row of the timer index for the current entity, without adding it.
     pub(crate) fn timer(
         &self,
         run_id: &str,
@@ -413,128 +448,131 @@ impl<'a> Transaction<'a> {
         id: i64,
         due_ns: i64,
     ) -> TimerRow {
-        let EntityKey {
-            namespace_id,
-            workflow_id,
-        } = EntityKey::clone(&self.entity);
         TimerRow {
             due_ns,
-            namespace_id,
-            workflow_id,
+            namespace_id: self.entity.namespace_id.clone(),
+            workflow_id: self.entity.workflow_id.clone(),
             run_id: run_id.into(),
             kind: kind as i32,
             id,
         }
     }
 
+    /// Adds a timer of the current entity. Its due time is by the clock of its run.
     pub(crate) fn add_timer(&mut self, row: TimerRow) {
         debug_assert!(
-            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            self.is_current_entity(&row.namespace_id, &row.workflow_id),
             "a timer would fire for another entity"
         );
         self.changes.push(Change::AddTimer(self.in_shard_time(row)));
     }
 
+    /// Removes a timer of the current entity. All fields of `row` are its key, so it must equal the
+    /// row that was added.
     pub(crate) fn remove_timer(&mut self, row: TimerRow) {
         debug_assert!(
-            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            self.is_current_entity(&row.namespace_id, &row.workflow_id),
             "another entity would miss its time"
         );
         self.changes
             .push(Change::RemoveTimer(self.in_shard_time(row)));
     }
 
+    /// Allocates the sequence for a new task row. It is unique in the shard, and never 0.
     pub(crate) fn next_task_sequence(&mut self) -> u64 {
-        self.tasks += 1;
+        self.task_count += 1;
         debug_assert!(
-            self.tasks >> SEQUENCE_BITS == 0,
+            self.task_count >> SEQUENCE_BITS == 0,
             "the sequences of one entry would run into those of the next"
         );
-        (self.context.log_index << SEQUENCE_BITS) + self.tasks
+        (self.context.log_index << SEQUENCE_BITS) + self.task_count
     }
 
-    /// The `task_id` of the next event. It rises through a shard's log, and so along a chain of runs.
+    /// Allocates the `task_id` of a new event. These ids increase through a shard's log, and so
+    /// along a chain of runs.
     pub(crate) fn next_event_task_id(&self) -> i64 {
-        self.events.set(self.events.get() + 1);
-        ((self.context.log_index << SEQUENCE_BITS) + self.events.get()) as i64
+        self.event_count.set(self.event_count.get() + 1);
+        ((self.context.log_index << SEQUENCE_BITS) + self.event_count.get()) as i64
     }
 
+    /// Adds a task row of the current entity. Its sequence must come from
+    /// [`Self::next_task_sequence`].
     pub(crate) fn add_task(&mut self, row: TaskRow) {
         debug_assert!(
-            self.is_own(row.sequence),
+            self.is_from_this_entry(row.sequence),
             "a task of another entry may have the sequence"
         );
         debug_assert!(
-            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            self.is_current_entity(&row.namespace_id, &row.workflow_id),
             "a worker would get another workflow's task"
         );
         self.changes.push(Change::AddTask(row));
     }
 
-    /// A row that this entry itself added was seen by nobody, and is as if it had never been.
+    /// Removes a task row of the current entity. If this entry added the row, both changes cancel
+    /// out and the shard never sees it.
     pub(crate) fn remove_task(&mut self, row: TaskRow) {
         debug_assert!(
-            self.is_at_hand(&row.namespace_id, &row.workflow_id),
+            self.is_current_entity(&row.namespace_id, &row.workflow_id),
             "another workflow would lose its task"
         );
-        let added = |change: &Change| matches!(change, Change::AddTask(own) if own.sequence == row.sequence);
-        // The sequence tells whose it is, so that closing a run with many tasks does not look through its changes for each.
-        match self
-            .is_own(row.sequence)
-            .then(|| self.changes.iter().rposition(added))
-            .flatten()
+
+        // Check the sequence first, so that closing a run with many older tasks does not search
+        // the changes once for each.
+        let adds_row = |change: &Change| matches!(change, Change::AddTask(added) if added.sequence == row.sequence);
+        if self.is_from_this_entry(row.sequence)
+            && let Some(position) = self.changes.iter().rposition(adds_row)
         {
-            Some(at) => drop(self.changes.remove(at)),
-            None => self.changes.push(Change::RemoveTask(row)),
+            self.changes.remove(position);
+        } else {
+            self.changes.push(Change::RemoveTask(row));
         }
     }
 
-    /// Whether this entry made a sequence.
-    fn is_own(&self, sequence: u64) -> bool {
+    /// Whether this entry allocated the sequence of a task or message.
+    fn is_from_this_entry(&self, sequence: u64) -> bool {
         sequence >> SEQUENCE_BITS == self.context.log_index
     }
 
-    /// The task rows that this entry added for the entity at hand.
+    /// The task rows that this entry has added for the current entity.
     pub(crate) fn added_tasks(&self) -> Vec<TaskRow> {
-        let own = |change: &Change| match change {
-            Change::AddTask(row)
-                if row.workflow_id == self.entity.workflow_id
-                    && row.namespace_id == self.entity.namespace_id =>
+        let mut tasks = Vec::new();
+        for change in &self.changes {
+            if let Change::AddTask(row) = change
+                && self.is_current_entity(&row.namespace_id, &row.workflow_id)
             {
-                Some(row.clone())
+                tasks.push(row.clone());
             }
-            _ => None,
-        };
-        self.changes.iter().filter_map(own).collect()
+        }
+        tasks
     }
 
-    /// The id of the next message that the entity at hand sends.
+    /// Allocates the id for a new message from the current entity.
     pub(crate) fn next_message_id(&mut self) -> MessageId {
-        self.messages += 1;
+        self.message_count += 1;
         debug_assert!(
-            self.messages >> SEQUENCE_BITS == 0,
+            self.message_count >> SEQUENCE_BITS == 0,
             "the sequences of one entry would run into those of the next"
         );
-        let sequence = (self.context.log_index << SEQUENCE_BITS) + self.messages;
+
         MessageId {
             source_slot: self.slot(),
-            sequence,
+            sequence: (self.context.log_index << SEQUENCE_BITS) + self.message_count,
         }
     }
 
-    /// Whether what is written names the entity at hand.
-    fn is_at_hand(&self, namespace_id: &str, workflow_id: &str) -> bool {
+    fn is_current_entity(&self, namespace_id: &str, workflow_id: &str) -> bool {
         self.entity.namespace_id == namespace_id && self.entity.workflow_id == workflow_id
     }
 
-    /// The slot of the entity at hand.
+    /// The hash slot of the current entity.
     pub(crate) fn slot(&self) -> u16 {
         Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get()
     }
 
-    /// Whether this entry itself put the message into the outbox, so that nobody can have seen it.
-    pub(crate) fn is_own_message(&self, id: MessageId) -> bool {
-        self.is_own(id.sequence)
+    /// Whether this entry put the message into the outbox, so that it cannot have been delivered.
+    pub(crate) fn is_sent_by_this_entry(&self, id: MessageId) -> bool {
+        self.is_from_this_entry(id.sequence)
     }
 
     /// A message of the outbox as it was before this entry.
@@ -542,15 +580,17 @@ impl<'a> Transaction<'a> {
         self.store.message(id)
     }
 
+    /// Adds a message from the current entity to the outbox, or replaces the one with its id.
     pub(crate) fn put_message(&mut self, message: EntityMessage) {
         debug_assert!(
             message.source_slot == u32::from(self.slot()),
             "an entity sends from its own slot"
         );
         debug_assert!(
-            self.is_at_hand(&message.source_namespace_id, &message.source_workflow_id),
+            self.is_current_entity(&message.source_namespace_id, &message.source_workflow_id),
             "another entity would hear what came of the message"
         );
+
         self.written_bytes += message.encoded_len();
         self.changes.push(Change::PutMessage(Box::new(message)));
     }
@@ -559,7 +599,7 @@ impl<'a> Transaction<'a> {
         self.changes.push(Change::RemoveMessage(id));
     }
 
-    /// What came of a message that was received before this entry.
+    /// The outcome of a message that was received before this entry.
     pub(crate) fn outcome(&self, id: MessageId) -> Result<Option<MessageOutcome>, Fault> {
         self.store.outcome(id)
     }
@@ -577,6 +617,7 @@ impl<'a> Transaction<'a> {
         self.store.low_water_mark(source_slot)
     }
 
+    /// Raises the low-water mark of a source slot to `lowest`. The outcomes below it are deleted.
     pub(crate) fn raise_low_water_mark(&mut self, lowest: MessageId) {
         self.changes.push(Change::RaiseLowWaterMark(lowest));
     }
@@ -599,7 +640,15 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// The row of a run's own record.
+fn execution_row() -> Row {
+    Row {
+        table: Table::Execution,
+        run: None,
+        id: Vec::new(),
+    }
+}
+
+/// The row of a run's `RunRecord`.
 pub(crate) fn run_row(run: RunId) -> Row {
     Row {
         table: Table::Run,
@@ -618,8 +667,8 @@ pub fn details_row(run: RunId) -> Row {
     }
 }
 
-/// The highest sequence that a message can have which was sent by the entry that wrote the event
-/// with this `task_id`. It holds for events from [`features::FAITHFUL_DETAILS`] on.
+/// An upper bound for the sequences of the messages that one entry sent, given the `task_id` of an
+/// event that it wrote. This holds for events from [`features::FAITHFUL_DETAILS`] on.
 ///
 /// [`features::FAITHFUL_DETAILS`]: mainstay_base::features::FAITHFUL_DETAILS
 #[must_use]
@@ -627,7 +676,7 @@ pub fn last_sequence_of_entry(task_id: i64) -> u64 {
     task_id.unsigned_abs() | ((1 << SEQUENCE_BITS) - 1)
 }
 
-/// A row whose id is a number that sorts as such.
+/// A row of a run whose id is a number. The id is big-endian, so rows sort in numeric order.
 pub(crate) fn numbered(table: Table, run: RunId, id: i64) -> Row {
     Row {
         table,
@@ -636,7 +685,7 @@ pub(crate) fn numbered(table: Table, run: RunId, id: i64) -> Row {
     }
 }
 
-/// A row whose id is a name.
+/// A row of a run whose id is a string.
 pub(crate) fn named(table: Table, run: RunId, id: &str) -> Row {
     Row {
         table,
@@ -645,6 +694,7 @@ pub(crate) fn named(table: Table, run: RunId, id: &str) -> Row {
     }
 }
 
+/// Decodes the value of a row. `table` only serves the error's text.
 pub(crate) fn decode<M: NamedMessage>(table: Table, bytes: Bytes) -> Result<M, Fault> {
     decode_stored(bytes).map_err(|e| {
         Fault(format!(

@@ -1,12 +1,15 @@
-//! What history knows of updates: their rows, and what a reset makes of them.
+//! The rows of workflow updates, and the updates that a reset applies again.
 //!
-//! A row is there from the acceptance on, or from the event by which a reset brought an update back. Updates that are only admitted
-//! are in the leader's memory. Rows outlive the close of their run: they answer polls and repeated requests.
+//! An update has a row once it is accepted, or once a reset has written its Admitted event. Other
+//! admitted updates exist only in the leader's memory. Rows outlive the close of their run, to
+//! answer polls and retried requests.
 //!
-//! **Updates that a reset brought back.** Their requests are in the history that workers are sent, so no message carries them. If a worker
-//! completes a task and neither accepts nor rejects such an update, the update counts as seen, and no further task is made for it.
-//! Temporal remembers "seen" only in memory, and forgets it whenever it refuses a call about the run (see `workflow::close_attempt`).
-//! Then the update waits again, and the next completion is followed by another task. Clients can see that, so it is the same here.
+//! **Updates that a reset brought back.** Workers find their requests in the history, so no message
+//! carries them. If a worker completes a task and neither accepts nor rejects such an update, the
+//! update counts as *seen*, and no further task is scheduled for it. Temporal keeps "seen" only in
+//! memory, and forgets it whenever it refuses a call about the run (see `workflow::close_attempt`).
+//! The update then waits again, and the next completion is followed by another task. Clients can
+//! observe that, so it is the same here.
 
 use mainstay_api::record::{BroughtBack, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::common::v1::Link;
@@ -21,7 +24,7 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, named};
 
-/// The id of an update.
+/// The update id in a request, or an empty string.
 pub(crate) fn id_of(request: Option<&Request>) -> &str {
     request
         .and_then(|request| request.meta.as_ref())
@@ -31,9 +34,8 @@ pub(crate) fn id_of(request: Option<&Request>) -> &str {
 /// The outcome of an accepted update whose run closed before the update completed.
 #[must_use]
 pub fn closed_before_completion() -> Failure {
-    let r#type = "AcceptedUpdateCompletedWorkflow".into();
     let info = ApplicationFailureInfo {
-        r#type,
+        r#type: "AcceptedUpdateCompletedWorkflow".into(),
         non_retryable: true,
         ..ApplicationFailureInfo::default()
     };
@@ -53,7 +55,7 @@ pub fn row(run: RunId, id: &str) -> Row {
     named(Table::Update, run, id)
 }
 
-/// What history knows of an update.
+/// Reads the record of an update, if the run's history has it.
 pub(crate) fn find(
     tx: &Transaction<'_>,
     run: &Run,
@@ -62,12 +64,13 @@ pub(crate) fn find(
     tx.get(&row(run.id, id))
 }
 
-/// Stores what history knows of an update.
+/// Writes the record of an update.
 pub(crate) fn put(tx: &mut Transaction<'_>, run: &Run, id: &str, record: &UpdateRecord) {
     tx.put(row(run.id, id), record);
 }
 
-/// Brings an update of an older history into this run, as admitted. One whose request is not known, or that this run has, is left.
+/// Applies an update again after a reset, by writing an Admitted event with its request. Does
+/// nothing if the request is unknown, or the run already has the update.
 pub(crate) fn admit_again(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -78,6 +81,7 @@ pub(crate) fn admit_again(
     if id.is_empty() || find(tx, run, id)?.is_some() {
         return Ok(());
     }
+
     let attributes = WorkflowExecutionUpdateAdmittedEventAttributes {
         request: request.cloned(),
         origin: Origin::Reapply as i32,
@@ -86,38 +90,38 @@ pub(crate) fn admit_again(
         attributes,
     ));
     let admitted_event_id = run.write(tx, event.with_links(links));
+
+    let record = UpdateRecord {
+        admitted_event_id,
+        ..UpdateRecord::default()
+    };
+    put(tx, run, id, &record);
     run.record.update_count += 1;
-    put(
-        tx,
-        run,
-        id,
-        &UpdateRecord {
-            admitted_event_id,
-            ..UpdateRecord::default()
-        },
-    );
     run.record.set_brought_back(BroughtBack::Waiting);
     Ok(())
 }
 
-/// Notes that a worker has seen the updates that a reset brought back: it was given a task with the history, or has answered one.
-pub(crate) fn seen(run: &mut Run) {
+/// Marks the updates that a reset brought back as seen, when a worker starts or answers a workflow
+/// task.
+pub(crate) fn mark_seen(run: &mut Run) {
     if run.record.brought_back() == BroughtBack::Waiting {
         run.record.set_brought_back(BroughtBack::Seen);
     }
 }
 
-/// Lets updates that a reset brought back wait again, as when Temporal forgets what it kept in memory. Answers whether anything changed.
+/// Makes seen updates wait for a worker again, as when Temporal drops a run from its memory.
+/// Returns whether the run has changed.
 pub(crate) fn wait_anew(run: &mut Run) -> bool {
-    let changes = run.record.brought_back() == BroughtBack::Seen;
-    if changes {
+    let were_seen = run.record.brought_back() == BroughtBack::Seen;
+    if were_seen {
         run.record.set_brought_back(BroughtBack::Waiting);
     }
-    changes
+    were_seen
 }
 
-/// Whether something that a reset brought back waits for the task after this one, which a worker completes.
-pub(crate) fn wait_after(
+/// Whether an update that a reset brought back needs another workflow task after `task`, which a
+/// worker is completing.
+pub(crate) fn need_another_task(
     tx: &Transaction<'_>,
     run: &Run,
     task: &WorkflowTaskRecord,
@@ -125,8 +129,9 @@ pub(crate) fn wait_after(
     if run.record.brought_back() != BroughtBack::Waiting || task.speculative_id != 0 {
         return Ok(false);
     }
-    let rows = tx.scan_records::<UpdateRecord>(Table::Update, run.id)?;
-    Ok(rows
+
+    let updates = tx.scan_records::<UpdateRecord>(Table::Update, run.id)?;
+    Ok(updates
         .iter()
         .any(|update| update.admitted_event_id != 0 && update.accepted_event_id == 0))
 }

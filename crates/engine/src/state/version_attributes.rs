@@ -1,8 +1,9 @@
-//! The search attributes by which people find workflows of a version, and a deployment those that are pinned to it.
+//! The search attributes of worker versioning. Users find the workflows of a version by them, and a
+//! deployment finds those that are pinned to one of its versions.
 //!
-//! A transition is not shown: they change with a completed task, or with an override.
+//! They change with a completed workflow task or an override, and do not show a transition.
 
-use mainstay_api::temporal::common::v1::{Payload, SearchAttributes};
+use mainstay_api::temporal::common::v1::SearchAttributes;
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion as Version;
 use mainstay_api::temporal::enums::v1::VersioningBehavior as Behavior;
 
@@ -15,102 +16,136 @@ use crate::state::transaction::Transaction;
 
 const DEPLOYMENT: &str = "TemporalWorkerDeployment";
 const VERSION: &str = "TemporalWorkerDeploymentVersion";
-const USED: &str = "TemporalUsedWorkerDeploymentVersions";
-/// Begins the entry of a pinned run in the list of builds.
-const PINNED: &str = "pinned:";
-/// Bytes of a list. What was added first is dropped first.
+const USED_VERSIONS: &str = "TemporalUsedWorkerDeploymentVersions";
+/// The prefix of the item in `BuildIds` that names the version of a pinned run.
+const PINNED_PREFIX: &str = "pinned:";
+/// The most bytes of an encoded list. Beyond that its oldest items are dropped.
 const LIST_BYTES_MAX: usize = 2 << 10;
 
-/// Shows a run's version as it is now. `used`: the version whose worker has just completed a task; `build`: what that worker says of its code
-/// beside its version.
-pub(crate) fn show(tx: &Transaction<'_>, run: &mut Run, used: Option<&Version>, build: &str) {
+/// Brings the run's versioning search attributes up to date.
+///
+/// If a worker has just completed a task, `used_version` is its version and `build_id` is the build
+/// in its deprecated version stamp. Either may be absent or empty.
+pub(crate) fn show(
+    tx: &Transaction<'_>,
+    run: &mut Run,
+    used_version: Option<&Version>,
+    build_id: &str,
+) {
     let before = run
         .details(tx)
         .search_attributes
         .clone()
         .unwrap_or_default();
-    let mut all = before.clone();
-    let v = run.record.versioning.clone().unwrap_or_default();
-    let (behavior, version) = (settled_behavior(&v), settled_version(&v));
-    let name = version.map_or(&v.deployment_name, |version| &version.deployment_name);
+    let mut attributes = before.clone();
+
+    let state = run.record.versioning.clone().unwrap_or_default();
+    let behavior = settled_behavior(&state);
+    let version = settled_version(&state);
+    let deployment_name =
+        version.map_or(&state.deployment_name, |version| &version.deployment_name);
+    let version_name = version.map(version_text).unwrap_or_default();
     let behavior_name = if behavior == Behavior::Unspecified {
         ""
     } else {
         name_of(behavior)
     };
-    let version = version.map(text).unwrap_or_default();
-    for (attribute, value) in [
-        (DEPLOYMENT, name.as_str()),
-        (VERSION, &version),
-        (BEHAVIOR, behavior_name),
-    ] {
-        set(
-            &mut all,
-            attribute,
-            (!value.is_empty()).then(|| typed_json("Keyword", &quote(value))),
-        );
+
+    set_keyword(&mut attributes, DEPLOYMENT, deployment_name);
+    set_keyword(&mut attributes, VERSION, &version_name);
+    set_keyword(&mut attributes, BEHAVIOR, behavior_name);
+    update_build_ids(&mut attributes, behavior, &version_name, build_id);
+
+    if let Some(used_version) = used_version {
+        let mut versions = read_list(&attributes, USED_VERSIONS);
+        versions.push(version_text(used_version));
+        set_list(&mut attributes, USED_VERSIONS, distinct(versions), 0);
     }
-    let first = match behavior {
-        Behavior::Unspecified => Some(UNVERSIONED.to_string()),
-        Behavior::Pinned => Some(format!("{PINNED}{version}")),
-        Behavior::AutoUpgrade => None,
-    };
-    let others = list(&all, BUILD_IDS)
-        .into_iter()
-        .filter(|build| build != UNVERSIONED && !build.starts_with(PINNED));
-    let own = (!build.is_empty()).then(|| format!("{UNVERSIONED}:{build}"));
-    let builds = distinct(others.chain(own));
-    let kept = usize::from(first.is_some());
-    put_list(
-        &mut all,
-        BUILD_IDS,
-        first.into_iter().chain(builds).collect(),
-        kept,
-    );
-    if let Some(used) = used {
-        let versions = list(&all, USED).into_iter().chain([text(used)]);
-        put_list(&mut all, USED, distinct(versions), 0);
-    }
-    if all != before {
-        run.details_mut(tx).search_attributes = Some(all);
+
+    if attributes != before {
+        run.details_mut(tx).search_attributes = Some(attributes);
         run.mark_listed();
     }
 }
 
-fn text(version: &Version) -> String {
+/// Updates `BuildIds`. Its first item marks the run as unversioned or pinned, unless the run is
+/// auto-upgrade. The builds that have worked on the run follow, now including `build_id`.
+fn update_build_ids(
+    attributes: &mut SearchAttributes,
+    behavior: Behavior,
+    version_name: &str,
+    build_id: &str,
+) {
+    let mut builds = read_list(attributes, BUILD_IDS);
+    builds.retain(|build| build != UNVERSIONED && !build.starts_with(PINNED_PREFIX));
+    if !build_id.is_empty() {
+        builds.push(format!("{UNVERSIONED}:{build_id}"));
+    }
+
+    let mut items = match behavior {
+        Behavior::Unspecified => vec![UNVERSIONED.to_string()],
+        Behavior::Pinned => vec![format!("{PINNED_PREFIX}{version_name}")],
+        Behavior::AutoUpgrade => Vec::new(),
+    };
+    let marker_count = items.len();
+    items.extend(distinct(builds));
+    set_list(attributes, BUILD_IDS, items, marker_count);
+}
+
+/// A version as search attributes spell it.
+fn version_text(version: &Version) -> String {
     format!("{}:{}", version.deployment_name, version.build_id)
 }
 
-fn distinct(items: impl Iterator<Item = String>) -> Vec<String> {
-    let mut seen = Vec::new();
-    items.for_each(|item| {
-        if !seen.contains(&item) {
-            seen.push(item);
+/// Removes duplicates, and keeps the order of first occurrences.
+fn distinct(items: Vec<String>) -> Vec<String> {
+    let mut unique = Vec::new();
+    for item in items {
+        if !unique.contains(&item) {
+            unique.push(item);
         }
-    });
-    seen
+    }
+    unique
 }
 
-fn set(all: &mut SearchAttributes, name: &str, value: Option<Payload>) {
-    match value {
-        Some(value) => all.indexed_fields.insert(name.into(), value),
-        None => all.indexed_fields.remove(name),
-    };
+/// Sets a Keyword attribute, or removes it if `value` is empty.
+fn set_keyword(attributes: &mut SearchAttributes, name: &str, value: &str) {
+    if value.is_empty() {
+        attributes.indexed_fields.remove(name);
+    } else {
+        let value = typed_json("Keyword", &quote(value));
+        attributes.indexed_fields.insert(name.into(), value);
+    }
 }
 
-fn list(all: &SearchAttributes, name: &str) -> Vec<String> {
-    all.indexed_fields
+/// The items of a KeywordList attribute. Empty if it is absent or is no list of strings.
+fn read_list(attributes: &SearchAttributes, name: &str) -> Vec<String> {
+    attributes
+        .indexed_fields
         .get(name)
         .map(|value| parse_json(&value.data))
         .unwrap_or_default()
 }
 
-/// Sets a list. If it is too long its oldest items go, but not the first `kept` ones.
-fn put_list(all: &mut SearchAttributes, name: &str, mut items: Vec<String>, kept: usize) {
+/// Sets a KeywordList attribute, or removes it if there are no items.
+///
+/// While the list is too large its oldest item is dropped, but never one of the first
+/// `protected_count`.
+fn set_list(
+    attributes: &mut SearchAttributes,
+    name: &str,
+    mut items: Vec<String>,
+    protected_count: usize,
+) {
     let mut value = keyword_list(&items);
-    while value.data.len() > LIST_BYTES_MAX && items.len() > kept {
-        items.remove(kept);
+    while value.data.len() > LIST_BYTES_MAX && items.len() > protected_count {
+        items.remove(protected_count);
         value = keyword_list(&items);
     }
-    set(all, name, (!items.is_empty()).then_some(value));
+
+    if items.is_empty() {
+        attributes.indexed_fields.remove(name);
+    } else {
+        attributes.indexed_fields.insert(name.into(), value);
+    }
 }

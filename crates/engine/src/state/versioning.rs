@@ -1,8 +1,9 @@
-//! A run's versioning override: which version's workers are to get it, whatever it says itself. What it does is told in `run_version`; at
-//! level 1 it is only kept and shown.
+//! The current and the deprecated form of a versioning override, with which an operator decides
+//! which version's workers get a run.
 //!
-//! Clients may ask for one in fields that are older than others; histories carry the newest ones only, and descriptions both.
-//! (Recorded of server 1.32.)
+//! Clients may send either form. Histories carry only the current one, and descriptions both, as
+//! recorded from Temporal server 1.32. The effect of an override is in `run_version`. At feature
+//! level 1 it has none, and is only stored and shown.
 
 use mainstay_api::temporal::deployment::v1::WorkerDeploymentVersion;
 use mainstay_api::temporal::enums::v1::VersioningBehavior;
@@ -11,64 +12,64 @@ use mainstay_api::temporal::workflow::v1::versioning_override::{
     Override, PinnedOverride, PinnedOverrideBehavior,
 };
 
-/// The override in the newest fields alone.
+/// Converts an override to the current form. If it has both forms, the deprecated one is ignored.
 #[allow(deprecated)]
 pub(crate) fn newest(given: &VersioningOverride) -> VersioningOverride {
-    let of_old = || match given.behavior() {
+    let from_deprecated_fields = || match given.behavior() {
         VersioningBehavior::AutoUpgrade => Some(Override::AutoUpgrade(true)),
         VersioningBehavior::Pinned => Some(Override::Pinned(PinnedOverride {
             behavior: PinnedOverrideBehavior::Pinned as i32,
-            version: old_version(given),
+            version: deprecated_version(given),
         })),
         VersioningBehavior::Unspecified => None,
     };
+
     VersioningOverride {
-        r#override: given.r#override.clone().or_else(of_old),
+        r#override: given.r#override.clone().or_else(from_deprecated_fields),
         ..VersioningOverride::default()
     }
 }
 
+/// The version in an override's deprecated fields: the string `pinned_version`, or else the still
+/// older `deployment`.
 #[allow(deprecated)]
-fn old_version(given: &VersioningOverride) -> Option<WorkerDeploymentVersion> {
-    let version = |deployment_name: &str, build_id: &str| WorkerDeploymentVersion {
-        deployment_name: deployment_name.to_string(),
-        build_id: build_id.to_string(),
-    };
-    let text = given
-        .pinned_version
-        .split_once('.')
-        .map(|(name, build)| version(name, build));
-    text.or_else(|| {
-        given
-            .deployment
-            .as_ref()
-            .map(|old| version(&old.series_name, &old.build_id))
+fn deprecated_version(given: &VersioningOverride) -> Option<WorkerDeploymentVersion> {
+    if let Some((deployment_name, build_id)) = given.pinned_version.split_once('.') {
+        return Some(WorkerDeploymentVersion {
+            deployment_name: deployment_name.to_string(),
+            build_id: build_id.to_string(),
+        });
+    }
+
+    let deployment = given.deployment.as_ref()?;
+    Some(WorkerDeploymentVersion {
+        deployment_name: deployment.series_name.clone(),
+        build_id: deployment.build_id.clone(),
     })
 }
 
-/// A version in the old form, as one text.
+/// Formats a version as the single string of the deprecated fields: `deployment.build`.
 pub(crate) fn in_one(version: &WorkerDeploymentVersion) -> String {
     format!("{}.{}", version.deployment_name, version.build_id)
 }
 
-/// The override in all fields that say it, for clients of any age.
+/// A stored override with the deprecated fields filled in too, so that old clients can read it.
 #[allow(deprecated)]
-pub(crate) fn shown(kept: &VersioningOverride) -> VersioningOverride {
-    let mut all = kept.clone();
-    all.set_behavior(behavior(Some(kept)));
-    if let Some(Override::Pinned(PinnedOverride {
-        version: Some(version),
-        ..
-    })) = &kept.r#override
+pub(crate) fn shown(stored: &VersioningOverride) -> VersioningOverride {
+    let mut both_forms = stored.clone();
+    both_forms.set_behavior(behavior(Some(stored)));
+    if let Some(Override::Pinned(pinned)) = &stored.r#override
+        && let Some(version) = &pinned.version
     {
-        all.pinned_version = in_one(version);
+        both_forms.pinned_version = in_one(version);
     }
-    all
+    both_forms
 }
 
-/// What an override makes of a run.
-pub(crate) fn behavior(kept: Option<&VersioningOverride>) -> VersioningBehavior {
-    match kept.and_then(|kept| kept.r#override.as_ref()) {
+/// The value of the deprecated `behavior` field for an override. It has none for a one-time
+/// override, which gives `Unspecified`.
+pub(crate) fn behavior(stored: Option<&VersioningOverride>) -> VersioningBehavior {
+    match stored.and_then(|stored| stored.r#override.as_ref()) {
         Some(Override::AutoUpgrade(true)) => VersioningBehavior::AutoUpgrade,
         Some(Override::Pinned(_)) => VersioningBehavior::Pinned,
         _ => VersioningBehavior::Unspecified,

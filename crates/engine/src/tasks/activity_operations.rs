@@ -1,10 +1,13 @@
-//! What people do to pending activities from outside: pause, unpause, reset, and change of options.
+//! What operators do to the pending activities of a workflow: pause, unpause, reset, and update
+//! their options.
+//!
+//! None of it writes an event, because history shows what workflow code decided. A running attempt
+//! stays with its worker, which learns of the operation from its next heartbeat, unless a reset
+//! invalidates its token. An attempt that has not started loses its task row, or gets a new one.
+//!
+//! A command selects one activity, all of a type, or all. It applies to each of them or to none.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Activities".)
-//!
-//! None of it writes an event: history shows what workflow code decided, and these are decisions of operators. A running attempt
-//! stays with its worker, which learns from its next heartbeat what was asked, unless a reset makes its token invalid. An attempt that nobody took loses its task row, or
-//! gets a new one. One command names one activity, all of a type, or all; it applies to each of them or to none.
 
 use std::collections::BTreeSet;
 
@@ -34,104 +37,118 @@ use crate::{ApplyResult, Error, empty, reply_of};
 const NO_SUCH_ACTIVITY: &str =
     "Can't find pending activity with such ID. Invalid activityID or activity already completed";
 
-/// Applies one operation to the activities that it names.
+/// Applies an operator's operation to each activity that the command selects.
 pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &command.run_id)?;
     let mut reply = empty();
-    let mut shows = false;
-    for mut activity in chosen(tx, &run, command.which.as_ref())? {
-        let (was_paused, failures) = (activity.pause.is_some(), failure_count::of(&activity));
+    let mut has_pause_changed = false;
+
+    for mut activity in select_activities(tx, &run, command.which.as_ref())? {
+        let was_paused = activity.pause.is_some();
+        let failures_before = failure_count::of(&activity);
+
         match &command.operation {
-            Some(Operation::Pause(how)) => pause(tx, &run, &mut activity, how, &command.identity)?,
-            Some(Operation::Unpause(how)) => unpause(tx, &run, &mut activity, how),
-            Some(Operation::Reset(how)) => reset(tx, &run, &mut activity, how),
-            Some(Operation::UpdateOptions(how)) => {
-                let options = update_options(tx, &run, &mut activity, how)?;
+            Some(Operation::Pause(request)) => {
+                pause(tx, &run, &mut activity, request, &command.identity)?;
+            }
+            Some(Operation::Unpause(request)) => unpause(tx, &run, &mut activity, request),
+            Some(Operation::Reset(request)) => reset(tx, &run, &mut activity, request),
+            Some(Operation::UpdateOptions(request)) => {
+                let options = update_options(tx, &run, &mut activity, request)?;
                 reply = reply_of(reply::Reply::ActivityOptions(options));
             }
             None => {
-                return Err(
-                    Error::Unimplemented("this operation is of a newer version".into()).into(),
-                );
+                let text = "this operation is of a newer version";
+                return Err(Error::Unimplemented(text.into()).into());
             }
         }
-        shows |= activity.pause.is_some() != was_paused;
+
+        has_pause_changed |= activity.pause.is_some() != was_paused;
         activities::put(tx, &run, &activity);
-        failure_count::changed(tx, &mut run, failures, failure_count::of(&activity));
+        failure_count::changed(tx, &mut run, failures_before, failure_count::of(&activity));
     }
-    if shows {
-        // As recorded: a paused activity that ends is listed until another is paused or unpaused.
+
+    // The list of what is paused changes only with a pause or an unpause. So a paused activity that
+    // closes stays listed until then, as was recorded from Temporal.
+    if has_pause_changed {
         show_paused(tx, &mut run)?;
     }
     run.save(tx);
     Ok(reply)
 }
 
-/// The pending activities that a command names, at least one.
-fn chosen(
+/// The pending activities that a command selects. Refuses the command if there is none.
+fn select_activities(
     tx: &Transaction<'_>,
     run: &Run,
     which: Option<&Which>,
 ) -> ApplyResult<Vec<ActivityRecord>> {
-    let found = match which {
+    let selected = match which {
         Some(Which::Id(id)) => activities::by_id(tx, run, id)?.into_iter().collect(),
-        Some(Which::Type(kind)) => {
-            let mut all: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
-            all.retain(|activity| activity.activity_type == *kind);
-            all
+        Some(Which::Type(activity_type)) => {
+            let mut pending: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
+            pending.retain(|activity| activity.activity_type == *activity_type);
+            pending
         }
         Some(Which::All(true)) => tx.scan_records(Table::Activity, run.id)?,
         Some(Which::All(false)) | None => Vec::new(),
     };
-    if found.is_empty() {
-        Err(Error::not_found(NO_SUCH_ACTIVITY).into())
-    } else {
-        Ok(found)
+
+    if selected.is_empty() {
+        return Err(Error::not_found(NO_SUCH_ACTIVITY).into());
     }
+    Ok(selected)
 }
 
-/// Lists what is paused, the run or types of activities, in the run's search attributes.
+/// Updates the search attribute `TemporalPauseInfo`. It lists the types of the run's paused
+/// activities, and the run itself if that is paused.
 pub(crate) fn show_paused(tx: &Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
-    let all: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
-    let kinds = all
+    let pending: Vec<ActivityRecord> = tx.scan_records(Table::Activity, run.id)?;
+    let paused_types: BTreeSet<&str> = pending
         .iter()
-        .filter(|a| a.pause.is_some())
-        .map(|a| a.activity_type.as_str());
-    let kinds: BTreeSet<&str> = kinds.collect();
-    let mut paused: Vec<String> = kinds
+        .filter(|activity| activity.pause.is_some())
+        .map(|activity| activity.activity_type.as_str())
+        .collect();
+
+    let mut entries: Vec<String> = paused_types
         .into_iter()
-        .map(|kind| format!("property:activityType={kind}"))
+        .map(|activity_type| format!("property:activityType={activity_type}"))
         .collect();
     if let Some(pause) = &run.record.pause {
-        paused.push(format!("Workflow:{}", tx.entity.workflow_id));
-        paused.push(format!("Reason:{}", pause.reason));
+        entries.push(format!("Workflow:{}", tx.entity.workflow_id));
+        entries.push(format!("Reason:{}", pause.reason));
     }
-    search_attributes::set_paused(tx, run, &paused);
+
+    search_attributes::set_paused(tx, run, &entries);
     Ok(())
 }
 
+/// Pauses an activity, so that no further attempt is dispatched. A running attempt goes on.
+///
+/// If the activity is paused already, only a retry of the same request succeeds.
 fn pause(
     tx: &mut Transaction<'_>,
     run: &Run,
     activity: &mut ActivityRecord,
-    how: &log::Pause,
+    request: &log::Pause,
     identity: &str,
 ) -> ApplyResult<()> {
     if let Some(pause) = &activity.pause {
-        let same = !how.request_id.is_empty() && pause.request_id == how.request_id;
-        return if same {
-            Ok(())
-        } else {
-            Err(Error::FailedPrecondition("activity is already paused".into()).into())
-        };
+        let is_retry = !request.request_id.is_empty() && pause.request_id == request.request_id;
+        if is_retry {
+            return Ok(());
+        }
+        return Err(Error::FailedPrecondition("activity is already paused".into()).into());
     }
+
     activity.pause = Some(ActivityPause {
         time_ns: tx.now(),
         identity: identity.to_string(),
-        reason: how.reason.clone(),
-        request_id: how.request_id.clone(),
+        reason: request.reason.clone(),
+        request_id: request.request_id.clone(),
         rule_id: String::new(),
     });
+
     if activity.started_ns == 0 {
         activities::withdraw(tx, run, activity);
     }
@@ -139,147 +156,179 @@ fn pause(
     Ok(())
 }
 
-fn unpause(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how: &log::Unpause) {
-    if activity.pause.take().is_none() {
+/// Unpauses an activity, if it is paused. Unless an attempt is running, the next one is dispatched
+/// without waiting for its backoff.
+fn unpause(
+    tx: &mut Transaction<'_>,
+    run: &Run,
+    activity: &mut ActivityRecord,
+    request: &log::Unpause,
+) {
+    if activity.pause.is_none() {
         return;
     }
-    if how.reset_attempts {
+    activity.pause = None;
+
+    if request.reset_attempts {
         reset_attempts(tx, activity);
     }
-    if how.reset_heartbeat {
+    if request.reset_heartbeat {
         forget_heartbeat(activity);
     }
+
     if activity.started_ns == 0 {
-        dispatch_within(tx, run, activity, how.jitter_ns);
+        dispatch_with_jitter(tx, run, activity, request.jitter_ns);
     }
 }
 
-/// A running first attempt goes on. The token of a later one no longer fits, so its worker can report nothing, and it ends here.
-/// One that is to be cancelled gets no new attempt, and times out.
+/// Sets an activity's attempt back to 1.
+///
+/// A running first attempt goes on. The token of a later one no longer matches, so its worker can
+/// report nothing, and the attempt is ended here. The exception is an activity whose cancellation
+/// was requested: it must get no new attempt, and is left to time out.
 fn reset_attempts(tx: &mut Transaction<'_>, activity: &mut ActivityRecord) {
-    let is_lost = activity.started_ns != 0 && activity.attempt > 1 && !activity.cancel_requested;
-    if is_lost && tx.has(features::TASKS_OBEY_OPERATORS) {
+    let invalidates_token = activity.started_ns != 0 && activity.attempt > 1;
+    if invalidates_token && !activity.cancel_requested && tx.has(features::TASKS_OBEY_OPERATORS) {
         end_attempt(tx, activity);
     }
     activity.attempt = 1;
 }
 
-fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, how: &log::Reset) {
+/// Resets an activity to its first attempt. As requested, it also unpauses the activity, restores
+/// its original options and clears its heartbeat details.
+fn reset(tx: &mut Transaction<'_>, run: &Run, activity: &mut ActivityRecord, request: &log::Reset) {
     reset_attempts(tx, activity);
+    // Withdraw first: the task row is in the queue of the current options.
     activities::withdraw(tx, run, activity);
-    if !how.keep_paused {
+
+    if !request.keep_paused {
         activity.pause = None;
     }
-    if how.restore_options
+    if request.restore_options
         && let Some(original) = activity.original_options.clone()
     {
         set_options(activity, &original);
     }
+
+    // The worker of a running attempt learns of the reset from its next heartbeat. The heartbeat
+    // details are cleared only when that attempt ends.
     if activity.started_ns != 0 {
         activity.was_reset = true;
-        activity.reset_heartbeat |= how.reset_heartbeat;
+        activity.reset_heartbeat |= request.reset_heartbeat;
         activities::arm(tx, run, activity);
         return;
     }
-    if how.reset_heartbeat {
+
+    if request.reset_heartbeat {
         forget_heartbeat(activity);
     }
     if activity.pause.is_none() {
-        dispatch_within(tx, run, activity, how.jitter_ns);
+        dispatch_with_jitter(tx, run, activity, request.jitter_ns);
     } else if tx.has(features::TASKS_OBEY_OPERATORS) {
         activities::arm(tx, run, activity);
     }
 }
 
-/// Makes an attempt that nobody took dispatchable, now or at a random moment within `jitter`.
-fn dispatch_within(
+/// Like [`dispatch_at`], at a random time within the next `jitter_ns`.
+fn dispatch_with_jitter(
     tx: &mut Transaction<'_>,
     run: &Run,
     activity: &mut ActivityRecord,
-    jitter: i64,
+    jitter_ns: i64,
 ) {
-    let wait = tx.prng.below(u64::try_from(jitter).unwrap_or(0)) as i64;
-    dispatch_at(tx, run, activity, tx.now().saturating_add(wait));
+    let delay_ns = tx.prng.below(u64::try_from(jitter_ns).unwrap_or(0)) as i64;
+    dispatch_at(tx, run, activity, tx.now().saturating_add(delay_ns));
 }
 
+/// Reschedules an attempt that has not started for the time `at_ns`. It is dispatched at once if
+/// that time has come, and otherwise by its timer.
 pub(crate) fn dispatch_at(
     tx: &mut Transaction<'_>,
     run: &Run,
     activity: &mut ActivityRecord,
-    at: i64,
+    at_ns: i64,
 ) {
     debug_assert!(
         activity.started_ns == 0,
         "an attempt that a worker has is never taken from it"
     );
     activities::withdraw(tx, run, activity);
-    // It counts as dispatched anew; why its last attempt failed is not kept.
+
+    // The activity counts as scheduled anew, so the failure of its last attempt is dropped.
     activity.last_failure = None;
-    activity.attempt_scheduled_ns = at.max(tx.now());
-    if at <= tx.now() {
+    activity.attempt_scheduled_ns = at_ns.max(tx.now());
+
+    if at_ns <= tx.now() {
         activities::dispatch(tx, run, activity);
     }
     activities::arm(tx, run, activity);
 }
 
-/// Changes options; what waits for a worker or for its retry waits anew by the new ones.
+/// Updates or restores the options of an activity, and returns the new ones. An attempt that waits
+/// for a worker or for its backoff is rescheduled by them.
 fn update_options(
     tx: &mut Transaction<'_>,
     run: &Run,
     activity: &mut ActivityRecord,
-    how: &log::UpdateOptions,
+    request: &log::UpdateOptions,
 ) -> ApplyResult<ActivityOptions> {
-    let changed = if how.restore_original {
-        let mut original = activity
-            .original_options
-            .clone()
-            .unwrap_or_else(|| options(activity));
-        original.task_queue = original
-            .task_queue
-            .map(|queue| TaskQueue { kind: 0, ..queue });
-        original
-    } else {
-        let mut merged = options(activity);
-        merge(
-            &mut merged,
-            &or_default(&how.options),
-            &Mask::of(how.mask.as_ref()),
-        )?;
-        adjusted(tx, activity, merged)?
-    };
+    let new_options = requested_options(tx, activity, request)?;
+    // The first update saves the options with which the activity was scheduled.
     activity.original_options.get_or_insert(options(activity));
-    let at = if activities::is_backing_off(run, activity) {
+
+    // Both steps need the old state: withdrawing makes the activity look as if it were backing off,
+    // and its task row is in the queue of the old options.
+    let first_attempt_due_ns = if activities::is_backing_off(run, activity) {
         activity.attempt_scheduled_ns
     } else {
         tx.now()
     };
-    // Its task row is in the queue of the old options.
     activities::withdraw(tx, run, activity);
-    set_options(activity, &changed);
+    set_options(activity, &new_options);
+
     if activity.started_ns != 0 || activities::is_dispatch_paused(run, activity) {
         activities::arm(tx, run, activity);
     } else if activity.attempt > 1 {
-        // By the attempt to come, as with Temporal: one step longer than the first time, and also for one that waits for a
-        // worker already.
-        let interval = retry::interval(&or_default(&activity.retry_policy), activity.attempt);
-        dispatch_at(
-            tx,
-            run,
-            activity,
-            activity.last_attempt_complete_ns.saturating_add(interval),
-        );
+        // As in Temporal, the backoff is computed from the number of the coming attempt, so it is
+        // one step longer than before. It also applies to an attempt that was dispatched already.
+        let backoff_ns = retry::interval(&or_default(&activity.retry_policy), activity.attempt);
+        let due_ns = activity.last_attempt_complete_ns.saturating_add(backoff_ns);
+        dispatch_at(tx, run, activity, due_ns);
     } else {
-        dispatch_at(tx, run, activity, at);
+        dispatch_at(tx, run, activity, first_attempt_due_ns);
     }
-    Ok(changed)
+    Ok(new_options)
 }
 
-/// The options as they are now.
+/// The options that an update asks for: either the activity's original ones, or its current ones
+/// merged with the request and validated.
+fn requested_options(
+    tx: &Transaction<'_>,
+    activity: &ActivityRecord,
+    request: &log::UpdateOptions,
+) -> ApplyResult<ActivityOptions> {
+    if request.restore_original {
+        let mut original = activity
+            .original_options
+            .clone()
+            .unwrap_or_else(|| options(activity));
+        if let Some(queue) = &mut original.task_queue {
+            queue.set_kind(TaskQueueKind::Unspecified);
+        }
+        return Ok(original);
+    }
+
+    let mut merged = options(activity);
+    let mask = Mask::of(request.mask.as_ref());
+    merge(&mut merged, &or_default(&request.options), &mask)?;
+    adjusted(tx, activity, merged)
+}
+
+/// The current options of an activity, as the API shows them.
 pub(crate) fn options(activity: &ActivityRecord) -> ActivityOptions {
-    let queue = activity.task_queue.clone();
     ActivityOptions {
         task_queue: Some(TaskQueue {
-            name: queue,
+            name: activity.task_queue.clone(),
             kind: TaskQueueKind::Normal as i32,
             ..TaskQueue::default()
         }),
@@ -293,7 +342,7 @@ pub(crate) fn options(activity: &ActivityRecord) -> ActivityOptions {
     }
 }
 
-/// A retry policy as descriptions and operators see it: which errors are final is not theirs to see or change.
+/// A retry policy without its non-retryable error types, which operators can neither see nor change.
 pub(crate) fn without_error_types(policy: RetryPolicy) -> RetryPolicy {
     RetryPolicy {
         non_retryable_error_types: Vec::new(),
@@ -301,76 +350,62 @@ pub(crate) fn without_error_types(policy: RetryPolicy) -> RetryPolicy {
     }
 }
 
+/// Stores options in an activity's record. The activity keeps its non-retryable error types.
+///
+/// It does not touch the activity's task row or timer, which depend on the options.
 pub(crate) fn set_options(activity: &mut ActivityRecord, options: &ActivityOptions) {
-    activity
-        .task_queue
-        .clone_from(&or_default(&options.task_queue).name);
+    let task_queue = or_default(&options.task_queue);
+    activity.task_queue.clone_from(&task_queue.name);
+    activity.priority.clone_from(&options.priority);
+
     activity.schedule_to_close_ns = nanos(options.schedule_to_close_timeout.as_ref());
     activity.schedule_to_start_ns = nanos(options.schedule_to_start_timeout.as_ref());
     activity.start_to_close_ns = nanos(options.start_to_close_timeout.as_ref());
     activity.heartbeat_ns = nanos(options.heartbeat_timeout.as_ref());
-    let final_errors = activity
-        .retry_policy
-        .take()
-        .unwrap_or_default()
-        .non_retryable_error_types;
-    let policy = options.retry_policy.clone();
-    activity.retry_policy = policy.map(|policy| RetryPolicy {
-        non_retryable_error_types: final_errors,
+
+    let old_policy = activity.retry_policy.take().unwrap_or_default();
+    activity.retry_policy = options.retry_policy.clone().map(|policy| RetryPolicy {
+        non_retryable_error_types: old_policy.non_retryable_error_types,
         ..policy
     });
-    activity.priority.clone_from(&options.priority);
 }
 
-/// Takes from `from` the fields that the mask names; other names mean nothing.
+/// Copies the options that the mask names from `from` to `into`. Unknown paths are ignored.
+///
+/// Refuses the command if the mask names a task queue or retry policy that `from` does not have.
 pub(crate) fn merge(
     into: &mut ActivityOptions,
     from: &ActivityOptions,
     mask: &Mask,
 ) -> ApplyResult<()> {
-    let missing = |what: &str| Error::invalid(format!("{what} is not provided"));
+    let missing = |field: &str| Error::invalid(format!("{field} is not provided"));
+
     if mask.has("task_queue.name") || mask.has("task_queue") {
-        let queue = from
-            .task_queue
-            .as_ref()
-            .ok_or_else(|| missing("TaskQueue"))?;
-        into.task_queue
-            .get_or_insert_default()
-            .name
-            .clone_from(&queue.name);
+        let Some(queue) = &from.task_queue else {
+            return Err(missing("TaskQueue").into());
+        };
+        let name = &mut into.task_queue.get_or_insert_default().name;
+        name.clone_from(&queue.name);
     }
-    for (name, into, from) in [
-        (
-            "schedule_to_close_timeout",
-            &mut into.schedule_to_close_timeout,
-            &from.schedule_to_close_timeout,
-        ),
-        (
-            "schedule_to_start_timeout",
-            &mut into.schedule_to_start_timeout,
-            &from.schedule_to_start_timeout,
-        ),
-        (
-            "start_to_close_timeout",
-            &mut into.start_to_close_timeout,
-            &from.start_to_close_timeout,
-        ),
-        (
-            "heartbeat_timeout",
-            &mut into.heartbeat_timeout,
-            &from.heartbeat_timeout,
-        ),
-    ] {
-        if mask.has(name) {
-            *into = *from;
-        }
+
+    if mask.has("schedule_to_close_timeout") {
+        into.schedule_to_close_timeout = from.schedule_to_close_timeout;
     }
+    if mask.has("schedule_to_start_timeout") {
+        into.schedule_to_start_timeout = from.schedule_to_start_timeout;
+    }
+    if mask.has("start_to_close_timeout") {
+        into.start_to_close_timeout = from.start_to_close_timeout;
+    }
+    if mask.has("heartbeat_timeout") {
+        into.heartbeat_timeout = from.heartbeat_timeout;
+    }
+
     if mask.has_under("retry_policy") {
-        let from = from
-            .retry_policy
-            .as_ref()
-            .ok_or_else(|| missing("RetryPolicy"))?;
-        merge_retry_policy(into.retry_policy.get_or_insert_default(), from, mask);
+        let Some(policy) = &from.retry_policy else {
+            return Err(missing("RetryPolicy").into());
+        };
+        merge_retry_policy(into.retry_policy.get_or_insert_default(), policy, mask);
     }
     if mask.has_under("priority") {
         merge_priority(&mut into.priority, from.priority.as_ref(), mask);
@@ -378,6 +413,7 @@ pub(crate) fn merge(
     Ok(())
 }
 
+/// Copies a whole retry policy, or those of its fields that the mask names.
 fn merge_retry_policy(into: &mut RetryPolicy, from: &RetryPolicy, mask: &Mask) {
     if mask.has("retry_policy") {
         into.clone_from(from);
@@ -396,11 +432,12 @@ fn merge_retry_policy(into: &mut RetryPolicy, from: &RetryPolicy, mask: &Mask) {
     }
 }
 
-/// Takes a priority, or the fields of it that the mask names.
+/// Copies a whole priority, or those of its fields that the mask names.
 pub(crate) fn merge_priority(into: &mut Option<Priority>, from: Option<&Priority>, mask: &Mask) {
     if mask.has("priority") {
         *into = from.cloned();
     }
+
     let from = from.cloned().unwrap_or_default();
     if mask.has("priority.priority_key") {
         into.get_or_insert_default().priority_key = from.priority_key;
@@ -413,7 +450,8 @@ pub(crate) fn merge_priority(into: &mut Option<Priority>, from: Option<&Priority
     }
 }
 
-/// Checks merged options as those of a command are checked, and fills and caps them.
+/// Validates merged options like those of a new activity, and fills in and caps their timeouts and
+/// retry policy. The run's timeout does not cap them here.
 pub(crate) fn adjusted(
     tx: &Transaction<'_>,
     activity: &ActivityRecord,
@@ -425,7 +463,7 @@ pub(crate) fn adjusted(
         start_to_close: nanos(options.start_to_close_timeout.as_ref()),
         heartbeat: nanos(options.heartbeat_timeout.as_ref()),
     };
-    let described = ActivitySpec {
+    let spec = ActivitySpec {
         id: &activity.activity_id,
         kind: &activity.activity_type,
         task_queue: &or_default(&options.task_queue).name,
@@ -433,7 +471,8 @@ pub(crate) fn adjusted(
         priority: options.priority.as_ref(),
         timeouts,
     };
-    described.check(tx).map_err(Error::InvalidArgument)?;
+    spec.check(tx).map_err(Error::InvalidArgument)?;
+
     let timeouts = timeouts.normalised(0);
     options.schedule_to_close_timeout = duration(timeouts.schedule_to_close);
     options.schedule_to_start_timeout = duration(timeouts.schedule_to_start);

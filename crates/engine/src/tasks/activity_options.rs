@@ -1,4 +1,4 @@
-//! Validation and defaults of an activity's options, for the command that schedules it and for a later change.
+//! Validation and defaults of an activity's options, when it is scheduled and when they are changed.
 
 use mainstay_api::temporal::common::v1::{Priority, RetryPolicy};
 use mainstay_base::limits;
@@ -8,7 +8,7 @@ use crate::state::convert::least;
 use crate::state::transaction::Transaction;
 use crate::tasks::activities::{check_priority, check_queue};
 
-/// The time-outs of an activity as its Scheduled event shows them, in nanoseconds.
+/// The four timeouts of an activity, in nanoseconds. 0 means that a timeout is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timeouts {
     pub(crate) schedule_to_close: i64,
@@ -18,39 +18,46 @@ pub(crate) struct Timeouts {
 }
 
 impl Timeouts {
-    /// Fills and caps what a command gave; one of the first and third must be set.
-    pub(crate) fn normalised(self, run_timeout: i64) -> Self {
-        let mut t = self;
-        if t.schedule_to_close > 0 {
-            t.schedule_to_start = least(t.schedule_to_start, t.schedule_to_close);
-            t.start_to_close = least(t.start_to_close, t.schedule_to_close);
+    /// Fills in missing timeouts, and caps each by those that enclose it, as the Scheduled event
+    /// shows them.
+    ///
+    /// Schedule-to-close or start-to-close must be set. `run_timeout` is that of the workflow's run,
+    /// or 0 if there is none.
+    pub(crate) fn normalised(mut self, run_timeout: i64) -> Self {
+        // `least` treats 0 as no limit, so it both fills in and caps.
+        if self.schedule_to_close > 0 {
+            self.schedule_to_start = least(self.schedule_to_start, self.schedule_to_close);
+            self.start_to_close = least(self.start_to_close, self.schedule_to_close);
         } else {
-            t.schedule_to_close = run_timeout;
-            if t.schedule_to_start == 0 {
-                t.schedule_to_start = run_timeout;
+            self.schedule_to_close = run_timeout;
+            if self.schedule_to_start == 0 {
+                self.schedule_to_start = run_timeout;
             }
         }
+
         if run_timeout > 0 {
-            t.schedule_to_close = least(t.schedule_to_close, run_timeout);
-            t.schedule_to_start = least(t.schedule_to_start, run_timeout);
-            t.start_to_close = least(t.start_to_close, run_timeout);
+            self.schedule_to_close = least(self.schedule_to_close, run_timeout);
+            self.schedule_to_start = least(self.schedule_to_start, run_timeout);
+            self.start_to_close = least(self.start_to_close, run_timeout);
         }
-        t.heartbeat = if t.heartbeat == 0 {
-            0
-        } else {
-            least(t.heartbeat, t.start_to_close)
-        };
+
+        // A missing heartbeat timeout is not filled in.
+        if self.heartbeat != 0 {
+            self.heartbeat = least(self.heartbeat, self.start_to_close);
+        }
+
         debug_assert!(
-            t.schedule_to_close <= 0 || t.start_to_close <= t.schedule_to_close,
+            self.schedule_to_close <= 0 || self.start_to_close <= self.schedule_to_close,
             "an attempt may take longer than its activity"
         );
-        t
+        self
     }
 }
 
-/// What an activity is to be, before it is accepted: by a command, or by a change of options.
+/// The names and options of an activity, to be validated when it is scheduled or changed.
 pub(crate) struct ActivitySpec<'a> {
     pub(crate) id: &'a str,
+    /// The activity type.
     pub(crate) kind: &'a str,
     pub(crate) task_queue: &'a str,
     pub(crate) retry_policy: Option<&'a RetryPolicy>,
@@ -59,42 +66,53 @@ pub(crate) struct ActivitySpec<'a> {
 }
 
 impl ActivitySpec<'_> {
-    /// Refuses what cannot be, with Temporal's text.
+    /// Validates the activity, and returns Temporal's text for the first problem.
     pub(crate) fn check(&self, tx: &Transaction<'_>) -> Result<(), String> {
-        let named = [
+        let names = [
             ("activityId", self.id),
             ("activityType", self.kind),
             ("taskQueue", self.task_queue),
         ];
-        if let Some((what, _)) = named.iter().find(|(_, text)| text.is_empty()) {
-            return Err(format!("{what} is not set"));
+        for (field, value) in names {
+            if value.is_empty() {
+                return Err(format!("{field} is not set"));
+            }
         }
+
         if let Some(policy) = self.retry_policy {
             rules::check_retry_policy(policy)?;
         }
-        for (what, text) in named {
-            let length = text.chars().count();
+
+        for (field, value) in names {
+            let length = value.chars().count();
             if length > limits::ID_LENGTH_MAX {
                 return Err(format!(
-                    "{what} exceeds length limit. Length={length} Limit={}",
+                    "{field} exceeds length limit. Length={length} Limit={}",
                     limits::ID_LENGTH_MAX
                 ));
             }
         }
+
         check_queue(tx, self.task_queue)?;
         check_priority(tx, self.priority).map_err(|text| format!("invalid priorities: {text}"))?;
-        let t = &self.timeouts;
-        for (what, value) in [
-            ("ScheduleToCloseTimeout", t.schedule_to_close),
-            ("ScheduleToStartTimeout", t.schedule_to_start),
-            ("StartToCloseTimeout", t.start_to_close),
-            ("HeartbeatTimeout", t.heartbeat),
+        self.check_timeouts()
+    }
+
+    /// Checks that no timeout is negative, and that at least one limits a running attempt.
+    fn check_timeouts(&self) -> Result<(), String> {
+        let timeouts = &self.timeouts;
+        for (field, value) in [
+            ("ScheduleToCloseTimeout", timeouts.schedule_to_close),
+            ("ScheduleToStartTimeout", timeouts.schedule_to_start),
+            ("StartToCloseTimeout", timeouts.start_to_close),
+            ("HeartbeatTimeout", timeouts.heartbeat),
         ] {
             if value < 0 {
-                return Err(format!("invalid {what}: negative duration"));
+                return Err(format!("invalid {field}: negative duration"));
             }
         }
-        if t.schedule_to_close == 0 && t.start_to_close == 0 {
+
+        if timeouts.schedule_to_close == 0 && timeouts.start_to_close == 0 {
             let text = "a valid StartToCloseTimeout or ScheduleToCloseTimeout must be set on the activity.";
             return Err(format!(
                 "{text} ActivityId={} ActivityType={}",

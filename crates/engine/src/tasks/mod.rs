@@ -1,4 +1,4 @@
-//! Work that a run hands to workers, and waits for: workflow tasks, activities, timers, and the policy of retries.
+//! What a run waits for: workflow tasks, activities and timers. Also the retry policy.
 
 pub(crate) mod activities;
 pub(crate) mod activity_operations;

@@ -1,5 +1,7 @@
-//! Retry policies: when another attempt is made, and after how long. No floating-point library functions: products only, so that
-//! every platform computes the same.
+//! Retry policies: whether another attempt is made, and after how long.
+//!
+//! Intervals are computed by multiplication alone. Library functions such as `powf` may round
+//! differently on other platforms, and replicas must agree.
 
 use mainstay_api::temporal::common::v1::RetryPolicy;
 use mainstay_api::temporal::enums::v1::{RetryState, TimeoutType};
@@ -14,11 +16,12 @@ use crate::state::convert::{duration, nanos};
 pub(crate) enum Decision {
     /// Another attempt after this many nanoseconds.
     Retry(i64),
-    /// None, and why.
+    /// No further attempt, for this reason.
     Stop(RetryState),
 }
 
-/// Fills what a policy leaves out with the defaults of activities: 1 s, doubling, at most a hundred times the first.
+/// Fills in what a policy leaves out with the defaults of activities: an initial interval of 1 s,
+/// which doubles up to a hundred times the initial interval.
 pub(crate) fn with_defaults(policy: Option<&RetryPolicy>) -> RetryPolicy {
     let mut policy = policy.cloned().unwrap_or_default();
     if nanos(policy.initial_interval.as_ref()) == 0 {
@@ -37,46 +40,56 @@ pub(crate) fn with_defaults(policy: Option<&RetryPolicy>) -> RetryPolicy {
 /// An attempt that failed.
 pub(crate) struct Attempt<'a> {
     pub(crate) policy: &'a RetryPolicy,
-    /// Its number, from 1.
+    /// The number of the attempt, counted from 1.
     pub(crate) attempt: i32,
+    /// When the attempt failed, in nanoseconds.
     pub(crate) now: i64,
-    /// No attempt may begin after this; 0 is never.
+    /// The latest time at which another attempt may begin, or 0 if there is no limit.
     pub(crate) expiration: i64,
     pub(crate) failure: &'a Failure,
 }
 
-/// Decides on another attempt. (Rules, in that order: docs/internals/temporal-semantics.md, "Activities".)
+/// Decides whether a failed attempt is retried. The order of the checks determines the reason that
+/// is reported: see docs/internals/temporal-semantics.md, "Activities".
 pub(crate) fn decide(attempt: &Attempt<'_>) -> Decision {
     if !is_retryable(attempt.failure, &attempt.policy.non_retryable_error_types) {
         return Decision::Stop(RetryState::NonRetryableFailure);
     }
-    if attempt.policy.maximum_attempts > 0 && attempt.attempt >= attempt.policy.maximum_attempts {
+
+    let are_attempts_limited = attempt.policy.maximum_attempts > 0;
+    if are_attempts_limited && attempt.attempt >= attempt.policy.maximum_attempts {
         return Decision::Stop(RetryState::MaximumAttemptsReached);
     }
-    let interval = requested_delay(attempt.failure)
+
+    let delay_ns = requested_delay(attempt.failure)
         .unwrap_or_else(|| interval(attempt.policy, attempt.attempt));
-    if attempt.expiration != 0 && attempt.now.saturating_add(interval) > attempt.expiration {
+    let next_attempt_ns = attempt.now.saturating_add(delay_ns);
+    if attempt.expiration != 0 && next_attempt_ns > attempt.expiration {
         return Decision::Stop(RetryState::Timeout);
     }
-    Decision::Retry(interval)
+
+    Decision::Retry(delay_ns)
 }
 
-/// The wait after this attempt: initial × coefficient^(attempt − 1), at most the maximum.
+/// The backoff after `attempt` in nanoseconds: initial × coefficient^(attempt − 1), at most the
+/// maximum interval. The policy must have its defaults filled in.
 pub(crate) fn interval(policy: &RetryPolicy, attempt: i32) -> i64 {
-    let maximum = nanos(policy.maximum_interval.as_ref());
-    let mut value = nanos(policy.initial_interval.as_ref()) as f64;
+    let maximum_ns = nanos(policy.maximum_interval.as_ref());
+    let mut interval_ns = nanos(policy.initial_interval.as_ref()) as f64;
+
     if policy.backoff_coefficient > 1.0 {
         for _ in 1..attempt {
-            value *= policy.backoff_coefficient;
-            if value >= maximum as f64 {
-                return maximum;
+            interval_ns *= policy.backoff_coefficient;
+            if interval_ns >= maximum_ns as f64 {
+                return maximum_ns;
             }
         }
     }
-    (value as i64).min(maximum)
+    (interval_ns as i64).min(maximum_ns)
 }
 
-/// The wait that a worker has asked for instead of the policy's.
+/// The `next_retry_delay` of an application failure in nanoseconds, which overrides the policy's
+/// interval.
 pub(crate) fn requested_delay(failure: &Failure) -> Option<i64> {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => info
@@ -87,21 +100,24 @@ pub(crate) fn requested_delay(failure: &Failure) -> Option<i64> {
     }
 }
 
+/// Whether this kind of failure may be retried, given a policy's list of non-retryable error types.
 pub(crate) fn is_retryable(failure: &Failure, non_retryable: &[String]) -> bool {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
             !info.non_retryable && !non_retryable.contains(&info.r#type)
         }
         Some(FailureInfo::TimeoutFailureInfo(info)) => {
-            let retryable = matches!(
-                info.timeout_type(),
+            let timeout_type = info.timeout_type();
+            let is_timeout_of_attempt = matches!(
+                timeout_type,
                 TimeoutType::StartToClose | TimeoutType::Heartbeat
             );
-            let listed = |kind: &String| {
-                kind.strip_prefix(TIMEOUT_TYPE_PREFIX).and_then(timeout_of)
-                    == Some(info.timeout_type())
+            // The list can name types of timeout too, with a prefix.
+            let names_timeout = |error_type: &String| {
+                let name = error_type.strip_prefix(TIMEOUT_TYPE_PREFIX);
+                name.and_then(timeout_of) == Some(timeout_type)
             };
-            retryable && !non_retryable.iter().any(listed)
+            is_timeout_of_attempt && !non_retryable.iter().any(names_timeout)
         }
         Some(FailureInfo::ServerFailureInfo(info)) => !info.non_retryable,
         Some(FailureInfo::TerminatedFailureInfo(_) | FailureInfo::CanceledFailureInfo(_)) => false,

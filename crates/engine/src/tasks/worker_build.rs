@@ -1,8 +1,8 @@
-//! What a completion says of the code that made it: a point to reset to, and an entry in the list of builds, for each build that
-//! worked on the run.
+//! The builds of the workers that have completed a run's workflow tasks. Each build gets a reset
+//! point, and is listed in the run's search attributes.
 //!
-//! Both are in the run's details. The record remembers the build of the last completion, so that the next one of the same build
-//! need not look there.
+//! Both are in the run's details. The run's record caches the build of the last completion, so that
+//! the next completion by the same build need not read the details.
 
 use mainstay_api::record::WorkerBuild;
 use mainstay_api::temporal::common::v1::WorkerVersionStamp;
@@ -18,42 +18,49 @@ use crate::state::run_version::{self, WorkerVersioning};
 use crate::state::transaction::Transaction;
 use crate::state::{search_attributes, version_attributes};
 
+/// How many reset points a run keeps. Beyond that the oldest is dropped.
 const RESET_POINTS_MAX: usize = 20;
 
-/// The code of the worker that polls, as the Started event of its task names it.
+/// The build of a polling worker, as the Started event of its task shows it.
 #[allow(deprecated)]
 pub(crate) fn of_poll(poll: &PollWorkflowTaskQueueRequest) -> Option<WorkerVersionStamp> {
     let capabilities = poll.worker_version_capabilities.as_ref()?;
-    let (build_id, use_versioning) = (capabilities.build_id.clone(), capabilities.use_versioning);
-    of_unversioned(Some(WorkerVersionStamp {
-        build_id,
-        use_versioning,
-    }))
+    if_unversioned(WorkerVersionStamp {
+        build_id: capabilities.build_id.clone(),
+        use_versioning: capabilities.use_versioning,
+    })
 }
 
-/// The same of the worker that completes a task.
+/// The build of a worker that completes a task, for a Started event that is written then.
 #[allow(deprecated)]
 pub(crate) fn of_completion(
     request: &RespondWorkflowTaskCompletedRequest,
 ) -> Option<WorkerVersionStamp> {
-    of_unversioned(request.worker_version_stamp.clone())
+    if_unversioned(request.worker_version_stamp.clone()?)
 }
 
-/// Worker versioning is not there: its stamps say nothing here.
-fn of_unversioned(stamp: Option<WorkerVersionStamp>) -> Option<WorkerVersionStamp> {
-    stamp.filter(|stamp| !stamp.build_id.is_empty() && !stamp.use_versioning)
+/// Keeps a stamp only if it names a build, and does not ask for Temporal's deprecated versioning by
+/// build id, which this server does not have.
+fn if_unversioned(stamp: WorkerVersionStamp) -> Option<WorkerVersionStamp> {
+    if stamp.build_id.is_empty() || stamp.use_versioning {
+        return None;
+    }
+    Some(stamp)
 }
 
 /// The worker that completed a workflow task.
 pub(crate) struct Worker<'a> {
-    /// What it says of its version.
+    /// What it reports about its deployment version and the workflow's behaviour.
     pub(crate) said: WorkerVersioning,
-    /// The other form in which it may name its build.
+    /// The deprecated field in which it may name its build.
     pub(crate) stamp: Option<&'a WorkerVersionStamp>,
+    /// Its binary checksum, which is older still. May be empty.
     pub(crate) checksum: &'a str,
 }
 
-/// Notes who completed a workflow task at `now`. Answers whether activities that wait must be handed out anew.
+/// Records the version and the build of the worker that completed a workflow task at `now`.
+///
+/// Returns whether waiting activities must be dispatched again; see [`run_version::complete`].
 #[allow(deprecated)]
 pub(crate) fn record(
     tx: &Transaction<'_>,
@@ -62,41 +69,41 @@ pub(crate) fn record(
     now: i64,
     completed_event_id: i64,
 ) -> bool {
-    let stamp = worker
-        .stamp
-        .map(|stamp| stamp.build_id.as_str())
-        .unwrap_or_default();
-    let before = run.record.versioning.clone();
-    let goes_elsewhere =
-        tx.has(features::WORKFLOW_VERSIONS) && run_version::complete(tx, run, &worker.said);
-    let deployed = worker
-        .said
-        .version
-        .as_ref()
-        .filter(|_| tx.has(features::WORKFLOW_VERSIONS));
+    let versioning_before = run.record.versioning.clone();
+    let mut must_redispatch = false;
+    let mut version = None;
+    if tx.has(features::WORKFLOW_VERSIONS) {
+        must_redispatch = run_version::complete(tx, run, &worker.said);
+        version = worker.said.version.as_ref();
+    }
+
+    // The build of a deployment version takes precedence over that in the stamp.
+    let stamp_build_id = worker.stamp.map_or("", |stamp| stamp.build_id.as_str());
+    let build_id = version.map_or(stamp_build_id, |version| &version.build_id);
     let build = WorkerBuild {
-        build_id: deployed
-            .map_or(stamp, |version| &version.build_id)
-            .to_string(),
+        build_id: build_id.to_string(),
         checksum: worker.checksum.to_string(),
-        is_deployed: deployed.is_some(),
+        is_deployed: version.is_some(),
     };
-    let is_same = run.record.last_build.as_ref() == Some(&build);
-    if !is_same {
+
+    let has_build_changed = run.record.last_build.as_ref() != Some(&build);
+    if has_build_changed {
         add_reset_point(tx, run, &build, now, completed_event_id);
     }
+
     if run.record.versioning.is_some() {
-        if !is_same || run.record.versioning != before {
-            version_attributes::show(tx, run, deployed, stamp);
+        if has_build_changed || run.record.versioning != versioning_before {
+            version_attributes::show(tx, run, version, stamp_build_id);
         }
-    } else if !is_same {
-        search_attributes::add_build_id(tx, run, stamp);
+    } else if has_build_changed {
+        search_attributes::add_build_id(tx, run, stamp_build_id);
     }
+
     run.record.last_build = Some(build);
-    goes_elsewhere
+    must_redispatch
 }
 
-/// Remembers the first completion of each build, as a point to reset to.
+/// Adds a reset point at this completion, unless the run already has one for the build.
 #[allow(deprecated)]
 fn add_reset_point(
     tx: &Transaction<'_>,
@@ -111,12 +118,13 @@ fn add_reset_point(
         .reset_points
         .get_or_insert_with(ResetPoints::default)
         .points;
-    if points
+    let is_build_known = points
         .iter()
-        .any(|p| p.build_id == build.build_id && p.binary_checksum == build.checksum)
-    {
+        .any(|point| point.build_id == build.build_id && point.binary_checksum == build.checksum);
+    if is_build_known {
         return;
     }
+
     points.push(ResetPointInfo {
         build_id: build.build_id.clone(),
         binary_checksum: build.checksum.clone(),
@@ -129,6 +137,7 @@ fn add_reset_point(
     if points.len() > RESET_POINTS_MAX {
         points.remove(0);
     }
+
     if !build.checksum.is_empty() && tx.has(features::FAITHFUL_DETAILS) {
         search_attributes::show_checksums(tx, run);
     }

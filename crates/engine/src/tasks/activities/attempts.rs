@@ -1,11 +1,11 @@
-//! An attempt until it ends: it is offered, started, and watched by one timer.
+//! An attempt of an activity until it ends: it is dispatched, started, and watched by one timer.
 //!
-//! Each activity has at most one row in the timer index, at its earliest deadline; a heartbeat moves nothing, the row is armed again when it
-//! fires early.
+//! Each activity has at most one row in the timer index, at its earliest deadline. A heartbeat does
+//! not move that row. If it then fires too early, it is armed again.
 //!
-//! An attempt has at least [`ATTEMPT_TIME_MIN_NS`] before its start-to-close or heartbeat time-out is looked at, as with Temporal,
-//! whose timers below a second come up to a second late: a worker that is told of a time-out has then had the time to do
-//! something.
+//! A started attempt gets at least [`ATTEMPT_TIME_MIN_NS`] before its start-to-close or heartbeat
+//! timeout is enforced. Temporal's timers below a second fire up to a second late too, so a worker
+//! has had time to do something before it is timed out.
 
 use mainstay_api::log::{StartActivityTask, TaskToken, task_token};
 use mainstay_api::record::{
@@ -32,43 +32,50 @@ pub(crate) trait Home {
         false
     }
 
-    /// Fills in what an activity's own priority leaves out.
+    /// The priority from which its activities take the fields that they leave out.
     fn priority(&self) -> Option<&Priority> {
         None
     }
 
+    /// Which version's workers may get its tasks.
     fn versioning(&self) -> Option<TaskVersioning> {
         None
     }
 }
 
-/// Only an activity of a workflow has a Scheduled event.
+/// Whether an activity runs without a workflow, and so has no Scheduled event.
 pub(crate) fn is_standalone(activity: &ActivityRecord) -> bool {
     activity.scheduled_event_id == 0
 }
 
-/// An activity's or child's own priority, filled field by field from the workflow's.
+/// The priority of an activity or child: its `given` one, with unset fields taken from the
+/// workflow's.
 pub(crate) fn merged_priority(
     workflow: Option<&Priority>,
-    own: Option<&Priority>,
+    given: Option<&Priority>,
 ) -> Option<Priority> {
-    let (Some(base), Some(own)) = (workflow, own) else {
-        return own.or(workflow).cloned();
+    let Some(given) = given else {
+        return workflow.cloned();
     };
-    let mut priority = own.clone();
-    if priority.priority_key == 0 {
-        priority.priority_key = base.priority_key;
-    }
-    if priority.fairness_key.is_empty() {
-        priority.fairness_key = base.fairness_key.clone();
-    }
-    if priority.fairness_weight == 0.0 {
-        priority.fairness_weight = base.fairness_weight;
+
+    let mut priority = given.clone();
+    if let Some(workflow) = workflow {
+        if priority.priority_key == 0 {
+            priority.priority_key = workflow.priority_key;
+        }
+        if priority.fairness_key.is_empty() {
+            priority.fairness_key = workflow.fairness_key.clone();
+        }
+        if priority.fairness_weight == 0.0 {
+            priority.fairness_weight = workflow.fairness_weight;
+        }
     }
     Some(priority)
 }
 
-/// Makes the activity dispatchable now, or as soon as its workflow is no longer paused.
+/// Adds the task row through which matching offers the activity to workers.
+///
+/// Does nothing while the activity or its workflow is paused. Unpausing dispatches it.
 pub(crate) fn dispatch(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
     if is_dispatch_paused(home, activity) {
         return;
@@ -77,21 +84,20 @@ pub(crate) fn dispatch(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut
         activity.started_ns == 0 && activity.task_sequence == 0,
         "an attempt is offered once"
     );
+
     activity.task_sequence = tx.next_task_sequence();
-    let row = task(tx, home, activity);
-    tx.add_task(row);
+    tx.add_task(task_row(tx, home, activity));
 }
 
-/// Makes the activity no longer dispatchable.
+/// Removes the activity's task row, if it has one, so that it is no longer offered to workers.
 pub(crate) fn withdraw(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
     if activity.task_sequence != 0 {
-        let row = task(tx, home, activity);
-        tx.remove_task(row);
+        tx.remove_task(task_row(tx, home, activity));
         activity.task_sequence = 0;
     }
 }
 
-/// Removes the rows that other parts of the shard see: its task, its timer, and what its attempt holds.
+/// Removes the activity's rows from the shard's indexes: its task, its claims and its timer.
 pub(crate) fn remove_rows(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
@@ -100,12 +106,13 @@ pub(crate) fn remove_rows(
     withdraw(tx, home, activity);
     claims::release(tx, activity);
     if activity.timer_ns != 0 {
-        tx.remove_timer(timer(tx, home, activity));
+        tx.remove_timer(timer_row(tx, home, activity));
         activity.timer_ns = 0;
     }
 }
 
-fn timer(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> TimerRow {
+/// The row of an activity's timer in the shard's timer index.
+fn timer_row(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> TimerRow {
     tx.timer(
         home.run_id(),
         timer_row::Kind::Activity,
@@ -114,7 +121,8 @@ fn timer(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> Ti
     )
 }
 
-/// Whether the activity waits for its next attempt.
+/// Whether the activity waits for the time of its next attempt: it is neither started, nor
+/// dispatched, nor paused.
 pub(crate) fn is_backing_off(home: &dyn Home, activity: &ActivityRecord) -> bool {
     activity.started_ns == 0 && activity.task_sequence == 0 && !is_dispatch_paused(home, activity)
 }
@@ -124,122 +132,158 @@ pub(crate) fn is_dispatch_paused(home: &dyn Home, activity: &ActivityRecord) -> 
     activity.pause.is_some() || home.pauses_dispatch()
 }
 
-/// When the earliest deadline is acted on, and what it means; 0 if there is none.
+/// A timeout of an activity, and when it expires.
+#[derive(Clone, Copy)]
+struct Deadline {
+    /// 0 if the timeout is not set.
+    due_ns: i64,
+    kind: TimeoutType,
+}
+
+impl Deadline {
+    fn after(start_ns: i64, timeout_ns: i64, kind: TimeoutType) -> Self {
+        Self {
+            due_ns: deadline(start_ns, timeout_ns),
+            kind,
+        }
+    }
+}
+
+/// The earliest of the deadlines that are set. Of equal ones, the first wins.
+fn earliest(deadlines: &[Deadline]) -> Option<Deadline> {
+    deadlines
+        .iter()
+        .filter(|deadline| deadline.due_ns != 0)
+        .min_by_key(|deadline| deadline.due_ns)
+        .copied()
+}
+
+/// When the activity's schedule-to-close timeout expires, or 0 if it has none.
+pub(super) fn close_deadline_ns(activity: &ActivityRecord) -> i64 {
+    deadline(activity.scheduled_ns, activity.schedule_to_close_ns)
+}
+
+/// The activity's next timeout, and when it is enforced. `None` if none applies.
 fn next_deadline(
     tx: &Transaction<'_>,
     home: &dyn Home,
     activity: &ActivityRecord,
-) -> (i64, TimeoutType) {
-    let close = deadline(activity.scheduled_ns, activity.schedule_to_close_ns);
-    let candidates = if activity.started_ns == 0 {
-        // A paused activity does not wait for a worker.
-        let waits = if is_dispatch_paused(home, activity) {
-            0
-        } else {
-            activity.schedule_to_start_ns
-        };
-        let start = deadline(activity.attempt_scheduled_ns, waits);
-        [
-            (start, TimeoutType::ScheduleToStart),
-            (close, TimeoutType::ScheduleToClose),
-            (0, TimeoutType::Unspecified),
-        ]
-    } else {
-        // Of deadlines at one moment the first here counts: an activity whose time is up has no further attempt.
-        let alive = activity.started_ns.max(activity.last_heartbeat_ns);
-        let mut candidates = [
-            (close, TimeoutType::ScheduleToClose),
-            (
-                deadline(activity.started_ns, activity.start_to_close_ns),
-                TimeoutType::StartToClose,
-            ),
-            (
-                deadline(alive, activity.heartbeat_ns),
-                TimeoutType::Heartbeat,
-            ),
-        ];
-        if !tx.has(features::LAST_DEADLINE_FIRST) {
-            candidates.rotate_left(1);
-        }
-        candidates
+) -> Option<Deadline> {
+    let schedule_to_close = Deadline {
+        due_ns: close_deadline_ns(activity),
+        kind: TimeoutType::ScheduleToClose,
     };
-    let found = candidates
-        .into_iter()
-        .filter(|(due, _)| *due != 0)
-        .min_by_key(|(due, _)| *due);
-    let Some((due, kind)) = found else {
-        return (0, TimeoutType::Unspecified);
-    };
+
     if activity.started_ns == 0 {
-        return (due, kind);
+        // A paused activity does not wait for a worker.
+        if is_dispatch_paused(home, activity) {
+            return earliest(&[schedule_to_close]);
+        }
+        let schedule_to_start = Deadline::after(
+            activity.attempt_scheduled_ns,
+            activity.schedule_to_start_ns,
+            TimeoutType::ScheduleToStart,
+        );
+        return earliest(&[schedule_to_start, schedule_to_close]);
     }
-    let late = due.max(activity.started_ns.saturating_add(ATTEMPT_TIME_MIN_NS));
-    (if close == 0 { late } else { late.min(close) }, kind)
+
+    let start_to_close = Deadline::after(
+        activity.started_ns,
+        activity.start_to_close_ns,
+        TimeoutType::StartToClose,
+    );
+    let last_alive_ns = activity.started_ns.max(activity.last_heartbeat_ns);
+    let heartbeat = Deadline::after(last_alive_ns, activity.heartbeat_ns, TimeoutType::Heartbeat);
+
+    // Schedule-to-close wins a tie, because an activity whose time is up gets no further attempt.
+    let mut next = if tx.has(features::LAST_DEADLINE_FIRST) {
+        earliest(&[schedule_to_close, start_to_close, heartbeat])?
+    } else {
+        earliest(&[start_to_close, heartbeat, schedule_to_close])?
+    };
+
+    // The attempt gets its minimum time, but never beyond the deadline of the whole activity.
+    let earliest_timeout_ns = activity.started_ns.saturating_add(ATTEMPT_TIME_MIN_NS);
+    next.due_ns = next.due_ns.max(earliest_timeout_ns);
+    if schedule_to_close.due_ns != 0 {
+        next.due_ns = next.due_ns.min(schedule_to_close.due_ns);
+    }
+    Some(next)
 }
 
-/// Puts the activity's timer row where it belongs.
+/// Sets the activity's timer to the end of its backoff, or else to its next timeout. Call it after
+/// any change that can bring these forward.
 pub(crate) fn arm(tx: &mut Transaction<'_>, home: &dyn Home, activity: &mut ActivityRecord) {
-    let due = match is_backing_off(home, activity) {
-        false => next_deadline(tx, home, activity).0,
-        true if tx.has(features::TASKS_OBEY_OPERATORS) => least(
-            activity.attempt_scheduled_ns,
-            deadline(activity.scheduled_ns, activity.schedule_to_close_ns),
-        ),
-        true => activity.attempt_scheduled_ns,
+    let due_ns = if !is_backing_off(home, activity) {
+        next_deadline(tx, home, activity).map_or(0, |deadline| deadline.due_ns)
+    } else if tx.has(features::TASKS_OBEY_OPERATORS) {
+        // An operator may have shortened schedule-to-close, so that it expires during the backoff.
+        least(activity.attempt_scheduled_ns, close_deadline_ns(activity))
+    } else {
+        activity.attempt_scheduled_ns
     };
-    if due == activity.timer_ns {
+    if due_ns == activity.timer_ns {
         return;
     }
+
     if activity.timer_ns != 0 {
-        tx.remove_timer(timer(tx, home, activity));
+        tx.remove_timer(timer_row(tx, home, activity));
     }
-    activity.timer_ns = due;
-    if due != 0 {
-        tx.add_timer(timer(tx, home, activity));
+    activity.timer_ns = due_ns;
+    if due_ns != 0 {
+        tx.add_timer(timer_row(tx, home, activity));
     }
 }
 
-/// The activity's timer fired: its next attempt is due, or it only needs arming again, or a deadline has passed, which is the answer.
+/// Handles the activity's timer, whose row the caller has removed.
+///
+/// Returns the timeout that has expired, which the caller must act on. Otherwise the timer is armed
+/// again: it marked the end of a backoff, and the attempt is dispatched, or it fired too early.
 pub(crate) fn timer_fired(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
     activity: &mut ActivityRecord,
 ) -> Option<TimeoutType> {
     activity.timer_ns = 0;
-    let close = deadline(activity.scheduled_ns, activity.schedule_to_close_ns);
-    let over = close != 0 && close <= tx.now();
-    if is_backing_off(home, activity) && !over {
+
+    let close_ns = close_deadline_ns(activity);
+    let is_out_of_time = close_ns != 0 && close_ns <= tx.now();
+    if is_backing_off(home, activity) && !is_out_of_time {
         dispatch(tx, home, activity);
-    } else {
-        let (due, kind) = next_deadline(tx, home, activity);
-        if due != 0 && due <= tx.now() {
-            return Some(kind);
+    } else if let Some(deadline) = next_deadline(tx, home, activity) {
+        if deadline.due_ns != 0 && deadline.due_ns <= tx.now() {
+            return Some(deadline.kind);
         }
         sometimes!(
-            kind == TimeoutType::Heartbeat,
+            deadline.kind == TimeoutType::Heartbeat,
             "activity: deadline extended by a heartbeat"
         );
     }
+
     arm(tx, home, activity);
     None
 }
 
-/// What the start of a polled task finds.
+/// The state of the task that a poll wants to start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TaskLookup {
+    /// The task is dispatched, and may be started.
     Offered,
-    /// The same poll has started the attempt before.
+    /// The same poll has started the attempt before, so this is a retry of the command.
     Started,
+    /// The task was withdrawn or replaced, or another poll has started it.
     Gone,
 }
 
+/// Compares the task that `command` wants to start with the activity's current state.
 pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -> TaskLookup {
-    let same_poll =
+    let is_same_poll =
         !command.poll_request_id.is_empty() && activity.poll_request_id == command.poll_request_id;
-    if activity.started_ns != 0 && same_poll {
+    if activity.started_ns != 0 && is_same_poll {
         sometimes!("activity: repeated start answered again");
         return TaskLookup::Started;
     }
+
     if activity.started_ns == 0 && activity.task_sequence == command.task_sequence {
         TaskLookup::Offered
     } else {
@@ -247,7 +291,8 @@ pub(crate) fn found_by(activity: &ActivityRecord, command: &StartActivityTask) -
     }
 }
 
-/// Starts an attempt.
+/// Starts an attempt for the worker `identity` and its poll `request_id`: removes the task row, and
+/// arms the timeouts of a running attempt.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
@@ -260,25 +305,30 @@ pub(crate) fn start(
         "two workers would have the attempt"
     );
     withdraw(tx, home, activity);
+
     activity.started_ns = tx.now();
     activity.is_imported = false;
     activity.identity = identity.to_string();
     activity.last_worker_identity = identity.to_string();
     activity.poll_request_id = request_id.to_string();
+
     arm(tx, home, activity);
 }
 
 /// Whether a token is that of the running attempt.
 pub(crate) fn is_current(activity: &ActivityRecord, token: &TaskToken) -> bool {
-    // Temporal's tokens have no start time.
+    // The start time tells attempts with the same number apart, as after a reset. An attempt that
+    // was imported from Temporal has Temporal's token, which has no start time.
     let is_of_start =
         activity.started_ns == token.started_ns || (activity.is_imported && token.started_ns == 0);
-    let current = activity.started_ns != 0 && is_of_start && activity.attempt == token.attempt;
-    sometimes!(!current, "activity: stale token refused");
-    current
+
+    let is_current = activity.started_ns != 0 && is_of_start && activity.attempt == token.attempt;
+    sometimes!(!is_current, "activity: stale token refused");
+    is_current
 }
 
-/// What every worker is told of a started attempt. Its home adds the rest.
+/// The token and the poll response of a started attempt, with the fields that all activities have.
+/// The activity's home adds the rest.
 pub(crate) fn describe_started(
     tx: &Transaction<'_>,
     home: &dyn Home,
@@ -288,6 +338,7 @@ pub(crate) fn describe_started(
         activity.started_ns != 0,
         "the worker's answer would be refused"
     );
+
     let token = TaskToken {
         kind: task_token::Kind::ActivityTask as i32,
         namespace_id: tx.entity.namespace_id.clone(),
@@ -322,8 +373,12 @@ pub(crate) fn describe_started(
     Ok((token, response))
 }
 
-/// A dispatchable activity's row.
-pub(super) fn task(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRecord) -> TaskRow {
+/// The row of an activity in the shard's task index.
+pub(super) fn task_row(
+    tx: &Transaction<'_>,
+    home: &dyn Home,
+    activity: &ActivityRecord,
+) -> TaskRow {
     let priority = merged_priority(home.priority(), activity.priority.as_ref()).unwrap_or_default();
     TaskRow {
         kind: task_row::Kind::Activity as i32,
@@ -342,6 +397,6 @@ pub(super) fn task(tx: &Transaction<'_>, home: &dyn Home, activity: &ActivityRec
         fairness_weight: priority.fairness_weight,
         versioning: home.versioning(),
         permit: None,
-        payload_bytes: super::inputs::large_bytes(tx, activity),
+        payload_bytes: inputs::large_bytes(tx, activity),
     }
 }

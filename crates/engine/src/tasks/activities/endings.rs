@@ -1,6 +1,7 @@
-//! What follows an attempt that failed or timed out: another one, or the end of its activity.
+//! What follows an attempt that has failed or timed out: a retry, or the end of its activity.
 //!
-//! Where Temporal treats standalone activities differently, so do these functions. docs/internals/activities.md lists the differences.
+//! Where Temporal treats standalone activities differently, so do these functions.
+//! docs/internals/activities.md lists the differences.
 
 use mainstay_api::record::ActivityRecord;
 use mainstay_api::temporal::enums::v1::{RetryState, TimeoutType};
@@ -11,56 +12,61 @@ use mainstay_base::{features, sometimes};
 use prost::Message;
 
 use crate::failures::{self, KEPT_SIZE_MAX};
-use crate::state::convert::deadline;
 use crate::state::transaction::Transaction;
-use crate::tasks::activities::attempts::{Home, arm, dispatch, is_standalone};
+use crate::tasks::activities::attempts::{Home, arm, close_deadline_ns, dispatch, is_standalone};
 use crate::tasks::activities::claims;
 use crate::tasks::retry::{self, Decision};
 use crate::{Error, Note};
 
 const NO_TIME_FOR_RETRY: &str = "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
-/// There is no further attempt: the activity's home closes it.
+/// The failure of an activity that gets no further attempt. Its home must close it.
 pub(crate) struct FinalFailure {
     pub(crate) failure: Failure,
+    /// Why there is no retry.
     pub(crate) state: RetryState,
 }
 
 /// Why the server ends an attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lapse {
+    /// One of the activity's timeouts has expired.
     Deadline(TimeoutType),
-    /// SDKs and retry policies know no such kind, so it counts as a heartbeat time-out.
+    /// The worker has stopped sending worker heartbeats. SDKs and retry policies know no such
+    /// timeout, so it counts as a heartbeat timeout.
     LostWorker,
 }
 
-/// The worker has failed the running attempt. None if there will be another.
+/// Handles a failure that the worker reports for the running attempt.
+///
+/// Returns `None` if the activity is now set up for a retry, and else the failure that closes it.
 pub(crate) fn fail(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
     activity: &mut ActivityRecord,
     failure: Failure,
 ) -> Option<FinalFailure> {
-    match after_attempt(tx, activity, &failure) {
-        Decision::Retry(interval) => {
+    let mut state = match decide_retry(tx, activity, &failure) {
+        Decision::Retry(backoff_ns) => {
             activity.last_attempt_complete_ns = tx.now();
-            retry(tx, home, activity, failure, interval);
-            None
+            prepare_retry(tx, home, activity, failure, backoff_ns);
+            return None;
         }
-        Decision::Stop(RetryState::NonRetryableFailure)
-            if is_schedule_timeout(&failure)
-                && !is_standalone(activity)
-                && tx.has(features::FAITHFUL_TIMEOUTS) =>
-        {
-            Some(FinalFailure {
-                failure,
-                state: RetryState::Timeout,
-            })
-        }
-        Decision::Stop(state) => Some(FinalFailure { failure, state }),
+        Decision::Stop(state) => state,
+    };
+
+    // Temporal reports such a timeout as a timeout, also if it comes from the worker.
+    if state == RetryState::NonRetryableFailure
+        && is_schedule_timeout(&failure)
+        && !is_standalone(activity)
+        && tx.has(features::FAITHFUL_TIMEOUTS)
+    {
+        state = RetryState::Timeout;
     }
+    Some(FinalFailure { failure, state })
 }
 
+/// Whether a failure is a schedule-to-start or schedule-to-close timeout.
 fn is_schedule_timeout(failure: &Failure) -> bool {
     let Some(FailureInfo::TimeoutFailureInfo(info)) = &failure.failure_info else {
         return false;
@@ -71,17 +77,18 @@ fn is_schedule_timeout(failure: &Failure) -> bool {
     )
 }
 
-/// The time of an attempt or of the whole activity is up. None if there will be another attempt.
+/// Handles the timeout of an attempt or of the whole activity.
+///
+/// Returns `None` if the activity is now set up for a retry, and else the failure that closes it.
 pub(crate) fn time_out(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
     activity: &mut ActivityRecord,
     lapse: Lapse,
 ) -> Option<FinalFailure> {
-    let kind = if let Lapse::Deadline(kind) = lapse {
-        kind
-    } else {
-        TimeoutType::Heartbeat
+    let kind = match lapse {
+        Lapse::Deadline(kind) => kind,
+        Lapse::LostWorker => TimeoutType::Heartbeat,
     };
     debug_assert!(
         kind != TimeoutType::Unspecified,
@@ -97,68 +104,87 @@ pub(crate) fn time_out(
     );
     let namespace_id = tx.entity.namespace_id.clone();
     tx.notes.push(Note::ActivityTimedOut { namespace_id, kind });
+
     let mut failure = timeout_failure(kind, activity);
     if lapse == Lapse::LostWorker {
         failure
             .message
             .push_str(": its worker has stopped sending heartbeats");
     }
-    let is_of_attempt = matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat);
-    if is_of_attempt && is_standalone(activity) {
-        activity.last_attempt_complete_ns = tx.now();
-    }
-    let state = match is_of_attempt.then(|| after_attempt(tx, activity, &failure)) {
-        None if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) => {
-            RetryState::CancelRequested
+
+    let state = if is_timeout_of_attempt(kind) {
+        if is_standalone(activity) {
+            activity.last_attempt_complete_ns = tx.now();
         }
-        None => RetryState::Timeout,
-        Some(Decision::Stop(state)) => state,
-        Some(Decision::Retry(interval)) => {
-            retry(tx, home, activity, without_heartbeat(failure), interval);
-            return None;
+        match decide_retry(tx, activity, &failure) {
+            Decision::Retry(backoff_ns) => {
+                prepare_retry(tx, home, activity, without_heartbeat(failure), backoff_ns);
+                return None;
+            }
+            Decision::Stop(state) => state,
         }
+    } else if activity.cancel_requested && tx.has(features::FAITHFUL_TIMEOUTS) {
+        RetryState::CancelRequested
+    } else {
+        RetryState::Timeout
     };
+
+    Some(final_timeout(activity, kind, failure, state))
+}
+
+/// Whether a timeout ends only the running attempt, so that the activity may be retried.
+fn is_timeout_of_attempt(kind: TimeoutType) -> bool {
+    matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat)
+}
+
+/// Builds the failure with which an activity closes after a timeout of `kind`. `state` says why it
+/// is not retried. The failure of the previous attempt becomes the cause.
+fn final_timeout(
+    activity: &mut ActivityRecord,
+    kind: TimeoutType,
+    mut failure: Failure,
+    mut state: RetryState,
+) -> FinalFailure {
     let cause = activity.last_failure.clone().map(Box::new);
-    let lacks_time = if is_standalone(activity) {
-        is_of_attempt
+
+    // If there is no time for a retry, Temporal reports a schedule-to-close timeout instead. In a
+    // workflow it gives the same message for that timeout itself.
+    let may_lack_time = if is_standalone(activity) {
+        is_timeout_of_attempt(kind)
     } else {
         kind != TimeoutType::ScheduleToStart
     };
-    if state == RetryState::Timeout && lacks_time {
-        let own = std::mem::replace(
-            &mut failure,
-            timeout_failure(TimeoutType::ScheduleToClose, activity),
-        );
-        failure.message = NO_TIME_FOR_RETRY.into();
+    if state == RetryState::Timeout && may_lack_time {
         if is_standalone(activity) {
-            activity.last_failure = Some(without_heartbeat(own));
+            activity.last_failure = Some(without_heartbeat(failure));
         }
+        failure = timeout_failure(TimeoutType::ScheduleToClose, activity);
+        failure.message = NO_TIME_FOR_RETRY.into();
     }
     failure.cause = cause;
-    let is_cancelled = is_standalone(activity) && activity.cancel_requested;
-    Some(FinalFailure {
-        failure,
-        state: if is_cancelled {
-            RetryState::CancelRequested
-        } else {
-            state
-        },
-    })
+
+    if is_standalone(activity) && activity.cancel_requested {
+        state = RetryState::CancelRequested;
+    }
+    FinalFailure { failure, state }
 }
 
-/// The answer to a worker that cancels an attempt by itself.
+/// The error for a worker that reports a cancellation which was not requested.
 pub(crate) fn not_asked_to_cancel() -> Error {
     Error::invalid(
         "unable to mark activity as canceled without activity being request canceled first",
     )
 }
 
-/// A standalone activity's reset takes effect when its running attempt ends.
+/// Whether a standalone activity was reset during its running attempt. Such a reset takes effect
+/// when the attempt ends.
 fn is_reset_pending(activity: &ActivityRecord) -> bool {
     is_standalone(activity) && activity.was_reset
 }
 
-fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Failure) -> Decision {
+/// Decides whether the running attempt is retried after `failure`. A pending reset, a cancel
+/// request and a pause take precedence over the retry policy.
+fn decide_retry(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Failure) -> Decision {
     if is_reset_pending(activity) {
         return Decision::Retry(0);
     }
@@ -168,13 +194,19 @@ fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Fail
     if activity.cancel_requested {
         return Decision::Stop(RetryState::CancelRequested);
     }
-    let expiration = deadline(activity.scheduled_ns, activity.schedule_to_close_ns);
-    let over = expiration != 0 && expiration <= tx.now();
-    let is_parked = activity.pause.is_some() && !is_standalone(activity);
-    if is_parked && !over && retry::is_retryable(failure, &policy.non_retryable_error_types) {
-        // It is not dispatched before it is unpaused, however many attempts there were.
+
+    // A paused activity of a workflow is kept however many attempts it has had. It needs no
+    // backoff, since it is not dispatched before it is unpaused.
+    let expiration = close_deadline_ns(activity);
+    let is_out_of_time = expiration != 0 && expiration <= tx.now();
+    let is_paused_in_workflow = activity.pause.is_some() && !is_standalone(activity);
+    if is_paused_in_workflow
+        && !is_out_of_time
+        && retry::is_retryable(failure, &policy.non_retryable_error_types)
+    {
         return Decision::Retry(0);
     }
+
     retry::decide(&retry::Attempt {
         policy,
         attempt: activity.attempt,
@@ -184,14 +216,15 @@ fn after_attempt(tx: &Transaction<'_>, activity: &ActivityRecord, failure: &Fail
     })
 }
 
-/// Sets the activity back for its next attempt.
-fn retry(
+/// Ends the running attempt, and schedules the next one after `backoff_ns`.
+fn prepare_retry(
     tx: &mut Transaction<'_>,
     home: &dyn Home,
     activity: &mut ActivityRecord,
     failure: Failure,
-    interval: i64,
+    backoff_ns: i64,
 ) {
+    // Ending the attempt clears the flag of a pending reset.
     let is_reset = is_reset_pending(activity);
     activity.attempt = if is_reset {
         1
@@ -199,84 +232,102 @@ fn retry(
         activity.attempt.saturating_add(1)
     };
     end_attempt(tx, activity);
-    activity.attempt_scheduled_ns = tx.now().saturating_add(interval);
-    activity.last_failure = Some(match failure.encoded_len() {
-        ..=KEPT_SIZE_MAX => failure,
-        _ if tx.has(features::TRUNCATED_FAILURES) => exceeding(failures::truncated(&failure)),
-        _ if is_standalone(activity) => exceeding(cut_standalone(&failure)),
-        _ => cut(failure),
-    });
+
+    activity.attempt_scheduled_ns = tx.now().saturating_add(backoff_ns);
+    activity.last_failure = Some(limit_failure_size(tx, activity, failure));
+
+    // Any other retry is dispatched by the timer, even without a backoff.
     if is_reset {
         dispatch(tx, home, activity);
     }
     arm(tx, home, activity);
 }
 
-/// No worker has the activity any more.
+/// The failure as the activity's record stores it for the next attempt: truncated if it is large.
+fn limit_failure_size(
+    tx: &Transaction<'_>,
+    activity: &ActivityRecord,
+    failure: Failure,
+) -> Failure {
+    if failure.encoded_len() <= KEPT_SIZE_MAX {
+        failure
+    } else if tx.has(features::TRUNCATED_FAILURES) {
+        size_limit_failure(failures::truncated(&failure))
+    } else if is_standalone(activity) {
+        size_limit_failure(truncate_early_standalone(&failure))
+    } else {
+        truncate_early(failure)
+    }
+}
+
+/// Takes the activity from its worker: releases the attempt's claims, clears its start, and clears
+/// its heartbeat details if a reset has asked for that. The caller arms the timer.
 pub(crate) fn end_attempt(tx: &mut Transaction<'_>, activity: &mut ActivityRecord) {
     claims::release(tx, activity);
+
     activity.was_reset = false;
-    if std::mem::take(&mut activity.reset_heartbeat) {
+    if activity.reset_heartbeat {
+        activity.reset_heartbeat = false;
         forget_heartbeat(activity);
     }
+
     activity.started_ns = 0;
     activity.poll_request_id.clear();
     activity.identity.clear();
 }
 
+/// Clears the details and the time of the activity's last heartbeat.
 pub(crate) fn forget_heartbeat(activity: &mut ActivityRecord) {
     activity.heartbeat_details = None;
     activity.last_heartbeat_ns = 0;
 }
 
-/// What earlier levels keep of a large failure.
-fn cut(mut failure: Failure) -> Failure {
+/// Truncates a large failure of a workflow's activity, as levels before
+/// [`features::TRUNCATED_FAILURES`] do.
+fn truncate_early(mut failure: Failure) -> Failure {
     failure.stack_trace.clear();
     failure.cause = None;
     failure.encoded_attributes = None;
     if let Some(FailureInfo::ApplicationFailureInfo(info)) = &mut failure.failure_info {
         info.details = None;
     }
-    let mut end = failure.message.len().min(KEPT_SIZE_MAX / 2);
-    while !failure.message.is_char_boundary(end) {
-        end -= 1;
-    }
+
+    let end = failure.message.floor_char_boundary(KEPT_SIZE_MAX / 2);
     failure.message.truncate(end);
     failure
 }
 
-/// The same for a standalone activity.
-fn cut_standalone(failure: &Failure) -> Failure {
+/// Truncates a large failure of a standalone activity, as levels before
+/// [`features::TRUNCATED_FAILURES`] do.
+///
+/// Its texts share one budget, in this order: type, source, message, stack trace.
+fn truncate_early_standalone(failure: &Failure) -> Failure {
     // Temporal counts 8 bytes for the kind, and 4 for the tag and length of each text.
-    let mut room = KEPT_SIZE_MAX - 8;
-    let mut kept = |text: &str| {
-        let kept = &text[..text.floor_char_boundary(room)];
-        room = room.saturating_sub(if kept.is_empty() { 0 } else { kept.len() + 4 });
-        kept.to_owned()
+    let mut budget = KEPT_SIZE_MAX - 8;
+    let mut take_prefix = |text: &str| {
+        let prefix = &text[..text.floor_char_boundary(budget)];
+        if !prefix.is_empty() {
+            budget = budget.saturating_sub(prefix.len() + 4);
+        }
+        prefix.to_owned()
     };
+
     let failure_info = match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
-            let (r#type, non_retryable, next_retry_delay) = (
-                kept(&info.r#type),
-                info.non_retryable,
-                info.next_retry_delay,
-            );
-            Some(FailureInfo::ApplicationFailureInfo(
-                ApplicationFailureInfo {
-                    r#type,
-                    non_retryable,
-                    next_retry_delay,
-                    ..Default::default()
-                },
-            ))
+            let truncated = ApplicationFailureInfo {
+                r#type: take_prefix(&info.r#type),
+                non_retryable: info.non_retryable,
+                next_retry_delay: info.next_retry_delay,
+                ..Default::default()
+            };
+            Some(FailureInfo::ApplicationFailureInfo(truncated))
         }
         _ => None,
     };
-    let (source, message, stack_trace) = (
-        kept(&failure.source),
-        kept(&failure.message),
-        kept(&failure.stack_trace),
-    );
+    let source = take_prefix(&failure.source);
+    let message = take_prefix(&failure.message);
+    let stack_trace = take_prefix(&failure.stack_trace);
+
     Failure {
         message,
         source,
@@ -286,7 +337,8 @@ fn cut_standalone(failure: &Failure) -> Failure {
     }
 }
 
-fn exceeding(truncated: Failure) -> Failure {
+/// Wraps a truncated failure in a server failure which says that it was too large.
+fn size_limit_failure(truncated: Failure) -> Failure {
     sometimes!("activity: large failure truncated");
     Failure {
         message: "Failure exceeds size limit.".into(),
@@ -296,7 +348,8 @@ fn exceeding(truncated: Failure) -> Failure {
     }
 }
 
-/// The record has the details already.
+/// Removes the heartbeat details from a timeout failure that is stored in the activity's record,
+/// which has them already.
 fn without_heartbeat(mut failure: Failure) -> Failure {
     if let Some(FailureInfo::TimeoutFailureInfo(info)) = &mut failure.failure_info {
         info.last_heartbeat_details = None;
@@ -304,6 +357,7 @@ fn without_heartbeat(mut failure: Failure) -> Failure {
     failure
 }
 
+/// The failure for a timeout of `kind`, with the activity's last heartbeat details.
 fn timeout_failure(kind: TimeoutType, activity: &ActivityRecord) -> Failure {
     let name = match kind {
         TimeoutType::ScheduleToStart => "ScheduleToStart",
@@ -311,18 +365,19 @@ fn timeout_failure(kind: TimeoutType, activity: &ActivityRecord) -> Failure {
         TimeoutType::Heartbeat => "Heartbeat",
         _ => "StartToClose",
     };
+    let source = if is_standalone(activity) {
+        ""
+    } else {
+        "Server"
+    };
+
     let info = TimeoutFailureInfo {
         timeout_type: kind as i32,
         last_heartbeat_details: activity.heartbeat_details.clone(),
     };
     Failure {
         message: format!("activity {name} timeout"),
-        source: if is_standalone(activity) {
-            ""
-        } else {
-            "Server"
-        }
-        .into(),
+        source: source.into(),
         failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
         ..Failure::default()
     }

@@ -1,4 +1,5 @@
-//! A large input of an activity has a row of its own, since every start, heartbeat and retry writes the activity's record again.
+//! Large inputs of activities. Each has a row of its own, because every start, heartbeat and retry
+//! rewrites the activity's record.
 
 use bytes::Bytes;
 use mainstay_api::record::ActivityRecord;
@@ -7,7 +8,8 @@ use mainstay_base::{RunId, features, sometimes};
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::{Transaction, numbered};
 
-/// A smaller input costs less to write again than a second row does. Frozen, since rows depend on it.
+/// An input up to this size stays in the record, where rewriting it costs less than a second row.
+/// It must never change, since rows depend on it.
 const INLINE_BYTES_MAX: usize = 4 << 10;
 
 /// The row of an activity's input. A standalone activity has the event id 0.
@@ -23,37 +25,42 @@ pub fn row(run: RunId, scheduled_event_id: i64) -> Row {
     }
 }
 
-fn large<'a>(tx: &Transaction<'_>, activity: &'a ActivityRecord) -> Option<&'a Bytes> {
-    activity
-        .input
-        .as_ref()
-        .filter(|input| input.len() > INLINE_BYTES_MAX && tx.has(features::ACTIVITY_INPUT_ROWS))
+/// The input in an activity's record, if it is large and has yet to be moved to its own row.
+fn large_inline_input<'a>(tx: &Transaction<'_>, activity: &'a ActivityRecord) -> Option<&'a Bytes> {
+    let input = activity.input.as_ref()?;
+    let needs_row = input.len() > INLINE_BYTES_MAX && tx.has(features::ACTIVITY_INPUT_ROWS);
+    needs_row.then_some(input)
 }
 
 /// The size of a large input, whether it is in its row yet or not. 0 for a small one.
 pub(crate) fn large_bytes(tx: &Transaction<'_>, activity: &ActivityRecord) -> u32 {
-    large(tx, activity).map_or(activity.input_row_bytes, |input| input.len() as u32)
+    match large_inline_input(tx, activity) {
+        Some(input) => input.len() as u32,
+        None => activity.input_row_bytes,
+    }
 }
 
-/// Moves a large input to its row, and returns the record without it. Records of earlier levels lose theirs when they are next stored.
+/// Writes a large input to its own row, and returns a copy of the record without it, for the caller
+/// to store. Returns `None` if the record can be stored as it is.
+///
+/// A record from an earlier feature level loses its large input when it is next stored.
 pub(crate) fn detach(
     tx: &mut Transaction<'_>,
     run: RunId,
     activity: &ActivityRecord,
 ) -> Option<ActivityRecord> {
-    tx.put_bytes(
-        row(run, activity.scheduled_event_id),
-        large(tx, activity)?.clone(),
-    );
+    let input = large_inline_input(tx, activity)?;
+    tx.put_bytes(row(run, activity.scheduled_event_id), input.clone());
     sometimes!("activity: input stored in a row of its own");
+
     Some(ActivityRecord {
         input: None,
-        input_row_bytes: large_bytes(tx, activity),
+        input_row_bytes: input.len() as u32,
         ..activity.clone()
     })
 }
 
-/// The encoded input, wherever it is.
+/// The encoded input of an activity, from its record or from the input's own row.
 pub(crate) fn read(
     tx: &Transaction<'_>,
     run_id: &str,
@@ -62,17 +69,20 @@ pub(crate) fn read(
     if activity.input_row_bytes == 0 {
         return Ok(activity.input.clone());
     }
+
     let missing = || {
         Fault(format!(
             "the input of an activity of run {run_id} is missing"
         ))
     };
     let run = run_id.parse().map_err(|_| missing())?;
-    tx.get_bytes(&row(run, activity.scheduled_event_id))?
-        .map(Some)
-        .ok_or_else(missing)
+    match tx.get_bytes(&row(run, activity.scheduled_event_id))? {
+        Some(input) => Ok(Some(input)),
+        None => Err(missing()),
+    }
 }
 
+/// Deletes the row of an activity's input, if it has one.
 pub(crate) fn remove(tx: &mut Transaction<'_>, run: RunId, activity: &ActivityRecord) {
     // The caller may have a record from before this entry detached its input.
     if large_bytes(tx, activity) > 0 {

@@ -1,8 +1,14 @@
-//! Activities: started by a poll, closed by their worker, by a client, or by one of four time-outs; retried by policy.
+//! Activities. A poll starts an attempt, and its worker, a client or one of four timeouts ends it.
+//! The retry policy decides whether another attempt follows.
 //!
-//! What an attempt goes through is the same with and without a workflow: `attempts` offers and starts it, `endings` decides what follows
-//! it, and `claims` has what it holds meanwhile. The record's [`Home`] stores it and closes it: `in_workflow` here, or
-//! `crate::standalone_activity`.
+//! Attempts work the same with and without a workflow:
+//! - `attempts` dispatches and starts an attempt, and arms its timer.
+//! - `claims` has the rows that a running attempt holds.
+//! - `endings` decides what follows a failure or a timeout.
+//!
+//! The activity's [`Home`] stores its record and closes it: `in_workflow` here, or
+//! `crate::standalone_activity`. The three modules write index rows, but leave it to the home to
+//! store the changed record.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Activities", and docs/internals/activities.md.)
 

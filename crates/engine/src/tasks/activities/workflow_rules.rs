@@ -12,25 +12,30 @@ use crate::state::transaction::Transaction;
 use crate::tasks::retry;
 use mainstay_base::time::NANOS_PER_SECOND;
 
-/// The pause that the first rule in force asks for which matches an activity that waits for an attempt.
+/// Evaluates the namespace's rules for an activity that waits for an attempt. Returns the pause that
+/// the first matching rule imposes. Expired rules are skipped.
 pub(super) fn pause_of(
     tx: &Transaction<'_>,
     run: &Run,
     activity: &ActivityRecord,
 ) -> ApplyResult<Option<ActivityPause>> {
+    let compare = |comparison: &RuleComparison| compare(tx, run, activity, comparison);
+
     for record in &tx.namespace()?.rules {
         let rule = or_default(&record.rule);
         let spec = or_default(&rule.spec);
-        let is_over = spec
+
+        // A rule expires by the shard's clock, also for a run that has skipped time.
+        let is_expired = spec
             .expiration_time
             .as_ref()
             .is_some_and(|end| time_ns(Some(end)) <= tx.context.now.as_nanos());
-        let compare = |comparison: &RuleComparison| compare(tx, run, activity, comparison);
-        if !is_over
-            && record
-                .condition
-                .as_ref()
-                .is_some_and(|condition| evaluate(condition, &compare))
+        if is_expired {
+            continue;
+        }
+
+        if let Some(condition) = &record.condition
+            && evaluate(condition, &compare)
         {
             return Ok(Some(ActivityPause {
                 time_ns: tx.now(),
@@ -44,52 +49,64 @@ pub(super) fn pause_of(
     Ok(None)
 }
 
+/// Evaluates a condition, whose steps are in postfix order.
+///
+/// A comparison pushes its result onto a stack. Any other step replaces its operands on the stack
+/// with their OR or their AND. The condition holds if a single `true` remains.
 fn evaluate(condition: &RuleCondition, compare: &dyn Fn(&RuleComparison) -> bool) -> bool {
-    let mut results = Vec::new();
+    let mut stack = Vec::new();
     for step in &condition.steps {
-        let operands = results.split_off(results.len().saturating_sub(step.operands as usize));
-        results.push(match &step.comparison {
+        let operands = stack.split_off(stack.len().saturating_sub(step.operands as usize));
+        let result = match &step.comparison {
             Some(comparison) => compare(comparison),
             None if step.is_any => operands.contains(&true),
             None => !operands.contains(&false),
-        });
+        };
+        stack.push(result);
     }
-    results == [true]
+    stack == [true]
 }
 
+/// Compares a field of the activity or its workflow with a rule's value.
+///
+/// A first attempt has no backoff interval, so a comparison with that is false even if negated.
 fn compare(
     tx: &Transaction<'_>,
     run: &Run,
     activity: &ActivityRecord,
     comparison: &RuleComparison,
 ) -> bool {
-    let ordered = |order: Ordering| match comparison.operator() {
+    let satisfies_operator = |order: Ordering| match comparison.operator() {
         Operator::Equal => order.is_eq(),
         Operator::Less => order.is_lt(),
         Operator::Greater => order.is_gt(),
         Operator::StartsWith | Operator::Unspecified => false,
     };
-    let number = |own: i64| ordered(own.cmp(&comparison.number));
-    let text = |own: &str| match comparison.operator() {
-        Operator::StartsWith => own.starts_with(&comparison.text),
-        _ => ordered(own.cmp(&comparison.text)),
+    let number_matches = |value: i64| satisfies_operator(value.cmp(&comparison.number));
+    let text_matches = |value: &str| match comparison.operator() {
+        Operator::StartsWith => value.starts_with(&comparison.text),
+        _ => satisfies_operator(value.cmp(&comparison.text)),
     };
-    let found = match comparison.field() {
-        Field::ActivityType => text(&activity.activity_type),
-        Field::ActivityId => text(&activity.activity_id),
-        Field::TaskQueue => text(&activity.task_queue),
-        Field::ActivityState => text("Scheduled"),
-        Field::Attempts => number(activity.attempt.into()),
-        Field::BackoffInterval if activity.attempt > 1 => number(
-            retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1)
-                / NANOS_PER_SECOND,
-        ),
-        Field::StartedTime => number(activity.started_ns / 1_000),
-        Field::WorkflowType => text(&run.record.workflow_type),
-        Field::WorkflowId => text(&tx.entity.workflow_id),
-        Field::ExecutionStatus => text(if run.is_paused() { "Paused" } else { "Running" }),
-        Field::StartTime => number(run.record.start_ns / 1_000),
+
+    // Rules give intervals in seconds, and times in microseconds.
+    let is_match = match comparison.field() {
+        Field::ActivityType => text_matches(&activity.activity_type),
+        Field::ActivityId => text_matches(&activity.activity_id),
+        Field::TaskQueue => text_matches(&activity.task_queue),
+        // Rules are evaluated only for activities that wait for an attempt.
+        Field::ActivityState => text_matches("Scheduled"),
+        Field::Attempts => number_matches(activity.attempt.into()),
+        Field::BackoffInterval if activity.attempt > 1 => {
+            let policy = or_default(&activity.retry_policy);
+            let backoff_ns = retry::interval(&policy, activity.attempt - 1);
+            number_matches(backoff_ns / NANOS_PER_SECOND)
+        }
+        Field::StartedTime => number_matches(activity.started_ns / 1_000),
+        Field::WorkflowType => text_matches(&run.record.workflow_type),
+        Field::WorkflowId => text_matches(&tx.entity.workflow_id),
+        Field::ExecutionStatus => text_matches(if run.is_paused() { "Paused" } else { "Running" }),
+        Field::StartTime => number_matches(run.record.start_ns / 1_000),
         Field::BackoffInterval | Field::Unspecified => return false,
     };
-    found != comparison.is_negated
+    is_match != comparison.is_negated
 }
