@@ -1,7 +1,10 @@
-//! Reading a shard's lists at one moment: rows one by one in list order, by the way that a plan chose.
+//! Reads a snapshot of a shard's lists, row by row in list order, through the access path that a
+//! query plan has chosen.
 //!
-//! A cursor merges streams, each a range of keys in list order: the list itself, or one posting. It reads ahead a little, and reads a
-//! row only when that is taken. What comes in no order (a range of values) is read whole at the start and sorted.
+//! A cursor merges *streams*. Each is a range of keys in list order: the list itself, or the
+//! postings of one value. A stream reads ahead a little, and the row behind a posting is read only
+//! when it is taken. An index that is not in list order, such as a range of values, is read whole
+//! at the start and sorted.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,37 +20,40 @@ use crate::index::{ListPosition, ListSpace};
 use crate::keys::{Keys, after, read_posting};
 use crate::{Shard, corrupt, listed};
 
-/// Entries that a stream reads first, and at most at a time: each time it reads twice as many.
+/// How many entries a stream reads at first. Each later read doubles that, up to [`READ_MAX`].
 const READ_FIRST: Knob<usize> = Knob::new("lists: entries of a cursor's first read", 32, &[1, 2]);
 const READ_MAX: Knob<usize> = Knob::new("lists: entries of a cursor's later reads", 1_024, &[1, 4]);
-/// A row holds its memo, which may have megabytes.
+/// A read also ends after this many bytes, because a row holds its memo, which may have megabytes.
 const READ_BYTES_MAX: Knob<usize> =
     Knob::new("lists: bytes of a cursor's read", 1 << 20, &[1, 1_024]);
 
-/// Where a row is in its list.
+/// The time and run id of a row. It sorts in list order: newest first.
 pub type ListPlace = (Reverse<i64>, String);
 
-/// A shard's lists at one moment. Keeps old data alive: not to be held for long.
+/// A range of keys: the first one, and the exclusive end.
+type KeyRange = (Vec<u8>, Vec<u8>);
+
+/// A snapshot of a shard's lists. It keeps old data alive, so it must not be held for long.
 pub struct Lists<'a> {
     pub(crate) keys: Keys,
     pub(crate) view: Box<dyn StateView + 'a>,
 }
 
-/// What a cursor reads.
+/// The part of a list that a cursor reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Section<'a> {
-    /// Whose.
+    /// The namespace whose list is read.
     pub namespace_id: &'a str,
-    /// Which list.
+    /// Which of its lists.
     pub space: ListSpace,
-    /// The way to the rows.
+    /// The access path: the list itself, or an index.
     pub access: &'a Access,
-    /// Of the times that order the list.
+    /// Bounds the time that orders the list: the close time of closed runs, else the start time.
     pub span: Span,
 }
 
 impl Shard {
-    /// The lists as they are now.
+    /// Takes a snapshot of the lists.
     #[must_use]
     pub fn lists(&self) -> Lists<'_> {
         Lists {
@@ -58,7 +64,7 @@ impl Shard {
 }
 
 impl Lists<'_> {
-    /// The shard's time at this moment: nothing that it holds happened later.
+    /// The shard's time at the snapshot. Nothing in the snapshot happened later.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -66,7 +72,8 @@ impl Lists<'_> {
         decode_now(self.view.get(&self.keys.now())?)
     }
 
-    /// How many workflow executions of a namespace have each status, by counters, without the slots that a split has moved.
+    /// How many runs of a namespace have each status, according to the counters. The slots in
+    /// `moved`, which a split has given to another shard, are left out.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -78,7 +85,8 @@ impl Lists<'_> {
         listed::counts(self.keys, self.view.as_ref(), namespace_id, moved)
     }
 
-    /// How many rows an access brings, counted up to a bound.
+    /// Counts the entries of a section's access path, but no further than `max`. The planner
+    /// compares paths by this.
     ///
     /// # Errors
     /// If the store fails.
@@ -96,7 +104,7 @@ impl Lists<'_> {
         Ok(count)
     }
 
-    /// Rows behind a position.
+    /// Opens a cursor over a section, at its beginning or after `position`.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -105,86 +113,90 @@ impl Lists<'_> {
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Result<Cursor<'a>, StorageError> {
-        let Section {
-            namespace_id,
-            space,
-            ..
-        } = *section;
-        let namespace_id = namespace_id.to_string();
-        let mut cursor = Cursor {
-            lists: self,
-            namespace_id,
-            space,
-            streams: Vec::new(),
-            last: None,
-        };
-        cursor.streams = match section.access {
-            Access::Scan => {
-                vec![self.stream(
-                    self.keys.list_space(section.namespace_id, section.space),
-                    section,
-                    position,
-                )]
-            }
-            Access::Points(points) => {
-                let stream = |point: &Point| match point {
-                    Point::Posting(posting) => {
-                        let prefix =
-                            self.keys
-                                .postings(section.namespace_id, section.space, posting);
-                        Ok(self.stream(prefix, section, position))
-                    }
-                    Point::Workflow(_) | Point::Run(_) => {
-                        self.sorted(self.point_range(section, point), section, position)
-                    }
-                };
-                points.iter().map(stream).collect::<Result<_, _>>()?
-            }
-            Access::Range(_) => vec![self.sorted_all(section, position)?],
-        };
-        for stream in &mut cursor.streams {
-            stream.fill(self.view.as_ref())?;
-        }
-        Ok(cursor)
-    }
-
-    /// The keys of all entries of a section, as far as they are counted: times do not matter.
-    fn ranges(&self, section: &Section<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut streams = Vec::new();
         match section.access {
             Access::Scan => {
                 let prefix = self.keys.list_space(section.namespace_id, section.space);
-                vec![self.cut(prefix, section.span)]
+                streams.push(self.lazy_stream(prefix, section, position));
             }
             Access::Points(points) => {
-                let range = |point: &Point| match point {
-                    Point::Posting(posting) => self.cut(
-                        self.keys
-                            .postings(section.namespace_id, section.space, posting),
-                        section.span,
-                    ),
-                    _ => self.point_range(section, point),
-                };
-                points.iter().map(range).collect()
+                for point in points {
+                    streams.push(self.point_stream(point, section, position)?);
+                }
             }
-            Access::Range(Range::Postings(from, to)) => {
-                let key = |posting: &[u8]| {
-                    self.keys
-                        .postings(section.namespace_id, section.space, posting)
-                };
-                vec![(key(from), after(&key(to)))]
+            Access::Range(_) => streams.push(self.sorted_section(section, position)?),
+        }
+
+        // `Cursor::peek` cannot read, so each stream must have its next entry in its buffer.
+        for stream in &mut streams {
+            stream.fill(self.view.as_ref())?;
+        }
+
+        Ok(Cursor {
+            lists: self,
+            namespace_id: section.namespace_id.to_string(),
+            space: section.space,
+            streams,
+            last_place: None,
+        })
+    }
+
+    /// The stream of the rows with one value, one workflow id or one run id.
+    fn point_stream(
+        &self,
+        point: &Point,
+        section: &Section<'_>,
+        position: Option<&ListPosition>,
+    ) -> Result<Stream, StorageError> {
+        match point {
+            Point::Posting(posting) => {
+                let prefix = self.postings(section, posting);
+                Ok(self.lazy_stream(prefix, section, position))
             }
-            Access::Range(Range::WorkflowIds(prefix)) => {
-                let from = self.keys.listed_by_workflows(section.namespace_id, prefix);
-                vec![(from.clone(), after(&from))]
+            Point::Workflow(_) | Point::Run(_) => {
+                self.sorted_range(self.point_range(section, point), section, position)
             }
         }
     }
 
-    fn point_range(&self, section: &Section<'_>, point: &Point) -> (Vec<u8>, Vec<u8>) {
+    /// The prefix of the postings of one value in a section's list.
+    fn postings(&self, section: &Section<'_>, posting: &[u8]) -> Vec<u8> {
+        self.keys
+            .postings(section.namespace_id, section.space, posting)
+    }
+
+    /// The ranges of keys of a section's access path. The section's span narrows only those that
+    /// are in list order.
+    fn ranges(&self, section: &Section<'_>) -> Vec<KeyRange> {
+        match section.access {
+            Access::Scan => {
+                let prefix = self.keys.list_space(section.namespace_id, section.space);
+                vec![range_within(prefix, section.span)]
+            }
+            Access::Points(points) => points
+                .iter()
+                .map(|point| self.point_range(section, point))
+                .collect(),
+            Access::Range(Range::Postings(first, last)) => {
+                let from = self.postings(section, first);
+                let to = after(&self.postings(section, last));
+                vec![(from, to)]
+            }
+            Access::Range(Range::WorkflowIds(id_prefix)) => {
+                let from = self
+                    .keys
+                    .listed_by_workflows(section.namespace_id, id_prefix);
+                let to = after(&from);
+                vec![(from, to)]
+            }
+        }
+    }
+
+    /// The range of the index entries for one value, one workflow id or one run id.
+    fn point_range(&self, section: &Section<'_>, point: &Point) -> KeyRange {
         let from = match point {
             Point::Posting(posting) => {
-                self.keys
-                    .postings(section.namespace_id, section.space, posting)
+                return range_within(self.postings(section, posting), section.span);
             }
             Point::Workflow(id) => self.keys.listed_by_workflow(section.namespace_id, id),
             Point::Run(run_id) => self.keys.listed(section.namespace_id, run_id),
@@ -193,113 +205,80 @@ impl Lists<'_> {
         (from, to)
     }
 
-    /// The part of a range in list order that is inside a span.
-    fn cut(&self, prefix: Vec<u8>, span: Span) -> (Vec<u8>, Vec<u8>) {
-        let from = Keys::listed_at(prefix.clone(), span.to_ns);
-        (from, after(&Keys::listed_at(prefix, span.from_ns)))
-    }
-
-    fn stream(
+    /// A stream over keys that are in list order: the list itself, or the postings of one value.
+    /// Nothing is read yet.
+    fn lazy_stream(
         &self,
         prefix: Vec<u8>,
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Stream {
-        let (mut from, to) = self.cut(prefix.clone(), section.span);
+        let (mut from, to) = range_within(prefix.clone(), section.span);
         debug_assert!(
             from.starts_with(&prefix),
             "rows of another list would be shown"
         );
-        if let Some(at) = position {
-            let behind = match section.access {
-                Access::Scan => after(&self.keys.list(
-                    section.namespace_id,
-                    section.space,
-                    at.time_ns,
-                    &at.run_id,
-                )),
-                _ => after(&self.keys.posting(&prefix, at.time_ns, &at.run_id)),
+
+        let has_rows = *section.access == Access::Scan;
+        if let Some(ListPosition { time_ns, run_id }) = position {
+            let last_key = if has_rows {
+                self.keys
+                    .list(section.namespace_id, section.space, *time_ns, run_id)
+            } else {
+                self.keys.posting(&prefix, *time_ns, run_id)
             };
-            from = from.max(behind);
+            from = from.max(after(&last_key));
         }
+
         Stream {
             from,
             to,
-            has_rows: *section.access == Access::Scan,
-            count: READ_FIRST.get(),
+            has_rows,
+            read_count: READ_FIRST.get(),
             buffer: VecDeque::new(),
         }
     }
 
-    /// What a range holds of a list, sorted as the list is.
-    fn sorted_all(
+    /// Reads all index entries of a section, and returns them as one stream in list order.
+    fn sorted_section(
         &self,
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Result<Stream, StorageError> {
-        let mut all = Stream::default();
+        let mut stream = Stream::default();
         for range in self.ranges(section) {
-            all.buffer
-                .extend(self.sorted(range, section, position)?.buffer);
+            let entries = self.sorted_range(range, section, position)?.buffer;
+            stream.buffer.extend(entries);
         }
-        sometimes!(all.buffer.len() > 1, "lists: range of an index sorted");
-        all.buffer
-            .make_contiguous()
-            .sort_by(|a, b| a.place.cmp(&b.place));
-        Ok(all)
+
+        sometimes!(stream.buffer.len() > 1, "lists: range of an index sorted");
+        let entries = stream.buffer.make_contiguous();
+        entries.sort_by(|a, b| a.place.cmp(&b.place));
+        Ok(stream)
     }
 
-    fn sorted(
+    /// Reads a whole range of an index. Returns a stream, in list order, of its runs that are in the
+    /// section's list and span, and come after `position`.
+    fn sorted_range(
         &self,
-        (from, to): (Vec<u8>, Vec<u8>),
+        (from, to): KeyRange,
         section: &Section<'_>,
         position: Option<&ListPosition>,
     ) -> Result<Stream, StorageError> {
-        let mut places: BTreeSet<ListPlace> = BTreeSet::new();
-        let by_workflow = self.keys.is_listed_by_workflow(&from);
-        let mut runs = Vec::new();
-        let mut unreadable = false;
-        self.view.scan(&from, &to, &mut |key, value| {
-            let place = if by_workflow {
-                runs.push(key.rsplitn(2, |byte| *byte == 1).next().map(<[u8]>::to_vec));
-                return true;
-            } else if value.is_empty() {
-                read_posting(key)
-            } else {
-                self.keys
-                    .read_place(section.namespace_id, section.space, value)
-            };
-            match place {
-                Some((time_ns, run_id)) => drop(places.insert((Reverse(time_ns), run_id))),
-                // A run of another list.
-                None => unreadable |= value.is_empty(),
-            }
-            true
-        })?;
-        if unreadable {
-            return Err(corrupt("an index", "a posting does not decode"));
-        }
-        for run in runs.into_iter().flatten() {
-            let run = String::from_utf8(run).map_err(|e| corrupt("a listed run", e))?;
-            let Some(place) = self
-                .view
-                .get(&self.keys.listed(section.namespace_id, &run))?
-            else {
-                continue;
-            };
-            if let Some((time_ns, run_id)) =
-                self.keys
-                    .read_place(section.namespace_id, section.space, &place)
-            {
-                places.insert((Reverse(time_ns), run_id));
-            }
-        }
+        let mut places = if self.keys.is_listed_by_workflow(&from) {
+            self.places_by_workflow(&from, &to, section)?
+        } else {
+            self.places_of_entries(&from, &to, section)?
+        };
+
         let Span { from_ns, to_ns } = section.span;
         places.retain(|(Reverse(time_ns), run_id)| {
-            let is_behind =
-                |at: &ListPosition| (Reverse(*time_ns), run_id) > (Reverse(at.time_ns), &at.run_id);
-            (from_ns..=to_ns).contains(time_ns) && position.is_none_or(is_behind)
+            let is_after_position = position.is_none_or(|position| {
+                (Reverse(*time_ns), run_id) > (Reverse(position.time_ns), &position.run_id)
+            });
+            (from_ns..=to_ns).contains(time_ns) && is_after_position
         });
+
         let buffer = places
             .into_iter()
             .map(|place| Entry { place, row: None })
@@ -309,142 +288,238 @@ impl Lists<'_> {
             ..Stream::default()
         })
     }
+
+    /// The places in the section's list that a range of postings or of pointers leads to.
+    fn places_of_entries(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        section: &Section<'_>,
+    ) -> Result<BTreeSet<ListPlace>, StorageError> {
+        let mut places = BTreeSet::new();
+        let mut is_damaged = false;
+
+        self.view.scan(from, to, &mut |key, value| {
+            // A posting has no value, and its key ends with the place. A pointer's value is the key
+            // of the row, which may be in another list.
+            let is_posting = value.is_empty();
+            let place = if is_posting {
+                read_posting(key)
+            } else {
+                self.keys
+                    .read_place(section.namespace_id, section.space, value)
+            };
+
+            if let Some((time_ns, run_id)) = place {
+                places.insert((Reverse(time_ns), run_id));
+            } else if is_posting {
+                is_damaged = true;
+            }
+            true
+        })?;
+
+        if is_damaged {
+            return Err(corrupt("an index", "a posting does not decode"));
+        }
+        Ok(places)
+    }
+
+    /// The places in the section's list of the runs in a range of the index by workflow id.
+    fn places_by_workflow(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        section: &Section<'_>,
+    ) -> Result<BTreeSet<ListPlace>, StorageError> {
+        let mut run_ids = Vec::new();
+        self.view.scan(from, to, &mut |key, _| {
+            // The run id follows the terminator of the workflow id, whose last byte is 1.
+            if let Some(run_id) = key.rsplit(|byte| *byte == 1).next() {
+                run_ids.push(run_id.to_vec());
+            }
+            true
+        })?;
+
+        // This index has no times, so each run's pointer must be followed.
+        let mut places = BTreeSet::new();
+        for run_id in run_ids {
+            let run_id =
+                String::from_utf8(run_id).map_err(|error| corrupt("a listed run", error))?;
+            let pointer_key = self.keys.listed(section.namespace_id, &run_id);
+            let Some(row_key) = self.view.get(&pointer_key)? else {
+                continue;
+            };
+
+            let place = self
+                .keys
+                .read_place(section.namespace_id, section.space, &row_key);
+            if let Some((time_ns, run_id)) = place {
+                places.insert((Reverse(time_ns), run_id));
+            }
+        }
+        Ok(places)
+    }
 }
 
-/// A row that is near.
+/// The keys under `prefix` whose time is within `span`. They must be in list order, so the range
+/// begins at the latest time.
+fn range_within(prefix: Vec<u8>, span: Span) -> KeyRange {
+    let from = Keys::listed_at(prefix.clone(), span.to_ns);
+    let to = after(&Keys::listed_at(prefix, span.from_ns));
+    (from, to)
+}
+
+/// A row that a stream has read ahead.
 struct Entry {
     place: ListPlace,
+    /// `None` if the entry came from an index, and the row has yet to be read.
     row: Option<VisibilityRecord>,
 }
 
-/// Entries in list order.
+impl Entry {
+    fn of_list_row(value: &[u8]) -> Result<Self, StorageError> {
+        let row = VisibilityRecord::decode(value).map_err(|error| corrupt("a list row", error))?;
+        let ListPosition { time_ns, run_id } = ListPosition::of(&row);
+        Ok(Self {
+            place: (Reverse(time_ns), run_id),
+            row: Some(row),
+        })
+    }
+
+    fn of_posting(key: &[u8]) -> Result<Self, StorageError> {
+        let (time_ns, run_id) =
+            read_posting(key).ok_or_else(|| corrupt("an index", "a posting does not decode"))?;
+        Ok(Self {
+            place: (Reverse(time_ns), run_id),
+            row: None,
+        })
+    }
+}
+
+/// A source of entries in list order.
 #[derive(Default)]
 struct Stream {
-    /// What is not read yet; nothing if `from` is not less than `to`.
+    /// The keys `from..to` have yet to be read. Once the range is empty, only `buffer` is left.
     from: Vec<u8>,
     to: Vec<u8>,
-    /// Whether values are rows.
+    /// Whether the range is the list itself, and not postings.
     has_rows: bool,
-    /// Entries to read next.
-    count: usize,
+    /// How many entries the next read takes.
+    read_count: usize,
     buffer: VecDeque<Entry>,
 }
 
 impl Stream {
+    fn next_place(&self) -> Option<&ListPlace> {
+        self.buffer.front().map(|entry| &entry.place)
+    }
+
+    /// Reads the next entries if the buffer is empty. Afterwards an empty buffer means that the
+    /// stream has ended.
     fn fill(&mut self, view: &dyn StateView) -> Result<(), StorageError> {
         if !self.buffer.is_empty() || self.from >= self.to {
             return Ok(());
         }
-        let begun = self.from.clone();
-        let mut failed = None;
-        let (mut last, mut bytes) = (None, 0);
-        let Self {
-            from,
-            to,
-            has_rows,
-            count,
-            buffer,
-        } = self;
-        view.scan(from, to, &mut |key, value| {
-            let entry = if *has_rows {
-                VisibilityRecord::decode(value)
-                    .map_err(|e| corrupt("a list row", e))
-                    .map(|row| {
-                        let ListPosition { time_ns, run_id } = ListPosition::of(&row);
-                        Entry {
-                            place: (Reverse(time_ns), run_id),
-                            row: Some(row),
-                        }
-                    })
+
+        let mut failure = None;
+        let mut last_key = None;
+        let mut bytes = 0;
+        view.scan(&self.from, &self.to, &mut |key, value| {
+            let entry = if self.has_rows {
+                Entry::of_list_row(value)
             } else {
-                let place = read_posting(key)
-                    .ok_or_else(|| corrupt("an index", "a posting does not decode"));
-                place.map(|(time_ns, run_id)| Entry {
-                    place: (Reverse(time_ns), run_id),
-                    row: None,
-                })
+                Entry::of_posting(key)
             };
             match entry {
-                Ok(entry) => buffer.push_back(entry),
-                Err(error) => failed = Some(error),
+                Ok(entry) => self.buffer.push_back(entry),
+                Err(error) => failure = Some(error),
             }
-            last = Some(key.to_vec());
+
+            last_key = Some(key.to_vec());
             bytes += value.len();
-            failed.is_none() && buffer.len() < *count && bytes < READ_BYTES_MAX.get()
+            failure.is_none() && self.buffer.len() < self.read_count && bytes < READ_BYTES_MAX.get()
         })?;
-        if let Some(error) = failed {
+        if let Some(error) = failure {
             return Err(error);
         }
-        sometimes!(buffer.len() >= *count, "lists: cursor reads another batch");
-        *from = match last {
-            Some(last) if buffer.len() >= *count || bytes >= READ_BYTES_MAX.get() => after(&last),
-            _ => to.clone(),
+
+        // A scan that no limit has stopped has reached the end of the range.
+        let is_buffer_full = self.buffer.len() >= self.read_count;
+        sometimes!(is_buffer_full, "lists: cursor reads another batch");
+        let next_from = match last_key {
+            Some(key) if is_buffer_full || bytes >= READ_BYTES_MAX.get() => after(&key),
+            _ => self.to.clone(),
         };
-        *count = (*count * 2).min(READ_MAX.get());
         debug_assert!(
-            *from > begun,
+            next_from > self.from,
             "a stream that does not move on would be read for ever"
         );
+
+        self.from = next_from;
+        self.read_count = (self.read_count * 2).min(READ_MAX.get());
         Ok(())
     }
 }
 
-/// Rows of a section in list order.
+/// Iterates over the rows of a section in list order.
 pub struct Cursor<'a> {
     lists: &'a Lists<'a>,
     namespace_id: String,
     space: ListSpace,
     streams: Vec<Stream>,
-    last: Option<ListPlace>,
+    /// The place of the row that was taken last, to skip duplicates.
+    last_place: Option<ListPlace>,
 }
 
 impl Cursor<'_> {
-    /// Where the next row is.
+    /// The place of the next row, or `None` at the end.
     #[must_use]
     pub fn peek(&self) -> Option<&ListPlace> {
-        self.streams
-            .iter()
-            .filter_map(|stream| stream.buffer.front())
-            .map(|entry| &entry.place)
-            .min()
+        self.streams.iter().filter_map(Stream::next_place).min()
     }
 
-    /// Takes the next row; none if it was met before, since several values led to it.
+    /// Advances the cursor, and returns the next row.
+    ///
+    /// It returns `None` for a duplicate, when several values lead to the same row. So only
+    /// [`Cursor::peek`] tells whether the cursor has ended.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn take(&mut self) -> Result<Option<VisibilityRecord>, StorageError> {
-        let with_place = |stream: &Stream| stream.buffer.front().map(|entry| entry.place.clone());
-        let next = self
+        let next_stream = self
             .streams
             .iter_mut()
-            .filter(|stream| !stream.buffer.is_empty());
-        let Some(stream) = next.min_by_key(|stream| with_place(stream)) else {
+            .filter(|stream| !stream.buffer.is_empty())
+            .min_by(|a, b| a.next_place().cmp(&b.next_place()));
+        let Some(stream) = next_stream else {
             return Ok(None);
         };
         let Some(Entry { place, row }) = stream.buffer.pop_front() else {
             return Ok(None);
         };
         stream.fill(self.lists.view.as_ref())?;
-        if self.last.as_ref() == Some(&place) {
+
+        if self.last_place.as_ref() == Some(&place) {
             return Ok(None);
         }
-        self.last = Some(place.clone());
-        if row.is_some() {
-            return Ok(row);
+        self.last_place = Some(place.clone());
+
+        match row {
+            Some(row) => Ok(Some(row)),
+            None => self.read_row(&place).map(Some),
         }
-        let (Reverse(time_ns), run_id) = place;
-        let key = self
-            .lists
-            .keys
-            .list(&self.namespace_id, self.space, time_ns, &run_id);
-        let value = self
-            .lists
-            .view
-            .get(&key)?
-            .ok_or_else(|| corrupt("an index", "it leads to no row"))?;
-        VisibilityRecord::decode(value)
-            .map(Some)
-            .map_err(|e| corrupt("a list row", e))
+    }
+
+    /// Reads the row that an index entry leads to.
+    fn read_row(
+        &self,
+        (Reverse(time_ns), run_id): &ListPlace,
+    ) -> Result<VisibilityRecord, StorageError> {
+        let Lists { keys, view } = self.lists;
+        let key = keys.list(&self.namespace_id, self.space, *time_ns, run_id);
+        let Some(value) = view.get(&key)? else {
+            return Err(corrupt("an index", "it leads to no row"));
+        };
+        VisibilityRecord::decode(value).map_err(|error| corrupt("a list row", error))
     }
 }

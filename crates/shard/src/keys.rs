@@ -1,8 +1,13 @@
-//! Where each row is: keys of the state store.
+//! The keys of the state store.
 //!
-//! A key is the shard's number, the space, and the space's own order. Names are escaped so that a key sorts as the tuple of its
-//! parts and no name can pretend to be two: a zero byte becomes `00 ff`, and a name ends with `00 01`. Numbers are big-endian,
-//! signed ones with their sign bit flipped. Entity keys begin with the slot, so that a split copies ranges.
+//! A key begins with the shard's number (4 bytes) and a *space* (1 byte), which says what kind of
+//! row it is. The rest depends on the space. Keys of entities continue with the slot, so that a
+//! split can copy ranges of keys.
+//!
+//! A key sorts like the tuple of its parts:
+//! - Names are escaped and terminated, so that no name can be mistaken for two: a zero byte becomes
+//!   `00 ff`, and a name ends with `00 01`.
+//! - Numbers are big-endian, signed ones with their sign bit flipped.
 
 use mainstay_api::record::{TaskRow, TimerRow, VisibilityRecord, task_row};
 use mainstay_base::{RunId, Slot};
@@ -10,11 +15,17 @@ use mainstay_engine::{EntityKey, MessageId, Row, Table};
 
 use crate::index::ListSpace;
 
+// The spaces. Their numbers are persisted and must never change.
+
+/// The rows of entities, which the engine reads and writes.
 pub(crate) const ENTITY: u8 = 1;
 pub(crate) const TASK: u8 = 2;
 pub(crate) const TIMER: u8 = 3;
+/// Visibility records, in list order.
 pub(crate) const LIST: u8 = 4;
+/// Pointers from a run id to the run's key in [`LIST`].
 const LISTED: u8 = 5;
+/// The listed runs of each workflow id.
 const LISTED_BY_WORKFLOW: u8 = 6;
 pub(crate) const NAMESPACE: u8 = 7;
 pub(crate) const OUTBOX: u8 = 8;
@@ -22,9 +33,9 @@ pub(crate) const MESSAGE_OUTCOME: u8 = 9;
 pub(crate) const MESSAGE_LOW_WATER_MARK: u8 = 10;
 /// Entities that are set aside, by slot.
 pub(crate) const SET_ASIDE: u8 = 11;
-/// What came of commands that may be retried, by command id, which begins with a time.
+/// The outcomes of commands that may be retried, by command id, which begins with a time.
 pub(crate) const OUTCOME: u8 = 30;
-/// Index entries of listed runs.
+/// Postings: the index entries that lead from a value to the listed runs that have it.
 const POSTING: u8 = 33;
 /// How many listed runs have a status.
 const COUNTER: u8 = 34;
@@ -36,8 +47,10 @@ pub(crate) const DEPLOYMENT: u8 = 36;
 pub(crate) const NEXUS_ENDPOINT: u8 = 37;
 /// The lowest valid permit of each limited task queue. Splits leave these rows where they are.
 pub(crate) const PERMIT_FENCE: u8 = 38;
+/// Single rows with fixed names, such as the applied log position.
 pub(crate) const META: u8 = 0;
 
+/// All spaces in increasing order, to check at compile time that no two have the same number.
 const SPACES: [u8; 19] = [
     META,
     ENTITY,
@@ -71,13 +84,15 @@ const _: () = {
     }
 };
 
-/// What most keys of rows have behind the entity: a run, a table, and a number or a request id.
-const ROW_LENGTH: usize = 64;
+/// Enough bytes for the rest of most row keys after the entity: a run, a table, and a number or a
+/// request id.
+const ROW_SUFFIX_CAPACITY: usize = 64;
 
-/// The time and the run at the end of a posting's key.
-const POSTING_END: usize = 8 + 16;
+/// The length of the time and the run id with which a posting's key ends.
+const POSTING_SUFFIX_LEN: usize = 8 + 16;
 
-/// Whether the row of a key is looked up by this key, so that it is worth a place in memory. Others are found by scans, or hardly ever read.
+/// Whether a row is read by its key, so that it is worth caching. Other rows are found by scans, or
+/// are hardly ever read.
 #[must_use]
 pub fn is_looked_up(key: &[u8]) -> bool {
     !matches!(
@@ -86,25 +101,31 @@ pub fn is_looked_up(key: &[u8]) -> bool {
     )
 }
 
-/// Builds keys of one shard.
+/// Builds the keys of the shard with this number.
+///
+/// A method that stands for many rows, such as [`Keys::timers`], returns the prefix of their keys.
+/// [`after`] gives the end of that range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys(pub(crate) u32);
 
-fn name(key: &mut Vec<u8>, text: &[u8]) {
-    let mut rest = text;
-    while let Some(at) = rest.iter().position(|byte| *byte == 0) {
-        key.extend_from_slice(&rest[..=at]);
+/// Appends a name, escaped and terminated.
+fn push_name(key: &mut Vec<u8>, name: &[u8]) {
+    let mut rest = name;
+    while let Some(zero_at) = rest.iter().position(|byte| *byte == 0) {
+        key.extend_from_slice(&rest[..=zero_at]);
         key.push(0xff);
-        rest = &rest[at + 1..];
+        rest = &rest[zero_at + 1..];
     }
+
     key.extend_from_slice(rest);
     key.extend_from_slice(&[0, 1]);
 }
 
-/// Bytes that end a name.
-const NAME_END: usize = 2;
+/// The length of a name's terminator.
+const NAME_TERMINATOR_LEN: usize = 2;
 
-/// A name at the beginning of a key's rest, and what follows it.
+/// Decodes the name at the beginning of `key`, and returns it with the bytes that follow it. `None`
+/// if it is malformed.
 fn read_name(key: &[u8]) -> Option<(String, &[u8])> {
     let mut text = Vec::new();
     let mut rest = key;
@@ -124,45 +145,44 @@ fn read_name(key: &[u8]) -> Option<(String, &[u8])> {
     }
 }
 
-fn signed(key: &mut Vec<u8>, number: i64) {
+/// Appends a signed number, so that smaller numbers sort first.
+fn push_signed(key: &mut Vec<u8>, number: i64) {
     key.extend_from_slice(&((number as u64) ^ (1 << 63)).to_be_bytes());
 }
 
-/// Newest first.
-fn descending(key: &mut Vec<u8>, number: i64) {
+/// Appends a signed number, so that greater numbers sort first. For times that is newest first.
+fn push_descending(key: &mut Vec<u8>, number: i64) {
     key.extend_from_slice(&(!((number as u64) ^ (1 << 63))).to_be_bytes());
 }
 
+/// The inverse of [`push_descending`].
 fn read_descending(bytes: [u8; 8]) -> i64 {
     (!u64::from_be_bytes(bytes) ^ (1 << 63)) as i64
 }
 
 /// A posting's key without the time and run at its end.
 pub(crate) fn split_posting(key: &[u8]) -> Option<&[u8]> {
-    key.get(..key.len().checked_sub(POSTING_END)?)
+    key.get(..key.len().checked_sub(POSTING_SUFFIX_LEN)?)
 }
 
-/// The time and run of a posting's key.
+/// The time and the run id at the end of a posting's key.
 pub(crate) fn read_posting(key: &[u8]) -> Option<(i64, String)> {
-    let (_, end) = key.split_at_checked(key.len().checked_sub(POSTING_END)?)?;
-    let (time, run) = end.split_first_chunk::<8>()?;
-    Some((
-        read_descending(*time),
-        RunId::from_bytes(<[u8; 16]>::try_from(run).ok()?).to_string(),
-    ))
+    let suffix = key.last_chunk::<POSTING_SUFFIX_LEN>()?;
+    let (time, run_id) = suffix.split_first_chunk::<8>()?;
+    let run_id = RunId::from_bytes(run_id.try_into().ok()?);
+    Some((read_descending(*time), run_id.to_string()))
 }
 
+/// Extends a key with an entity: its slot, namespace id and entity id.
 fn by_entity(mut key: Vec<u8>, entity: &EntityKey) -> Vec<u8> {
-    key.extend_from_slice(
-        &Slot::of(&entity.namespace_id, &entity.workflow_id)
-            .get()
-            .to_be_bytes(),
-    );
-    name(&mut key, entity.namespace_id.as_bytes());
-    name(&mut key, entity.workflow_id.as_bytes());
+    let slot = Slot::of(&entity.namespace_id, &entity.workflow_id).get();
+    key.extend_from_slice(&slot.to_be_bytes());
+    push_name(&mut key, entity.namespace_id.as_bytes());
+    push_name(&mut key, entity.workflow_id.as_bytes());
     key
 }
 
+/// Extends a key with the id of a message.
 fn by_message(mut key: Vec<u8>, id: MessageId) -> Vec<u8> {
     key.extend_from_slice(&id.source_slot.to_be_bytes());
     key.extend_from_slice(&id.sequence.to_be_bytes());
@@ -170,6 +190,7 @@ fn by_message(mut key: Vec<u8>, id: MessageId) -> Vec<u8> {
 }
 
 impl Keys {
+    /// The prefix of all keys in one space.
     fn space(self, space: u8) -> Vec<u8> {
         let mut key = Vec::with_capacity(96);
         key.extend_from_slice(&self.0.to_be_bytes());
@@ -177,14 +198,14 @@ impl Keys {
         key
     }
 
-    /// A row that there is one of.
+    /// The key of the single row with this name.
     fn meta(self, name: &[u8]) -> Vec<u8> {
         let mut key = self.space(META);
         key.extend_from_slice(name);
         key
     }
 
-    /// First key of the shard, and the first after it.
+    /// The range of all keys of the shard: its first key, and the first key after it.
     pub(crate) fn whole(self) -> (Vec<u8>, Vec<u8>) {
         debug_assert!(
             self.0 < u32::MAX,
@@ -196,17 +217,17 @@ impl Keys {
         )
     }
 
-    /// What the log was applied to: written with every batch.
+    /// The log position up to which entries are applied. It is written with every batch.
     pub(crate) fn applied(self) -> Vec<u8> {
         self.meta(b"applied")
     }
 
-    /// The shard's last time.
+    /// The shard's time at the last applied entry.
     pub(crate) fn now(self) -> Vec<u8> {
         self.meta(b"now")
     }
 
-    /// The shard's feature level, unless it is the first.
+    /// The shard's feature level. The row is absent at the first level.
     pub(crate) fn level(self) -> Vec<u8> {
         self.meta(b"level")
     }
@@ -226,7 +247,7 @@ impl Keys {
         key
     }
 
-    /// The last outcome that was forgotten.
+    /// The row that holds the key of the last outcome that was deleted.
     pub(crate) fn last_forgotten_outcome(self) -> Vec<u8> {
         self.meta(b"outcomes")
     }
@@ -276,12 +297,13 @@ impl Keys {
         self.meta(b"backup")
     }
 
-    /// Where the cluster archives itself; in the metadata group alone.
+    /// The configuration of the archive, which is continuous backup; in the metadata group alone.
     pub(crate) fn archive(self) -> Vec<u8> {
         self.meta(b"archive")
     }
 
-    /// Where histories are archived; in the metadata group alone.
+    /// The configuration of archival, where histories go after their retention; in the metadata
+    /// group alone.
     pub(crate) fn archival(self) -> Vec<u8> {
         self.meta(b"archival")
     }
@@ -307,10 +329,10 @@ impl Keys {
         self.space(DEPLOYMENT)
     }
 
-    /// Those of a namespace.
+    /// The worker deployments of a namespace.
     pub(crate) fn deployments_of(self, namespace_id: &str) -> Vec<u8> {
         let mut key = self.deployments();
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key
     }
 
@@ -334,12 +356,12 @@ impl Keys {
         self.meta(b"nexus-key")
     }
 
-    /// How the keys of an entity's rows begin.
+    /// The prefix of all rows of an entity.
     pub(crate) fn entity(self, entity: &EntityKey) -> Vec<u8> {
         by_entity(self.space(ENTITY), entity)
     }
 
-    /// The entries that failed in apply.
+    /// The record of the entries that failed in apply and were discarded.
     pub(crate) fn discards(self) -> Vec<u8> {
         self.meta(b"discards")
     }
@@ -353,15 +375,16 @@ impl Keys {
         by_entity(self.all_set_aside(), entity)
     }
 
-    /// All rows of a table of a run: what their ids are appended to.
+    /// The prefix of the rows in one table of a run, or of the entity itself. A row's id follows it.
     pub(crate) fn rows(self, entity: &EntityKey, table: Table, run: Option<RunId>) -> Vec<u8> {
         Self::within(&self.entity(entity), table, run)
     }
 
-    /// The same behind the beginning of an entity's keys.
+    /// Like [`Keys::rows`], for a caller that already has the prefix from [`Keys::entity`].
     pub(crate) fn within(entity: &[u8], table: Table, run: Option<RunId>) -> Vec<u8> {
         debug_assert_eq!(entity.get(4), Some(&ENTITY), "rows are below their entity");
-        let mut key = Vec::with_capacity(entity.len() + ROW_LENGTH);
+
+        let mut key = Vec::with_capacity(entity.len() + ROW_SUFFIX_CAPACITY);
         key.extend_from_slice(entity);
         match run {
             None => key.push(0),
@@ -379,7 +402,7 @@ impl Keys {
         key.extend_from_slice(&row.id);
         debug_assert!(
             self.read_row(&key)
-                .is_some_and(|(of, read)| of == *entity && read == *row),
+                .is_some_and(|(read_entity, read_row)| read_entity == *entity && read_row == *row),
             "who looks through all rows would not know whose it is"
         );
         key
@@ -390,11 +413,18 @@ impl Keys {
         self.space(ENTITY)
     }
 
-    /// Whose row a key of an entity is; none if it is no such key.
+    /// The inverse of [`Keys::row`]. `None` if `key` is not that of an entity's row in this shard.
     pub(crate) fn read_row(self, key: &[u8]) -> Option<(EntityKey, Row)> {
-        let rest = key.strip_prefix(self.entities().as_slice())?.get(2..)?;
+        let rest = key.strip_prefix(self.entities().as_slice())?;
+        let (_slot, rest) = rest.split_first_chunk::<2>()?;
         let (namespace_id, rest) = read_name(rest)?;
         let (workflow_id, rest) = read_name(rest)?;
+        let entity = EntityKey {
+            namespace_id,
+            workflow_id,
+        };
+
+        // One byte says whether a run id follows.
         let (run, rest) = match rest.split_first()? {
             (0, rest) => (None, rest),
             (_, rest) => {
@@ -402,21 +432,20 @@ impl Keys {
                 (Some(RunId::from_bytes(*run)), rest)
             }
         };
-        let (number, id) = rest.split_first()?;
-        let table = *Table::ALL.iter().find(|table| **table as u8 == *number)?;
-        Some((
-            EntityKey {
-                namespace_id,
-                workflow_id,
-            },
-            Row {
-                table,
-                run,
-                id: id.to_vec(),
-            },
-        ))
+
+        let (table_number, id) = rest.split_first()?;
+        let table = *Table::ALL
+            .iter()
+            .find(|table| **table as u8 == *table_number)?;
+        let row = Row {
+            table,
+            run,
+            id: id.to_vec(),
+        };
+        Some((entity, row))
     }
 
+    /// All task rows, by kind, namespace, task queue and sequence.
     pub(crate) fn tasks(self) -> Vec<u8> {
         self.space(TASK)
     }
@@ -424,13 +453,13 @@ impl Keys {
     pub(crate) fn task(self, row: &TaskRow) -> Vec<u8> {
         let mut key = self.tasks();
         key.push(row.kind as u8);
-        name(&mut key, row.namespace_id.as_bytes());
-        name(&mut key, row.task_queue.as_bytes());
+        push_name(&mut key, row.namespace_id.as_bytes());
+        push_name(&mut key, row.task_queue.as_bytes());
         key.extend_from_slice(&row.sequence.to_be_bytes());
         key
     }
 
-    /// How the keys begin of a namespace's tasks of one kind, or of those of one queue.
+    /// The prefix of a namespace's task rows of one kind, optionally only those of one task queue.
     pub(crate) fn tasks_of(
         self,
         kind: task_row::Kind,
@@ -439,16 +468,17 @@ impl Keys {
     ) -> Vec<u8> {
         let mut key = self.tasks();
         key.push(kind as u8);
-        [Some(namespace_id), queue]
-            .into_iter()
-            .flatten()
-            .for_each(|part| name(&mut key, part.as_bytes()));
+        push_name(&mut key, namespace_id.as_bytes());
+        if let Some(queue) = queue {
+            push_name(&mut key, queue.as_bytes());
+        }
         key
     }
 
+    /// The rows with the lowest valid permit of each limited task queue of a namespace.
     pub(crate) fn permit_fences(self, namespace_id: &str) -> Vec<u8> {
         let mut key = self.space(PERMIT_FENCE);
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key
     }
 
@@ -456,29 +486,31 @@ impl Keys {
         [&self.permit_fences(namespace_id), queue.as_bytes()].concat()
     }
 
+    /// All timers, earliest first.
     pub(crate) fn timers(self) -> Vec<u8> {
         self.space(TIMER)
     }
 
-    /// The first timer due at this time.
+    /// Where the timers begin that are due at `from_ns` or later.
     pub(crate) fn timers_from(self, from_ns: i64) -> Vec<u8> {
         let mut key = self.timers();
-        signed(&mut key, from_ns);
+        push_signed(&mut key, from_ns);
         key
     }
 
     pub(crate) fn timer(self, row: &TimerRow) -> Vec<u8> {
         let mut key = self.timers();
-        signed(&mut key, row.due_ns);
-        name(&mut key, row.namespace_id.as_bytes());
-        name(&mut key, row.workflow_id.as_bytes());
-        name(&mut key, row.run_id.as_bytes());
+        push_signed(&mut key, row.due_ns);
+        push_name(&mut key, row.namespace_id.as_bytes());
+        push_name(&mut key, row.workflow_id.as_bytes());
+        push_name(&mut key, row.run_id.as_bytes());
         key.push(row.kind as u8);
-        signed(&mut key, row.id);
+        push_signed(&mut key, row.id);
         key
     }
 
-    /// Messages that this shard has sent and not heard the outcome of, by source slot and sequence.
+    /// The messages that this shard has sent and whose outcome it does not know yet, by source slot
+    /// and sequence.
     pub(crate) fn outbox(self) -> Vec<u8> {
         self.space(OUTBOX)
     }
@@ -487,19 +519,19 @@ impl Keys {
         by_message(self.outbox(), id)
     }
 
-    /// What came of a message that this shard received.
+    /// The outcome of a message that this shard has received.
     pub(crate) fn message_outcome(self, id: MessageId) -> Vec<u8> {
         by_message(self.space(MESSAGE_OUTCOME), id)
     }
 
-    /// Below this, messages of a source slot are settled.
+    /// The sequence below which the messages from a source slot are settled.
     pub(crate) fn message_low_water_mark(self, source_slot: u16) -> Vec<u8> {
         let mut key = self.space(MESSAGE_LOW_WATER_MARK);
         key.extend_from_slice(&source_slot.to_be_bytes());
         key
     }
 
-    /// All that the shard remembers of messages that it received: the first key, and the first behind.
+    /// The range of the outcomes and low-water marks of received messages. Its end is exclusive.
     pub(crate) fn received(self) -> (Vec<u8>, Vec<u8>) {
         const {
             assert!(
@@ -513,19 +545,20 @@ impl Keys {
         )
     }
 
-    /// Rows of all lists.
+    /// The visibility records of all lists.
     pub(crate) fn lists(self) -> Vec<u8> {
         self.space(LIST)
     }
 
-    /// Rows of a namespace in list order: newest first.
+    /// The visibility records in one list of a namespace. They sort newest first.
     pub(crate) fn list_space(self, namespace_id: &str, space: ListSpace) -> Vec<u8> {
         let mut key = self.space(LIST);
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key.push(space as u8);
         key
     }
 
+    /// The key of a run's visibility record. `time_ns` is the time that orders its list.
     pub(crate) fn list(
         self,
         namespace_id: &str,
@@ -534,7 +567,7 @@ impl Keys {
         run_id: &str,
     ) -> Vec<u8> {
         let mut key = self.list_space(namespace_id, space);
-        descending(&mut key, time_ns);
+        push_descending(&mut key, time_ns);
         key.extend_from_slice(run_id.as_bytes());
         debug_assert!(
             self.read_place(namespace_id, space, &key)
@@ -544,6 +577,7 @@ impl Keys {
         key
     }
 
+    /// The key of a visibility record. Closed runs sort by close time, and all else by start time.
     pub(crate) fn list_row(self, row: &VisibilityRecord) -> Vec<u8> {
         let space = ListSpace::of(row);
         let time_ns = if space == ListSpace::Closed {
@@ -554,13 +588,13 @@ impl Keys {
         self.list(&row.namespace_id, space, time_ns, &row.run_id)
     }
 
-    /// The beginning of a list, cut off behind a time: where the rows of that time begin.
+    /// Extends the prefix of a list or of a posting to that of its rows with this time.
     pub(crate) fn listed_at(mut prefix: Vec<u8>, time_ns: i64) -> Vec<u8> {
-        descending(&mut prefix, time_ns);
+        push_descending(&mut prefix, time_ns);
         prefix
     }
 
-    /// The time and run of a list key, if it is of this list.
+    /// The time and the run id in the key of a visibility record. `None` if it is in another list.
     pub(crate) fn read_place(
         self,
         namespace_id: &str,
@@ -575,34 +609,39 @@ impl Keys {
         ))
     }
 
-    /// How the keys begin of a posting's rows in a list, which are in list order.
+    /// The prefix of the postings of one value in one list. They sort in list order.
     pub(crate) fn postings(self, namespace_id: &str, space: ListSpace, posting: &[u8]) -> Vec<u8> {
         let mut key = self.space(POSTING);
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key.push(space as u8);
         key.extend_from_slice(posting);
         key
     }
 
-    /// One of them, behind that beginning. A run is 16 bytes here; ids of another form, which no run of ours has, are alike.
+    /// The key of a run's posting, under a prefix from [`Keys::postings`].
+    ///
+    /// The run id takes 16 bytes. An id that is no UUID, which no run of this server has, becomes
+    /// zeros.
     pub(crate) fn posting(self, postings: &[u8], time_ns: i64, run_id: &str) -> Vec<u8> {
         debug_assert!(
             postings.starts_with(&self.space(POSTING)),
             "a posting is below its value"
         );
-        let mut key = Vec::with_capacity(postings.len() + POSTING_END);
+
+        let mut key = Vec::with_capacity(postings.len() + POSTING_SUFFIX_LEN);
         key.extend_from_slice(postings);
-        descending(&mut key, time_ns);
+        push_descending(&mut key, time_ns);
         key.extend_from_slice(&run_id.parse().map_or([0; 16], RunId::to_bytes));
         debug_assert_eq!(
             key.len(),
-            postings.len() + POSTING_END,
+            postings.len() + POSTING_SUFFIX_LEN,
             "time and run are found from the end of the key"
         );
         key
     }
 
-    /// What leads to the rows of lists: how the keys begin, and what the rows are to people.
+    /// The three indexes that lead to visibility records: the prefix of each, and what messages to
+    /// operators call its rows.
     pub(crate) fn of_lists(self) -> [(Vec<u8>, &'static str); 3] {
         [
             (self.space(LISTED), "pointers to rows"),
@@ -614,7 +653,8 @@ impl Keys {
         ]
     }
 
-    /// Where everything is but the rows of entities and what is made from them and from lists: ranges of keys, in order.
+    /// The ranges of all keys, in order, except the rows of entities and the rows that are derived
+    /// from lists: pointers, postings and counters.
     pub(crate) fn originals(self) -> [(Vec<u8>, Vec<u8>); 4] {
         let (from, to) = self.whole();
         let ranges = [
@@ -638,11 +678,12 @@ impl Keys {
     /// The counters of a namespace.
     pub(crate) fn counters(self, namespace_id: &str) -> Vec<u8> {
         let mut key = self.space(COUNTER);
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key
     }
 
-    /// One of them: of a range of slots, and a status, which is the last byte.
+    /// The counter of a namespace's runs with one status, in the range of slots with the number
+    /// `slots`. The status is the key's last byte.
     pub(crate) fn counter(self, namespace_id: &str, slots: u16, status: u8) -> Vec<u8> {
         let mut key = self.counters(namespace_id);
         key.extend_from_slice(&slots.to_be_bytes());
@@ -650,45 +691,45 @@ impl Keys {
         key
     }
 
-    /// The list key that a run has now.
+    /// The pointer whose value is the current key of a run's visibility record.
     pub(crate) fn listed(self, namespace_id: &str, run_id: &str) -> Vec<u8> {
         let mut key = self.space(LISTED);
-        name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
         key.extend_from_slice(run_id.as_bytes());
         key
     }
 
-    /// The list keys of the runs of a workflow id.
+    /// The prefix of the index entries for the listed runs of a workflow id.
     pub(crate) fn listed_by_workflow(self, namespace_id: &str, workflow_id: &str) -> Vec<u8> {
         let mut key = self.space(LISTED_BY_WORKFLOW);
-        name(&mut key, namespace_id.as_bytes());
-        name(&mut key, workflow_id.as_bytes());
+        push_name(&mut key, namespace_id.as_bytes());
+        push_name(&mut key, workflow_id.as_bytes());
         key
     }
 
-    /// The same of all workflow ids that begin so.
+    /// Like [`Keys::listed_by_workflow`], for all workflow ids that begin with `prefix`.
     pub(crate) fn listed_by_workflows(self, namespace_id: &str, prefix: &str) -> Vec<u8> {
         let mut key = self.listed_by_workflow(namespace_id, prefix);
         debug_assert!(
             key.ends_with(&[0, 1]),
             "the end of the name is cut off, and nothing else"
         );
-        key.truncate(key.len() - NAME_END);
+        key.truncate(key.len() - NAME_TERMINATOR_LEN);
         key
     }
 
-    /// The workflow id of such a key.
+    /// The workflow id in a key from [`Keys::listed_run_of_workflow`].
     pub(crate) fn read_listed_workflow(self, namespace_id: &str, key: &[u8]) -> Option<String> {
         let rest = key.strip_prefix(self.listed_by_workflows(namespace_id, "").as_slice())?;
         read_name(rest).map(|(workflow_id, _)| workflow_id)
     }
 
-    /// Whether a key is of those of workflow ids.
+    /// Whether a key is in the index of runs by workflow id.
     pub(crate) fn is_listed_by_workflow(self, key: &[u8]) -> bool {
         key.starts_with(&self.space(LISTED_BY_WORKFLOW))
     }
 
-    /// One of them.
+    /// The key of a run in the index of runs by workflow id. Its row has no value.
     pub(crate) fn listed_run_of_workflow(self, row: &VisibilityRecord) -> Vec<u8> {
         let mut key = self.listed_by_workflow(&row.namespace_id, &row.workflow_id);
         key.extend_from_slice(row.run_id.as_bytes());
@@ -706,7 +747,9 @@ impl Keys {
     }
 }
 
-/// The first key that does not begin with `prefix`. Prefixes of this module never consist of 0xff alone.
+/// The first key after all keys that begin with `prefix`: the exclusive end of a scan of the prefix.
+///
+/// `prefix` must have a byte below 0xff, as all prefixes of this module do.
 pub(crate) fn after(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -731,7 +774,7 @@ mod tests {
         let mut key = Vec::new();
         parts
             .iter()
-            .for_each(|part| name(&mut key, part.as_bytes()));
+            .for_each(|part| push_name(&mut key, part.as_bytes()));
         key
     }
 
@@ -744,12 +787,12 @@ mod tests {
         #[test]
         fn numbers_sort_as_such(a: i64, b: i64) {
             let (mut x, mut y) = (Vec::new(), Vec::new());
-            signed(&mut x, a);
-            signed(&mut y, b);
+            push_signed(&mut x, a);
+            push_signed(&mut y, b);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
             let (mut x, mut y) = (Vec::new(), Vec::new());
-            descending(&mut x, a);
-            descending(&mut y, b);
+            push_descending(&mut x, a);
+            push_descending(&mut y, b);
             prop_assert_eq!(x.cmp(&y), b.cmp(&a));
             prop_assert_eq!(x.first_chunk().map(|bytes| read_descending(*bytes)), Some(a));
         }

@@ -1,19 +1,21 @@
-//! What rows are to people who do not know keys.
+//! Describes rows in plain words, for messages to operators.
 
 use mainstay_engine::Table;
 
 use crate::keys::{self, Keys};
 
-/// What a row is, by its key, for a sentence that tells nothing of what the row holds.
+/// Names the kind of row that a key belongs to, such as "a timer". The phrase reveals nothing of
+/// the row's contents.
 #[must_use]
 pub fn kind_of_row(key: &[u8]) -> &'static str {
-    let Some((number, [space, ..])) = key.split_first_chunk() else {
+    let Some((shard_number, [space, ..])) = key.split_first_chunk() else {
         return "a row";
     };
+
     match *space {
-        keys::ENTITY => Keys(u32::from_be_bytes(*number))
+        keys::ENTITY => Keys(u32::from_be_bytes(*shard_number))
             .read_row(key)
-            .map_or("a row", |(_, row)| kind_of(row.table)),
+            .map_or("a row", |(_, row)| kind_of_table(row.table)),
         keys::TASK => "a task",
         keys::TIMER => "a timer",
         keys::NAMESPACE => "a namespace",
@@ -30,7 +32,7 @@ pub fn kind_of_row(key: &[u8]) -> &'static str {
     }
 }
 
-fn kind_of(table: Table) -> &'static str {
+fn kind_of_table(table: Table) -> &'static str {
     match table {
         Table::Execution | Table::Run | Table::RunDetails => "a run",
         Table::History | Table::Buffered => "a part of a history",

@@ -1,10 +1,15 @@
-//! A page of rows in an order that a filter asks for, out of the lists of several shards.
+//! Reads a page of a list with ORDER BY from several shards.
 //!
-//! If few rows match, they are read and sorted. Otherwise the index that has the order is scanned, in all shards at once, until the page is
-//! full. Page tokens of both ways are the same, since the plan may change from page to page.
+//! If few rows match the filter, they are all read and sorted. Otherwise the index that has the
+//! order is scanned, in all shards at once, until the page is full. Both ways use the same page
+//! tokens, since the plan may change from page to page.
 //!
-//! A scan reads at most [`SCANNED_MAX`] rows for a page. If few of them match, the page is short or empty, and its token continues after the
-//! last row that was read. A list that must be sorted as a whole is refused beyond [`SORTED_MAX`] rows.
+//! A scan goes through *groups* of rows with the same value. A group is *exact* if its rows already
+//! come in the requested order. Any other group must be read whole and sorted.
+//!
+//! A scan reads at most [`SCANNED_MAX`] rows for a page. If few of them match, the page is short or
+//! empty, and its token continues after the last row that was read. A list that must be sorted as a
+//! whole is refused beyond [`SORTED_MAX`] rows.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -19,29 +24,30 @@ use crate::cursor::{Lists, Section};
 use crate::index::ListSpace;
 use crate::ordered_scan::{Class, PlaceInGroup, ScanRange, ScannedRows};
 
-/// Rows that a scan reads for one page. A group that must be sorted is read to its end all the same.
+/// The most rows that a scan reads for one page. A group that must be sorted is read to its end all
+/// the same.
 pub const SCANNED_MAX: usize = 50_000;
 const SCAN_LIMIT: Knob<usize> = Knob::new(
     "lists: rows scanned for an ordered page",
     SCANNED_MAX,
     &[3, 16],
 );
-/// Rows that one page sorts.
+/// The most rows that are sorted for one page.
 pub const SORTED_MAX: usize = 100_000;
 
-/// A place in an order, as page tokens hold it.
+/// The position after which the next page begins. It is the content of a page token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OrderedPosition {
     /// The shards' time when the first page was read.
     #[prost(sfixed64, tag = "1")]
     as_of_ns: i64,
-    /// The key of the last row that was shown or looked at.
+    /// The greatest sort key of a row that was shown or read. Later pages show only greater keys.
     #[prost(bytes = "vec", tag = "2")]
     key: Vec<u8>,
-    /// Where the next page starts: the sort group of the last row, if it had a value.
+    /// The group in which a scan resumes. `None` for the group of rows without a value.
     #[prost(bytes = "vec", optional, tag = "3")]
     group: Option<Vec<u8>>,
-    /// The class within it.
+    /// With the next two fields, the place within that group. This is the number of a `Class`.
     #[prost(uint32, tag = "4")]
     class: u32,
     #[prost(sfixed64, tag = "5")]
@@ -50,27 +56,29 @@ pub struct OrderedPosition {
     run_id: String,
 }
 
-/// What a page is asked for.
+/// The request for one page of an ordered list.
 pub struct OrderedPage<'a> {
-    /// Whose rows.
+    /// The namespace whose rows are listed.
     pub namespace_id: &'a str,
-    /// Which rows.
+    /// The filter that rows must match.
     pub query: &'a Query,
-    /// In which order.
+    /// The order of the rows.
     pub order: &'a Order,
-    /// How they are found.
+    /// How the rows are found.
     pub plan: &'a Plan,
-    /// In which lists.
+    /// The lists to read.
     pub spaces: &'a [ListSpace],
-    /// Behind which place.
+    /// Where the previous page ended. `None` for the first page.
     pub position: Option<&'a OrderedPosition>,
-    /// As of when runs are open, if this is the first page: the shards' time if not said.
+    /// For a first page, the time as of which runs count as open or closed. By default it is the
+    /// latest of the shards' times.
     pub as_of_ns: Option<i64>,
-    /// How many.
+    /// The most rows of the page.
     pub size: usize,
-    /// Whether a row counts that the shard with this number among the lists brings.
+    /// Whether a row belongs to the shard that it was read from, given that shard's index among the
+    /// lists. During a split two shards have copies of a row, and only one may count.
     pub has: &'a dyn Fn(usize, &VisibilityRecord) -> bool,
-    /// Asked at each row.
+    /// Whether the caller has given up. It is checked at each row.
     pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
@@ -79,11 +87,11 @@ pub struct OrderedPage<'a> {
 pub enum PageError {
     /// The store failed, or holds bytes that do not decode.
     Storage(StorageError),
-    /// The place is not one of this order.
+    /// The page token is not a position in this order.
     Position,
-    /// More rows than may be sorted.
+    /// More than [`SORTED_MAX`] rows would have to be sorted. The text is for the user.
     TooMany(String),
-    /// Nobody waits for the page any more.
+    /// The caller no longer waits for the page.
     Cancelled,
 }
 
@@ -93,175 +101,194 @@ impl From<StorageError> for PageError {
     }
 }
 
-/// Rows, and the place to go on from if there may be more.
+/// The rows of a page, and the position for the next page if there may be more rows.
 pub type OrderedRows = (Vec<VisibilityRecord>, Option<OrderedPosition>);
 
 impl OrderedPage<'_> {
-    /// Reads the page from the shards' lists. Blocks.
+    /// Reads the page from snapshots of the shards' lists. This call blocks.
     ///
     /// # Errors
-    /// If the store fails, the position is not of this order, or too much would have to be sorted.
+    /// If the store fails, the position is not of this order, too much would have to be sorted, or
+    /// the request is cancelled.
     pub fn read(&self, lists: &[Lists<'_>]) -> Result<OrderedRows, PageError> {
-        let as_of_ns = match self.position {
-            Some(position) => position.as_of_ns,
-            None if self.as_of_ns.is_some() => self.as_of_ns.unwrap_or_default(),
-            None => lists
-                .iter()
-                .try_fold(0, |latest, lists| lists.now().map(|now| now.max(latest)))?,
+        // All pages show runs as of the same time, so that a run which closes meanwhile keeps its
+        // place in the order.
+        let as_of_ns = match (self.position, self.as_of_ns) {
+            (Some(position), _) => position.as_of_ns,
+            (None, Some(as_of_ns)) => as_of_ns,
+            (None, None) => latest_time(lists)?,
         };
+
         match &self.plan.walk {
-            Some(scan) => self.scanned(lists, scan, as_of_ns),
-            None => self.sorted(lists, as_of_ns),
+            Some(scan) => self.read_by_scan(lists, scan, as_of_ns),
+            None => self.read_by_sorting(lists, as_of_ns),
         }
     }
 
-    fn sorted(&self, lists: &[Lists<'_>], as_of_ns: i64) -> Result<OrderedRows, PageError> {
-        let mut best = self.best(as_of_ns);
-        let mut looked_at = 0;
-        for space in self.wanted() {
+    /// Reads all rows on the plan's access path, and keeps those that come first in the order.
+    fn read_by_sorting(
+        &self,
+        lists: &[Lists<'_>],
+        as_of_ns: i64,
+    ) -> Result<OrderedRows, PageError> {
+        let mut best = self.collector(as_of_ns);
+        let mut rows_read = 0;
+
+        for space in self.spaces_to_read() {
             let section = Section {
                 namespace_id: self.namespace_id,
                 space,
                 access: &self.plan.access,
                 span: space.span(self.plan),
             };
-            for (number, lists) in lists.iter().enumerate() {
-                let mut cursor = lists.cursor(&section, None)?;
+            for (shard_index, shard_lists) in lists.iter().enumerate() {
+                let mut cursor = shard_lists.cursor(&section, None)?;
                 while cursor.peek().is_some() {
-                    let Some(row) = cursor.take()? else { continue };
-                    looked_at += 1;
+                    let Some(row) = cursor.take()? else {
+                        continue;
+                    };
+
+                    rows_read += 1;
                     if (self.is_cancelled)() {
                         return Err(PageError::Cancelled);
                     }
-                    if looked_at > SORTED_MAX {
-                        let name = self.order.first_name();
-                        return Err(PageError::TooMany(format!(
-                            "no index has the order of {name}, so at most {SORTED_MAX} rows are sorted by it, and the \
-                             filter brings more: ask for fewer"
-                        )));
+                    if rows_read > SORTED_MAX {
+                        return Err(self.too_many_to_sort());
                     }
-                    if (self.has)(number, &row) && self.query.matches(&row) {
+
+                    if self.is_wanted(shard_index, &row) {
                         best.add(row);
                     }
                 }
             }
         }
+
         let is_full = best.is_full();
         let rows = best.page();
         sometimes!(is_full, "lists: sorted page is full");
-        let end = rows
-            .last()
-            .filter(|_| is_full)
-            .map(|row| self.place(row, as_of_ns));
-        Ok((rows, end))
+        let next_page = match rows.last() {
+            Some(last_row) if is_full => Some(self.position_of(last_row, as_of_ns)),
+            _ => None,
+        };
+        Ok((rows, next_page))
     }
 
-    fn scanned(
+    /// Merges the ordered scans of all shards and lists, until the page is full, the scan limit is
+    /// reached, or no row is left.
+    fn read_by_scan(
         &self,
         lists: &[Lists<'_>],
         scan: &OrderedScan,
         as_of_ns: i64,
     ) -> Result<OrderedRows, PageError> {
-        let mut streams = self.streams(lists, scan, as_of_ns)?;
-        let mut best = self.best(as_of_ns);
-        let mut seen = self.position.cloned().unwrap_or(OrderedPosition {
+        let mut streams = self.open_streams(lists, scan, as_of_ns)?;
+        let mut best = self.collector(as_of_ns);
+        // How far the scan has read, including rows that did not match.
+        let mut progress = self.position.cloned().unwrap_or(OrderedPosition {
             as_of_ns,
             ..OrderedPosition::default()
         });
-        let (mut looked_at, mut in_group) = (0, 0);
-        let (mut group, mut last_place): (Option<Group>, Option<PlaceInGroup>) = (None, None);
-        while let Some(at) = nearest(&streams, scan) {
-            let Some((number, stream)) = streams.get_mut(at) else {
+        let mut rows_read = 0;
+        let mut rows_in_group = 0;
+        let mut last_group: Option<Group> = None;
+        let mut last_place: Option<PlaceInGroup> = None;
+
+        while let Some(stream) = next_stream(&mut streams, scan) {
+            let Some((group, place)) = stream.rows.peek() else {
                 break;
             };
-            let Some((next, place)) = stream.peek().map(|(next, place)| (next.clone(), place))
-            else {
-                break;
-            };
-            let is_behind = |at: &Group| scan.compare(at, &next).is_le();
+            let group = group.clone();
             debug_assert!(
-                group.as_ref().is_none_or(is_behind),
+                last_group
+                    .as_ref()
+                    .is_none_or(|last_group| scan.compare(last_group, &group).is_le()),
                 "the next page would leave out what comes too late"
             );
-            let is_exact = scan.is_exact(&next);
-            let is_new = group.as_ref() != Some(&next);
-            // During a split two shards have a row at one place, and the one that counts may be the second.
-            let is_copy = !is_new && last_place.as_ref() == Some(&place);
-            last_place = Some(place.clone());
-            if (is_new || is_exact) && !is_copy && (best.is_full() || looked_at >= SCAN_LIMIT.get())
-            {
+
+            // A page cannot end inside a group that must be sorted. Nor can it end between two rows
+            // at the same place: during a split two shards have the row, and the copy that counts
+            // may be the second.
+            let is_exact = scan.is_exact(&group);
+            let is_new_group = last_group.as_ref() != Some(&group);
+            let is_copy = !is_new_group && last_place.as_ref() == Some(&place);
+            let may_end_here = (is_new_group || is_exact) && !is_copy;
+            if may_end_here && (best.is_full() || rows_read >= SCAN_LIMIT.get()) {
                 sometimes!(
                     !best.is_full(),
                     "lists: ordered page ended at the scan limit"
                 );
-                let was_sorted = group.as_ref().is_some_and(|group| !scan.is_exact(group));
-                return Ok(self.cut(
-                    best,
-                    if was_sorted {
-                        seen.behind_group()
-                    } else {
-                        seen
-                    },
-                ));
+                // A sorted group was read whole, so the next page need not read it again.
+                if last_group.is_some_and(|last_group| !scan.is_exact(&last_group)) {
+                    progress.class = Class::End as u32;
+                }
+                return Ok(self.end_page(best, progress));
             }
-            in_group = if is_new { 1 } else { in_group + 1 };
-            looked_at += 1;
+
+            rows_in_group = if is_new_group { 1 } else { rows_in_group + 1 };
+            rows_read += 1;
             if (self.is_cancelled)() {
                 return Err(PageError::Cancelled);
             }
-            if !is_exact && in_group > SORTED_MAX {
-                return Err(self.too_many_alike());
+            if !is_exact && rows_in_group > SORTED_MAX {
+                return Err(self.too_many_in_group());
             }
-            if let Some(row) = stream.take()? {
-                // Some ways to a group bring others as well.
-                let is_of_group = scan.group(&as_of(&row, as_of_ns)) == next;
-                seen.look_at(
-                    &next,
-                    &place,
-                    is_of_group.then(|| self.order.key(&row, as_of_ns)),
-                );
-                if is_of_group && (self.has)(*number, &row) && self.query.matches(&row) {
+
+            if let Some(row) = stream.rows.take()? {
+                // The access path of a group may also yield rows of other groups.
+                let is_in_group = scan.group(&as_of(&row, as_of_ns)) == group;
+                let sort_key = is_in_group.then(|| self.order.key(&row, as_of_ns));
+                progress.advance(&group, &place, sort_key);
+
+                if is_in_group && self.is_wanted(stream.shard_index, &row) {
                     best.add(row);
                 }
             }
-            group = Some(next);
+            last_group = Some(group);
+            last_place = Some(place);
         }
+
+        // All rows were read. Only a full page can have left some of them out.
         let is_full = best.is_full();
-        let (rows, end) = self.cut(best, seen);
-        Ok((rows, end.filter(|_| is_full)))
+        let (rows, next_page) = self.end_page(best, progress);
+        Ok((rows, if is_full { next_page } else { None }))
     }
 
-    /// A page that ends here, and where the next one begins: behind its last row, or behind all that was looked at.
-    fn cut(&self, best: Best<'_>, seen: OrderedPosition) -> OrderedRows {
+    /// Ends a scanned page. The next one begins after the last row of a full page, and otherwise
+    /// after all that the scan has read.
+    fn end_page(&self, best: Best<'_>, progress: OrderedPosition) -> OrderedRows {
         let is_full = best.is_full();
         let rows = best.page();
         debug_assert!(
             rows.len() <= self.size.max(1),
             "what is beyond the page belongs to the next one"
         );
+
         let end = match rows.last() {
-            Some(last) if is_full => self.place(last, seen.as_of_ns),
-            _ => seen,
+            Some(last_row) if is_full => self.position_of(last_row, progress.as_of_ns),
+            _ => progress,
         };
         debug_assert!(
-            self.position.is_none_or(|at| at.key <= end.key),
+            self.position.is_none_or(|start| start.key <= end.key),
             "the next page would show this one's rows again"
         );
         (rows, Some(end))
     }
 
-    fn streams<'b>(
+    /// Begins an ordered scan of each list in each shard, after the previous page.
+    fn open_streams<'b>(
         &'b self,
         lists: &'b [Lists<'_>],
         scan: &'b OrderedScan,
         as_of_ns: i64,
-    ) -> Result<Vec<(usize, ScannedRows<'b>)>, PageError> {
-        let position = self
-            .position
-            .map(|at| at.in_scan(scan).ok_or(PageError::Position))
-            .transpose()?;
+    ) -> Result<Vec<ShardStream<'b>>, PageError> {
+        let resume_point = match self.position {
+            Some(position) => Some(position.resume_point(scan).ok_or(PageError::Position)?),
+            None => None,
+        };
+        let resume_after = resume_point.as_ref().map(|(group, place)| (group, place));
+
         let mut streams = Vec::new();
-        for space in self.wanted() {
+        for space in self.spaces_to_read() {
             let scan_range = ScanRange {
                 namespace_id: self.namespace_id,
                 space,
@@ -269,36 +296,46 @@ impl OrderedPage<'_> {
                 span: space.span(self.plan),
                 as_of_ns,
             };
-            for (number, lists) in lists.iter().enumerate() {
-                let behind = position.as_ref().map(|(group, place)| (group, place));
-                streams.push((number, ScannedRows::new(lists, scan_range, behind)?));
+            for (shard_index, shard_lists) in lists.iter().enumerate() {
+                let rows = ScannedRows::new(shard_lists, scan_range, resume_after)?;
+                streams.push(ShardStream { shard_index, rows });
             }
         }
         Ok(streams)
     }
 
-    fn best(&self, as_of_ns: i64) -> Best<'_> {
-        Best::new(
-            self.order,
-            as_of_ns,
-            self.position.map_or(&[], |at| at.key.as_slice()),
-            self.size,
-        )
+    /// The collector that keeps the first rows after the previous page, in the requested order.
+    fn collector(&self, as_of_ns: i64) -> Best<'_> {
+        let after_key: &[u8] = self.position.map_or(&[], |position| &position.key);
+        Best::new(self.order, as_of_ns, after_key, self.size)
+    }
+
+    /// Whether a row belongs to the shard that it was read from, and matches the filter.
+    fn is_wanted(&self, shard_index: usize, row: &VisibilityRecord) -> bool {
+        (self.has)(shard_index, row) && self.query.matches(row)
     }
 
     /// The lists that the plan does not exclude.
-    fn wanted(&self) -> impl Iterator<Item = ListSpace> + '_ {
+    fn spaces_to_read(&self) -> impl Iterator<Item = ListSpace> + '_ {
         self.spaces
             .iter()
             .copied()
             .filter(|space| !space.is_excluded(self.plan))
     }
 
-    fn place(&self, row: &VisibilityRecord, as_of_ns: i64) -> OrderedPosition {
+    fn position_of(&self, row: &VisibilityRecord, as_of_ns: i64) -> OrderedPosition {
         OrderedPosition::of(self.query, self.order, row, as_of_ns)
     }
 
-    fn too_many_alike(&self) -> PageError {
+    fn too_many_to_sort(&self) -> PageError {
+        let name = self.order.first_name();
+        PageError::TooMany(format!(
+            "no index has the order of {name}, so at most {SORTED_MAX} rows are sorted by it, and the \
+             filter brings more: ask for fewer"
+        ))
+    }
+
+    fn too_many_in_group(&self) -> PageError {
         PageError::TooMany(format!(
             "more than {SORTED_MAX} rows have the same {}, too many to sort them by what follows: ask for fewer",
             self.order.first_name()
@@ -306,32 +343,56 @@ impl OrderedPage<'_> {
     }
 }
 
-/// The stream with the next row.
-fn nearest(streams: &[(usize, ScannedRows<'_>)], scan: &OrderedScan) -> Option<usize> {
-    let all = streams
+/// The ordered scan of one list in one shard.
+struct ShardStream<'a> {
+    /// The shard's index among the lists that the page is read from.
+    shard_index: usize,
+    rows: ScannedRows<'a>,
+}
+
+/// The stream whose next row comes first. `None` if all have ended.
+fn next_stream<'s, 'a>(
+    streams: &'s mut [ShardStream<'a>],
+    scan: &OrderedScan,
+) -> Option<&'s mut ShardStream<'a>> {
+    let (_, index) = streams
         .iter()
         .enumerate()
-        .filter_map(|(at, (_, stream))| Some((stream.peek()?, at)));
-    let nearest = all.min_by(|((a, x), _), ((b, y), _)| scan.compare(a, b).then_with(|| x.cmp(y)));
-    nearest.map(|(_, at)| at)
+        .filter_map(|(index, stream)| Some((stream.rows.peek()?, index)))
+        .min_by(|((group_a, place_a), _), ((group_b, place_b), _)| {
+            scan.compare(group_a, group_b)
+                .then_with(|| place_a.cmp(place_b))
+        })?;
+    streams.get_mut(index)
+}
+
+/// The latest of the shards' times.
+fn latest_time(lists: &[Lists<'_>]) -> Result<i64, StorageError> {
+    let mut latest_ns = 0;
+    for shard_lists in lists {
+        latest_ns = latest_ns.max(shard_lists.now()?);
+    }
+    Ok(latest_ns)
 }
 
 impl OrderedPosition {
-    /// The place of a row.
+    /// The position of a row, as the row was at `as_of_ns`.
     #[must_use]
     pub fn of(query: &Query, order: &Order, row: &VisibilityRecord, as_of_ns: i64) -> Self {
-        let then = as_of(row, as_of_ns);
-        let is_closed = then.close_ns != 0;
+        let row_then = as_of(row, as_of_ns);
+        let was_closed = row_then.close_ns != 0;
+        let class = if was_closed {
+            Class::Closed
+        } else {
+            Class::Open
+        };
+
         Self {
             as_of_ns,
             key: order.key(row, as_of_ns),
-            group: query.ordered_scan().and_then(|scan| scan.group(&then)),
-            class: if is_closed {
-                Class::Closed
-            } else {
-                Class::Open
-            } as u32,
-            time_ns: if is_closed {
+            group: query.ordered_scan().and_then(|scan| scan.group(&row_then)),
+            class: class as u32,
+            time_ns: if was_closed {
                 row.close_ns
             } else {
                 row.start_ns
@@ -340,42 +401,46 @@ impl OrderedPosition {
         }
     }
 
-    /// As of when runs are open, on this page and those behind it.
+    /// The time as of which runs count as open or closed, on this page and all later ones.
     #[must_use]
     pub fn as_of_ns(&self) -> i64 {
         self.as_of_ns
     }
 
-    /// What sorts it among the keys of rows.
+    /// The sort key up to which rows were shown or read.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// Which of two positions comes first. Keys alone do not say it: a page that ends at the scan limit may end well
-    /// behind the last key that it saw.
+    /// Orders two positions. `scan` is `None` if the order has no index.
+    ///
+    /// With an index the keys alone do not tell: a page that ends at the scan limit may end well
+    /// after the last key that it saw.
     #[must_use]
     pub fn compare(&self, other: &Self, scan: Option<&OrderedScan>) -> Ordering {
         let Some(scan) = scan else {
             return self.key.cmp(&other.key);
         };
-        let is_end = |at: &Self| at.class == Class::End as u32;
-        scan.compare(&self.group, &other.group).then_with(|| {
-            if is_end(self) || is_end(other) {
-                is_end(self).cmp(&is_end(other))
-            } else if scan.is_exact(&self.group) {
-                (self.class, Reverse(self.time_ns), &self.run_id).cmp(&(
-                    other.class,
-                    Reverse(other.time_ns),
-                    &other.run_id,
-                ))
-            } else {
-                self.key.cmp(&other.key)
-            }
-        })
+        let by_group = scan.compare(&self.group, &other.group);
+        if by_group.is_ne() {
+            return by_group;
+        }
+
+        let is_at_end = |position: &Self| position.class == Class::End as u32;
+        if is_at_end(self) || is_at_end(other) {
+            is_at_end(self).cmp(&is_at_end(other))
+        } else if scan.is_exact(&self.group) {
+            let place = (self.class, Reverse(self.time_ns), &self.run_id);
+            let other_place = (other.class, Reverse(other.time_ns), &other.run_id);
+            place.cmp(&other_place)
+        } else {
+            self.key.cmp(&other.key)
+        }
     }
 
-    /// The same position after a row before it was shown. A page that is sorted, not scanned, goes by the key alone.
+    /// Raises the key to that of a row that was `shown` before this position. The next page may be
+    /// sorted instead of scanned, and then goes by the key alone.
     #[must_use]
     pub fn covering(self, shown: Self) -> Self {
         Self {
@@ -384,40 +449,40 @@ impl OrderedPosition {
         }
     }
 
-    /// Goes on to a row; `key` is its own if it is one of its group.
-    fn look_at(
-        &mut self,
-        group: &Group,
-        (class, Reverse(time_ns), run_id): &PlaceInGroup,
-        key: Option<Vec<u8>>,
-    ) {
+    /// Moves to a row that a scan has read. `sort_key` is the row's, or `None` if the row belongs to
+    /// another group.
+    fn advance(&mut self, group: &Group, place: &PlaceInGroup, sort_key: Option<Vec<u8>>) {
+        let (class, Reverse(time_ns), run_id) = place;
         self.group.clone_from(group);
-        (self.class, self.time_ns, self.run_id) = (*class as u32, *time_ns, run_id.clone());
-        if let Some(key) = key.filter(|key| *key > self.key) {
-            self.key = key;
+        self.class = *class as u32;
+        self.time_ns = *time_ns;
+        self.run_id = run_id.clone();
+
+        // In a group that is not exact, keys come in any order.
+        if let Some(sort_key) = sort_key
+            && sort_key > self.key
+        {
+            self.key = sort_key;
         }
     }
 
-    fn behind_group(self) -> Self {
-        Self {
-            class: Class::End as u32,
-            ..self
-        }
-    }
-
-    /// Where the scan continues; none if its index has no such place.
-    fn in_scan(&self, scan: &OrderedScan) -> Option<(Group, PlaceInGroup)> {
+    /// The group and the place after which a scan resumes. `None` if the position, which comes from
+    /// a client's token, is not valid for this scan.
+    fn resume_point(&self, scan: &OrderedScan) -> Option<(Group, PlaceInGroup)> {
         let class = [Class::Open, Class::Closed, Class::End]
             .into_iter()
             .find(|class| *class as u32 == self.class)?;
         if !scan.knows(&self.group) {
             return None;
         }
-        let is_sorted = class != Class::End && !scan.is_exact(&self.group);
-        let place = match is_sorted {
-            // It is sorted again, and what was shown of it is left out.
-            true => (Class::Open, Reverse(i64::MAX), String::new()),
-            false => (class, Reverse(self.time_ns), self.run_id.clone()),
+
+        // A group that must be sorted is read from its beginning again. The key then filters out
+        // the rows that were shown already.
+        let is_inside_sorted_group = class != Class::End && !scan.is_exact(&self.group);
+        let place = if is_inside_sorted_group {
+            (Class::Open, Reverse(i64::MAX), String::new())
+        } else {
+            (class, Reverse(self.time_ns), self.run_id.clone())
         };
         Some((self.group.clone(), place))
     }

@@ -1,8 +1,11 @@
-//! One list of a shard in the order of an attribute: group by group, each with a cursor over its rows.
+//! Reads one list of a shard in the order of an attribute, for ORDER BY.
 //!
-//! The next group is found by one seek, whichever the direction; within a group rows always come forward. Runs that closed after
-//! the scan's time are shown as open ones. They are the newest closed rows of their group, so they are met first, and kept until the open
-//! rows are read.
+//! The rows with the same value form a *group*, which a cursor reads in list order. The next group
+//! is found by one seek, forwards or backwards.
+//!
+//! All pages show runs as they were at the time of the first page. So a run that has closed *late*,
+//! after that time, counts as open. Such runs are the newest closed rows of their group, so the
+//! cursor meets them first. They are buffered, and sorted among the open runs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,47 +16,49 @@ use mainstay_storage::StorageError;
 use mainstay_visibility::ordered_scan::{self, By, Group, OrderedScan};
 use mainstay_visibility::plan::Span;
 
+use crate::corrupt;
 use crate::cursor::{Cursor, Lists, Section};
 use crate::index::{ListPosition, ListSpace};
 use crate::keys::{Keys, after, split_posting};
 
-/// A row's place within its group.
+/// The first part of a row's place within its group: open runs come before closed ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Class {
     Open,
     Closed,
-    /// Behind all rows of the group.
+    /// A position after all rows of the group. No row has it.
     End,
 }
 
-/// Where a row is in its group: class, time and run.
+/// The place of a row within its group: its class, its start or close time, and its run id.
 pub(crate) type PlaceInGroup = (Class, Reverse<i64>, String);
 
-/// What is scanned.
+/// The list that is scanned, and its order and bounds.
 #[derive(Clone, Copy)]
 pub(crate) struct ScanRange<'a> {
     pub(crate) namespace_id: &'a str,
     pub(crate) space: ListSpace,
     pub(crate) scan: &'a OrderedScan,
-    /// Of the times that order the list.
+    /// Bounds the time that orders the list: the close time of closed runs, else the start time.
     pub(crate) span: Span,
     /// Runs that closed later count as open.
     pub(crate) as_of_ns: i64,
 }
 
-/// Rows of a list in the order of a scan.
+/// Iterates over the rows of one list in the order of a scan.
 pub(crate) struct ScannedRows<'a> {
     lists: &'a Lists<'a>,
     scan_range: ScanRange<'a>,
-    /// The group at hand; before the first, none.
+    /// The current group. `None` before the first one, and `Some(None)` for the rows without a value.
     group: Option<Group>,
+    /// Reads the current group. `None` if this list has no further rows of it.
     cursor: Option<Cursor<'a>>,
-    /// Of the group at hand, what closed too late.
-    late: BTreeMap<PlaceInGroup, VisibilityRecord>,
+    /// The runs of the current group that closed late. They come before the cursor's rows.
+    closed_late: BTreeMap<PlaceInGroup, VisibilityRecord>,
 }
 
 impl<'a> ScannedRows<'a> {
-    /// The rows behind a place.
+    /// Begins a scan at its first row, or after `position`.
     pub(crate) fn new(
         lists: &'a Lists<'a>,
         scan_range: ScanRange<'a>,
@@ -64,19 +69,20 @@ impl<'a> ScannedRows<'a> {
             scan_range,
             group: None,
             cursor: None,
-            late: BTreeMap::new(),
+            closed_late: BTreeMap::new(),
         };
+
         if let Some((group, place)) = position {
             sometimes!("lists: ordered scan resumed from a token");
-            scanned.open(group.clone(), Some(place))?;
+            scanned.open_group(group.clone(), Some(place))?;
         }
-        scanned.settle()?;
+        scanned.skip_empty_groups()?;
         Ok(scanned)
     }
 
-    /// Where the next row is.
+    /// The group and the place of the next row, or `None` at the end.
     pub(crate) fn peek(&self) -> Option<(&Group, PlaceInGroup)> {
-        let place = match self.late.first_key_value() {
+        let place = match self.closed_late.first_key_value() {
             Some((place, _)) => place.clone(),
             None => {
                 let (time, run_id) = self.cursor.as_ref()?.peek()?;
@@ -91,33 +97,22 @@ impl<'a> ScannedRows<'a> {
         Some((self.group.as_ref()?, place))
     }
 
-    /// Takes the next row; none if it was met before.
+    /// Advances the scan, and returns the next row. As with [`Cursor::take`], `None` may stand for a
+    /// duplicate and does not mean the end.
     pub(crate) fn take(&mut self) -> Result<Option<VisibilityRecord>, StorageError> {
-        let row = match (self.late.pop_first(), &mut self.cursor) {
+        let row = match (self.closed_late.pop_first(), &mut self.cursor) {
             (Some((_, row)), _) => Some(row),
             (None, Some(cursor)) => cursor.take()?,
             (None, None) => None,
         };
-        self.settle()?;
+        self.skip_empty_groups()?;
         Ok(row)
     }
 
-    /// Goes on to a group that has rows.
-    fn settle(&mut self) -> Result<(), StorageError> {
-        while self.late.is_empty()
-            && self
-                .cursor
-                .as_ref()
-                .is_none_or(|cursor| cursor.peek().is_none())
-        {
-            let next = match &self.group {
-                Some(None) => None,
-                at => match self.next_group(at.as_ref().and_then(Option::as_deref))? {
-                    Some(group) => Some(Some(group)),
-                    None => self.scan_range.scan.has_rest().then_some(None),
-                },
-            };
-            let Some(next) = next else {
+    /// Moves on until the current group has a row left, or the scan has ended.
+    fn skip_empty_groups(&mut self) -> Result<(), StorageError> {
+        while self.is_group_exhausted() {
+            let Some(next) = self.next_group()? else {
                 self.cursor = None;
                 return Ok(());
             };
@@ -125,15 +120,40 @@ impl<'a> ScannedRows<'a> {
                 self.group.as_ref() != Some(&next),
                 "the scan would look for the same group for ever"
             );
-            self.open(next, None)?;
+            self.open_group(next, None)?;
         }
         Ok(())
     }
 
-    /// Begins a group, or goes on in it.
-    fn open(&mut self, group: Group, place: Option<&PlaceInGroup>) -> Result<(), StorageError> {
+    fn is_group_exhausted(&self) -> bool {
+        let cursor = self.cursor.as_ref();
+        self.closed_late.is_empty() && cursor.is_none_or(|cursor| cursor.peek().is_none())
+    }
+
+    /// The group after the current one, or `None` at the end of the scan.
+    fn next_group(&self) -> Result<Option<Group>, StorageError> {
+        let current_value = match &self.group {
+            None => None,
+            Some(Some(value)) => Some(value.as_slice()),
+            // The rows without a value are the last group.
+            Some(None) => return Ok(None),
+        };
+
+        let next_value = self.next_value(current_value)?;
+        if next_value.is_none() && !self.scan_range.scan.has_rest() {
+            return Ok(None);
+        }
+        Ok(Some(next_value))
+    }
+
+    /// Makes `group` the current group, and positions the scan at its first row or after `place`.
+    fn open_group(
+        &mut self,
+        group: Group,
+        place: Option<&PlaceInGroup>,
+    ) -> Result<(), StorageError> {
         debug_assert!(
-            self.late.is_empty(),
+            self.closed_late.is_empty(),
             "rows of the group before would be shown as rows of this one"
         );
         let ScanRange {
@@ -143,23 +163,27 @@ impl<'a> ScannedRows<'a> {
             span,
             as_of_ns,
         } = self.scan_range;
-        let is_closed = space == ListSpace::Closed;
-        let (access, of_group) = scan.access(&group, is_closed, as_of_ns);
+        let is_closed_list = space == ListSpace::Closed;
+
+        let (access, group_span) = scan.access(&group, is_closed_list, as_of_ns);
         self.group = Some(group);
         self.cursor = None;
+
+        // Within a group, all open runs come before all closed ones.
         let position = match place {
+            None => None,
             Some((Class::End, ..)) => return Ok(()),
-            Some((Class::Closed, ..)) if !is_closed => return Ok(()),
-            Some((Class::Open, ..)) if is_closed => None,
+            Some((Class::Closed, ..)) if !is_closed_list => return Ok(()),
+            Some((Class::Open, ..)) if is_closed_list => None,
             Some((_, Reverse(time_ns), run_id)) => Some(ListPosition {
                 time_ns: *time_ns,
                 run_id: run_id.clone(),
             }),
-            None => None,
         };
+
         let span = Span {
-            from_ns: span.from_ns.max(of_group.from_ns),
-            to_ns: span.to_ns.min(of_group.to_ns),
+            from_ns: span.from_ns.max(group_span.from_ns),
+            to_ns: span.to_ns.min(group_span.to_ns),
         };
         if span.from_ns > span.to_ns {
             return Ok(());
@@ -171,110 +195,144 @@ impl<'a> ScannedRows<'a> {
             span,
         };
         let mut cursor = self.lists.cursor(&section, position.as_ref())?;
-        while is_closed
-            && cursor
-                .peek()
-                .is_some_and(|(Reverse(time_ns), _)| *time_ns > as_of_ns)
-        {
-            let Some(row) = cursor.take()? else { continue };
-            let at = (Class::Open, Reverse(row.start_ns), row.run_id.clone());
-            if place.is_none_or(|place| at > *place) {
-                self.late.insert(at, row);
-            }
+
+        if is_closed_list {
+            self.buffer_closed_late(&mut cursor, place)?;
         }
         self.cursor = Some(cursor);
         Ok(())
     }
 
-    /// The group behind another, or the first.
-    fn next_group(&self, behind: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
-        let is_closed = self.scan_range.space == ListSpace::Closed;
+    /// Takes the runs that closed late from the front of a cursor over closed runs. Each gets the
+    /// place that it had as an open run, and is dropped unless that is after `resume_after`.
+    fn buffer_closed_late(
+        &mut self,
+        cursor: &mut Cursor<'_>,
+        resume_after: Option<&PlaceInGroup>,
+    ) -> Result<(), StorageError> {
+        while let Some((Reverse(close_ns), _)) = cursor.peek()
+            && *close_ns > self.scan_range.as_of_ns
+        {
+            let Some(row) = cursor.take()? else {
+                continue;
+            };
+
+            let place = (Class::Open, Reverse(row.start_ns), row.run_id.clone());
+            if resume_after.is_none_or(|resume_after| place > *resume_after) {
+                self.closed_late.insert(place, row);
+            }
+        }
+        Ok(())
+    }
+
+    /// The value of the group that follows `previous` in the scan's direction, or that of the first
+    /// group. `None` if there is no further value.
+    fn next_value(&self, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
+        let is_closed_list = self.scan_range.space == ListSpace::Closed;
         match self.scan_range.scan.by {
-            By::Posting | By::Type => self.next_posting(behind),
-            By::Start if is_closed => self.next_posting(behind),
+            By::Posting | By::Type => self.next_posting(previous),
+            // Closed runs have postings of their start times. The list of open runs is in that order.
+            By::Start if is_closed_list => self.next_posting(previous),
             By::Start => {
-                let next = self.next_time(
-                    behind.and_then(ordered_scan::start_of),
-                    self.scan_range.span,
-                )?;
-                Ok(next.map(ordered_scan::start))
+                let previous_micros = previous.and_then(ordered_scan::start_of);
+                let next_micros = self.next_time(previous_micros, self.scan_range.span)?;
+                Ok(next_micros.map(ordered_scan::start))
             }
-            By::WorkflowId => self.next_workflow(behind),
-            By::Status => {
-                let scan = self.scan_range.scan;
-                let mut names = scan.statuses(is_closed).into_iter();
-                // A place may be at a status that only rows of the other list have.
-                Ok(names.find(|name| {
-                    behind.is_none_or(|behind| {
-                        scan.compare(&Some(name.clone()), &Some(behind.to_vec()))
-                            .is_gt()
-                    })
-                }))
-            }
-            By::Close => self.next_close(behind, is_closed),
+            By::WorkflowId => self.next_workflow_id(previous),
+            By::Status => Ok(self.next_status(previous, is_closed_list)),
+            By::Close => self.next_close_time(previous, is_closed_list),
         }
     }
 
-    fn next_posting(&self, behind: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
-        let ScanRange {
-            namespace_id,
-            space,
-            scan,
-            ..
-        } = self.scan_range;
-        let key = |posting: &[u8]| self.lists.keys.postings(namespace_id, space, posting);
-        let (first, last) = &scan.bounds;
-        let range = match behind {
-            None => (key(first), after(&key(last))),
-            Some(behind) if scan.descends => (key(first), key(behind)),
-            Some(behind) => (after(&key(behind)), after(&key(last))),
+    /// The name of the status after `previous`, among those that rows of this list can have.
+    fn next_status(&self, previous: Option<&[u8]>, is_closed_list: bool) -> Option<Vec<u8>> {
+        let scan = self.scan_range.scan;
+        let mut names = scan.statuses(is_closed_list).into_iter();
+        let Some(previous) = previous else {
+            return names.next();
         };
-        let found = self.nearest(range, scan.descends)?;
-        let has_status = scan.by == By::Type;
-        let read = |found: Vec<u8>| {
-            let posting = split_posting(&found)?.strip_prefix(key(&[]).as_slice())?;
-            let length = posting.len().checked_sub(usize::from(has_status))?;
-            posting.get(..length).map(<[u8]>::to_vec)
-        };
-        found
-            .map(|found| {
-                read(found).ok_or_else(|| crate::corrupt("an index", "a posting does not decode"))
-            })
-            .transpose()
+
+        // `previous` need not be among the names: a page may end at a status of the other list.
+        let previous: Group = Some(previous.to_vec());
+        names.find(|name| scan.compare(&Some(name.clone()), &previous).is_gt())
     }
 
-    /// The microsecond behind another at which the list itself has rows: newest are first there.
-    fn next_time(&self, behind: Option<i64>, span: Span) -> Result<Option<i64>, StorageError> {
+    /// The next value after `previous` that has a posting in this list, within the scan's bounds.
+    fn next_posting(&self, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
         let ScanRange {
             namespace_id,
             space,
             scan,
             ..
         } = self.scan_range;
-        let prefix = self.lists.keys.list_space(namespace_id, space);
-        let micro = |micros: i64| micros.saturating_mul(1_000);
-        let (oldest_ns, newest_ns) = match behind {
-            None => (span.from_ns, span.to_ns),
-            Some(behind) if scan.descends => (
-                span.from_ns,
-                span.to_ns.min(micro(behind).saturating_sub(1)),
-            ),
-            Some(behind) => (
-                span.from_ns.max(micro(behind).saturating_add(1_000)),
-                span.to_ns,
-            ),
+        let prefix_of = |value: &[u8]| self.lists.keys.postings(namespace_id, space, value);
+
+        let (lowest, highest) = &scan.bounds;
+        let (from, to) = match previous {
+            None => (prefix_of(lowest), after(&prefix_of(highest))),
+            Some(previous) if scan.descends => (prefix_of(lowest), prefix_of(previous)),
+            Some(previous) => (after(&prefix_of(previous)), after(&prefix_of(highest))),
         };
-        let at = |time_ns| Keys::listed_at(prefix.clone(), time_ns);
-        let found = self.nearest((at(newest_ns), after(&at(oldest_ns))), !scan.descends)?;
-        let place = found.and_then(|key| self.lists.keys.read_place(namespace_id, space, &key));
+        let Some(key) = self.seek(&from, &to, scan.descends)? else {
+            return Ok(None);
+        };
+
+        let damaged = || corrupt("an index", "a posting does not decode");
+        let mut value = split_posting(&key)
+            .and_then(|key| key.strip_prefix(prefix_of(&[]).as_slice()))
+            .ok_or_else(damaged)?;
+        // The posting of a workflow type ends with a status, which is no part of the group.
+        if scan.by == By::Type {
+            let (_status, workflow_type) = value.split_last().ok_or_else(damaged)?;
+            value = workflow_type;
+        }
+        Ok(Some(value.to_vec()))
+    }
+
+    /// The next microsecond after `previous_micros`, in the scan's direction and within `span`, at
+    /// which the list itself has a row.
+    fn next_time(
+        &self,
+        previous_micros: Option<i64>,
+        span: Span,
+    ) -> Result<Option<i64>, StorageError> {
+        let ScanRange {
+            namespace_id,
+            space,
+            scan,
+            ..
+        } = self.scan_range;
+
+        // Narrow the span to what lies beyond the whole previous microsecond.
+        let mut oldest_ns = span.from_ns;
+        let mut newest_ns = span.to_ns;
+        if let Some(previous_micros) = previous_micros {
+            let previous_ns = previous_micros.saturating_mul(1_000);
+            if scan.descends {
+                newest_ns = newest_ns.min(previous_ns.saturating_sub(1));
+            } else {
+                oldest_ns = oldest_ns.max(previous_ns.saturating_add(1_000));
+            }
+        }
+
+        // The list is newest first, so an ascending scan seeks backwards.
+        let prefix = self.lists.keys.list_space(namespace_id, space);
+        let from = Keys::listed_at(prefix.clone(), newest_ns);
+        let to = after(&Keys::listed_at(prefix, oldest_ns));
+        let key = self.seek(&from, &to, !scan.descends)?;
+
+        let place = key.and_then(|key| self.lists.keys.read_place(namespace_id, space, &key));
         Ok(place.map(|(time_ns, _)| time_ns.div_euclid(1_000)))
     }
 
-    /// The close time behind another; that of open runs is the end of time.
-    fn next_close(
+    /// The group of the next close time after `previous`.
+    ///
+    /// Open runs and those that closed late form one group, whose close time is the end of time. It
+    /// comes first in a descending scan, and last in an ascending one.
+    fn next_close_time(
         &self,
-        behind: Option<&[u8]>,
-        is_closed: bool,
+        previous: Option<&[u8]>,
+        is_closed_list: bool,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let ScanRange {
             scan,
@@ -282,73 +340,86 @@ impl<'a> ScannedRows<'a> {
             as_of_ns,
             ..
         } = self.scan_range;
-        let never = ordered_scan::never_closed();
-        let is_at_never = behind == Some(never.as_slice());
-        if scan.descends && behind.is_none() {
-            return Ok(Some(never));
+
+        let open_group = ordered_scan::never_closed();
+        let is_after_open_group = previous == Some(open_group.as_slice());
+        if scan.descends && previous.is_none() {
+            return Ok(Some(open_group));
         }
-        if !scan.descends && is_at_never {
+        if !scan.descends && is_after_open_group {
             return Ok(None);
         }
-        let behind = behind
-            .filter(|_| !is_at_never)
-            .and_then(ordered_scan::close_of);
-        let settled = Span {
-            to_ns: span.to_ns.min(as_of_ns),
-            ..span
-        };
-        let next = if is_closed {
-            self.next_time(behind, settled)?.map(ordered_scan::close)
-        } else {
+
+        if is_closed_list {
+            let previous_micros = if is_after_open_group {
+                None
+            } else {
+                previous.and_then(ordered_scan::close_of)
+            };
+            let closed_in_time = Span {
+                to_ns: span.to_ns.min(as_of_ns),
+                ..span
+            };
+            if let Some(micros) = self.next_time(previous_micros, closed_in_time)? {
+                return Ok(Some(ordered_scan::close(micros)));
+            }
+        }
+
+        Ok(if scan.descends {
             None
-        };
-        Ok(next.or_else(|| (!scan.descends).then_some(never)))
+        } else {
+            Some(open_group)
+        })
     }
 
-    fn next_workflow(&self, behind: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
+    /// The next workflow id after `previous` that has a listed run, open or closed.
+    fn next_workflow_id(&self, previous: Option<&[u8]>) -> Result<Option<Vec<u8>>, StorageError> {
         let ScanRange {
             namespace_id, scan, ..
         } = self.scan_range;
         let keys = self.lists.keys;
-        let all = keys.listed_by_workflows(namespace_id, "");
-        let of = |id: &[u8]| keys.listed_by_workflow(namespace_id, &String::from_utf8_lossy(id));
-        let range = match behind {
-            None => (all.clone(), after(&all)),
-            Some(behind) if scan.descends => (all.clone(), of(behind)),
-            Some(behind) => (after(&of(behind)), after(&all)),
+
+        let mut from = keys.listed_by_workflows(namespace_id, "");
+        let mut to = after(&from);
+        if let Some(previous) = previous {
+            let prefix = keys.listed_by_workflow(namespace_id, &String::from_utf8_lossy(previous));
+            if scan.descends {
+                to = prefix;
+            } else {
+                from = after(&prefix);
+            }
+        }
+        let Some(key) = self.seek(&from, &to, scan.descends)? else {
+            return Ok(None);
         };
-        let found = self.nearest(range, scan.descends)?;
-        let id = |found: Vec<u8>| {
-            keys.read_listed_workflow(namespace_id, &found)
-                .map(String::into_bytes)
-        };
-        found
-            .map(|found| {
-                id(found).ok_or_else(|| crate::corrupt("an index", "a workflow id does not decode"))
-            })
-            .transpose()
+
+        let workflow_id = keys
+            .read_listed_workflow(namespace_id, &key)
+            .ok_or_else(|| corrupt("an index", "a workflow id does not decode"))?;
+        Ok(Some(workflow_id.into_bytes()))
     }
 
-    /// The first key of a range, or the last one.
-    fn nearest(
+    /// The first key in `from..to`, or the last one if `is_backwards`.
+    fn seek(
         &self,
-        (from, to): (Vec<u8>, Vec<u8>),
-        is_last: bool,
+        from: &[u8],
+        to: &[u8],
+        is_backwards: bool,
     ) -> Result<Option<Vec<u8>>, StorageError> {
-        let mut found = None;
-        let visit = &mut |key: &[u8], _: &[u8]| {
-            found = Some(key.to_vec());
-            false
-        };
         if from >= to {
             return Ok(None);
         }
-        let view = self.lists.view.as_ref();
-        if is_last {
-            view.scan_reverse(&from, &to, visit)?
+
+        let mut first_key = None;
+        let visit = &mut |key: &[u8], _: &[u8]| {
+            first_key = Some(key.to_vec());
+            false
+        };
+        if is_backwards {
+            self.lists.view.scan_reverse(from, to, visit)?;
         } else {
-            view.scan(&from, &to, visit)?
+            self.lists.view.scan(from, to, visit)?;
         }
-        Ok(found)
+        Ok(first_key)
     }
 }

@@ -1,9 +1,10 @@
-//! What came of commands, remembered for as long as the server may retry them: a retry of a command that was applied is answered as
-//! the first time and does nothing.
+//! Deduplication of commands. The outcome of a command is stored for as long as the server may
+//! retry it, so a retry of an applied command gets the first reply and has no effect.
 //!
-//! A command id begins with the time of its first proposal, so ids sort by age. What is older than [`KEPT_NS`] by the shard's time is
-//! forgotten, a few rows at every sixteenth entry, so that no entry becomes slow and old rows do not pile up. The position of the last deleted
-//! row is kept, since a scan from the beginning would skip all deleted rows each time.
+//! A command id begins with the time of its first proposal, so ids sort by age. Outcomes older than
+//! [`KEPT_NS`] by the shard's time are deleted, a few at every sixteenth entry, so that no entry
+//! becomes slow and old rows do not pile up. The key of the last deleted row is stored, because a
+//! scan from the beginning would have to skip all deleted rows each time.
 
 use bytes::Bytes;
 use mainstay_api::log::{Entry, Outcome, Reply};
@@ -18,7 +19,9 @@ use crate::overlay::Overlay;
 
 /// How long an outcome is remembered, by the shard's time. Retries of a command end well before.
 pub const KEPT_NS: i64 = 60_000_000_000;
+/// Old outcomes are deleted by each entry whose log index is a multiple of this.
 const FORGET_EVERY: u64 = 16;
+/// The most outcomes that one entry deletes.
 const FORGET_MAX: usize = 64;
 
 const _: () = assert!(
@@ -40,7 +43,8 @@ pub fn command_id(now_ns: i64, random: u64) -> Bytes {
     id.into()
 }
 
-/// What came of the command when it was applied before, if it was.
+/// The reply that an entry's command got when it was applied before. `None` if it was not, and
+/// without a lookup if the entry cannot be a retry.
 pub(crate) fn recall(
     overlay: &Overlay<'_>,
     entry: &Entry,
@@ -51,16 +55,18 @@ pub(crate) fn recall(
     let Some(value) = overlay.value(&overlay.keys.outcome(&entry.command_id))? else {
         return Ok(None);
     };
+
     let outcome: Outcome = decode_stored(value).map_err(|error| corrupt("an outcome", error))?;
     Ok(Some(engine::result_of(outcome)))
 }
 
-/// Remembers what came of a command.
+/// Stores the reply to a command for its retries, if the command has an id.
 pub(crate) fn remember(overlay: &mut Overlay<'_>, command_id: &[u8], reply: &Result<Reply, Error>) {
     debug_assert!(
         !matches!(reply, Err(Error::Moved)),
         "a retry here would not reach the shard that has the entity now"
     );
+
     if !command_id.is_empty() {
         overlay.put(
             overlay.keys.outcome(command_id),
@@ -69,7 +75,7 @@ pub(crate) fn remember(overlay: &mut Overlay<'_>, command_id: &[u8], reply: &Res
     }
 }
 
-/// Forgets what is too old to be asked for.
+/// Deletes some expired outcomes, if it is the turn of the entry at `log_index`.
 pub(crate) fn forget(
     overlay: &mut Overlay<'_>,
     log_index: u64,
@@ -79,11 +85,12 @@ pub(crate) fn forget(
         return Ok(());
     }
     let keys = overlay.keys;
-    let all = keys.outcomes();
+    let prefix = keys.outcomes();
+
     let from = match overlay.value(&keys.last_forgotten_outcome())? {
-        None => all.clone(),
-        Some(last) if last.starts_with(&all) => last.to_vec(),
-        // Rows of others would be deleted from there on.
+        None => prefix.clone(),
+        Some(last_key) if last_key.starts_with(&prefix) => last_key.to_vec(),
+        // Going on from a damaged position would delete other rows than outcomes.
         Some(_) => {
             return Err(corrupt(
                 "the last forgotten outcome",
@@ -91,24 +98,27 @@ pub(crate) fn forget(
             ));
         }
     };
-    let until = keys.outcome(&now_ns.saturating_sub(KEPT_NS).max(0).to_be_bytes());
+    let expired_before_ns = now_ns.saturating_sub(KEPT_NS).max(0);
+    let until = keys.outcome(&expired_before_ns.to_be_bytes());
     if from >= until {
         return Ok(());
     }
-    let mut old: Vec<Vec<u8>> = Vec::new();
-    overlay.visit(&from, &until.min(after(&all)), &mut |key, _| {
-        old.push(key.to_vec());
-        old.len() < FORGET_MAX
+
+    let mut expired_keys: Vec<Vec<u8>> = Vec::new();
+    overlay.visit(&from, &until.min(after(&prefix)), &mut |key, _| {
+        expired_keys.push(key.to_vec());
+        expired_keys.len() < FORGET_MAX
     })?;
     debug_assert!(
-        old.iter().all(|key| key.starts_with(&all)),
+        expired_keys.iter().all(|key| key.starts_with(&prefix)),
         "only outcomes are forgotten"
     );
-    if let Some(last) = old.last() {
+
+    if let Some(last_key) = expired_keys.last() {
         sometimes!("shard: old outcomes forgotten");
-        overlay.put(keys.last_forgotten_outcome(), last.clone().into());
+        overlay.put(keys.last_forgotten_outcome(), last_key.clone().into());
     }
-    for key in old {
+    for key in expired_keys {
         overlay.delete(key);
     }
     Ok(())

@@ -18,7 +18,7 @@ pub struct PageLimit {
     pub bytes: usize,
 }
 
-/// Where a page begins.
+/// The key at which a page begins.
 #[derive(Clone, Debug)]
 pub struct PagePosition(Option<Vec<u8>>);
 
@@ -32,7 +32,7 @@ impl PagePosition {
 pub struct Page<M> {
     /// The rows.
     pub rows: Vec<M>,
-    /// None if no row was behind them.
+    /// Where the next page begins. `None` if this is the last page.
     pub next: Option<PagePosition>,
 }
 
@@ -61,6 +61,7 @@ impl Shard {
         self.page("a message", &self.keys().outbox(), position, limit)
     }
 
+    /// Reads a page of the rows whose keys begin with `prefix`. `what` names such a row in errors.
     fn page<M: NamedMessage>(
         &self,
         what: &str,

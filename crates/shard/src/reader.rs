@@ -1,4 +1,4 @@
-//! Reads of a shard as it is now: rows of an entity, and history by ranges of events.
+//! Reads of a shard's current state: the rows of an entity, and ranges of a run's history.
 
 use bytes::Bytes;
 use mainstay_api::RawHistory;
@@ -13,14 +13,14 @@ use prost::Message;
 use crate::keys::after;
 use crate::{Shard, corrupt, decode};
 
-/// Batches that are looked up one by one. For more, a scan costs less.
-const LOOKED_UP: usize = 4;
+/// This many batches of history are read by their keys. For more, a scan costs less.
+const BATCHES_READ_BY_KEY: usize = 4;
 
 /// A batch of history: the id of its first event, and its events as stored.
 pub type Batch = (i64, RawHistory);
 
 impl Shard {
-    /// One row, decoded.
+    /// Reads and decodes one row of an entity.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -44,18 +44,18 @@ impl Shard {
         entity: &EntityKey,
         request_id: &str,
     ) -> Result<Option<RunId>, StorageError> {
-        let value = self.store().get(
-            &self
-                .keys()
-                .row(entity, &mainstay_engine::row_of_start(request_id)),
-        )?;
-        let id = value.map(|bytes| {
-            <[u8; 16]>::try_from(bytes.as_ref()).map_err(|e| corrupt("a request's run", e))
-        });
-        Ok(id.transpose()?.map(RunId::from_bytes))
+        let row = mainstay_engine::row_of_start(request_id);
+        let Some(value) = self.store().get(&self.keys().row(entity, &row))? else {
+            return Ok(None);
+        };
+
+        let run_id = <[u8; 16]>::try_from(value.as_ref())
+            .map_err(|error| corrupt("a request's run", error))?;
+        Ok(Some(RunId::from_bytes(run_id)))
     }
 
-    /// All rows of a table of a run, or of the entity itself, decoded, in order of id.
+    /// The ids and decoded values of all rows in one table, in order of id. `run` is `None` for a
+    /// table of the entity itself.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -66,26 +66,23 @@ impl Shard {
         run: Option<RunId>,
     ) -> Result<Vec<(Vec<u8>, M)>, StorageError> {
         let prefix = self.keys().rows(entity, table, run);
-        let mut found = Vec::new();
-        let mut failed = None;
-        self.store().scan(
-            &prefix,
-            &after(&prefix),
-            &mut |key, value| match decode_stored(Bytes::copy_from_slice(value)) {
-                Ok(record) => {
-                    found.push((key.get(prefix.len()..).unwrap_or_default().to_vec(), record));
-                    true
+        let mut records = Vec::new();
+        let mut failure = None;
+
+        self.store()
+            .scan(&prefix, &after(&prefix), &mut |key, value| {
+                let id = key.get(prefix.len()..).unwrap_or_default();
+                match decode_stored(Bytes::copy_from_slice(value)) {
+                    Ok(record) => records.push((id.to_vec(), record)),
+                    Err(error) => failure = Some(corrupt("a row", error)),
                 }
-                Err(error) => {
-                    failed = Some(corrupt("a row", error));
-                    false
-                }
-            },
-        )?;
-        failed.map_or(Ok(found), Err)
+                failure.is_none()
+            })?;
+
+        failure.map_or(Ok(records), Err)
     }
 
-    /// What is current of a workflow id.
+    /// The record that names the current run of a workflow id.
     ///
     /// # Errors
     /// As [`Shard::record`].
@@ -100,7 +97,7 @@ impl Shard {
         )
     }
 
-    /// A run.
+    /// The record of a run.
     ///
     /// # Errors
     /// As [`Shard::record`].
@@ -115,7 +112,8 @@ impl Shard {
         )
     }
 
-    /// Visits the batches that begin in `first..end` (event ids), in order or newest first, until `visit` answers false.
+    /// Visits the batches of a run's history whose first event id is in `first..end`, until `visit`
+    /// returns false. With `reverse`, the newest batch comes first.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -133,34 +131,38 @@ impl Shard {
             "a range of events is read forwards or backwards, but given in order"
         );
         let prefix = self.keys().rows(entity, Table::History, Some(run));
-        let at = |id: i64| [prefix.as_slice(), &id.to_be_bytes()].concat();
+        let key_of = |event_id: i64| [prefix.as_slice(), &event_id.to_be_bytes()].concat();
+
         let mut first = first.max(0);
         if !reverse {
-            match self.latest_history(&at, first, end, visit)? {
-                Some(next) => first = next,
+            match self.read_batches_by_key(&key_of, first, end, visit)? {
+                Some(next_event_id) => first = next_event_id,
                 None => return Ok(()),
             }
         }
-        let (from, to) = (at(first), at(end.max(0)));
-        let mut failed = None;
-        let mut each = |key: &[u8], value: &[u8]| {
-            let id = key
+
+        let mut failure = None;
+        let mut visit_row = |key: &[u8], value: &[u8]| {
+            let first_event_id = key
                 .get(prefix.len()..)
                 .and_then(|id| <[u8; 8]>::try_from(id).ok())
                 .map(i64::from_be_bytes);
-            let (Some(id), Ok(batch)) = (id, RawHistory::decode(Bytes::copy_from_slice(value)))
-            else {
-                failed = Some(corrupt("a batch of history", "does not decode"));
+            let events = RawHistory::decode(Bytes::copy_from_slice(value));
+            let (Some(first_event_id), Ok(events)) = (first_event_id, events) else {
+                failure = Some(corrupt("a batch of history", "does not decode"));
                 return false;
             };
-            visit((id, batch))
+            visit((first_event_id, events))
         };
+
+        let from = key_of(first);
+        let to = key_of(end.max(0));
         if reverse {
-            self.store().scan_reverse(&from, &to, &mut each)?;
+            self.store().scan_reverse(&from, &to, &mut visit_row)?;
         } else {
-            self.store().scan(&from, &to, &mut each)?;
+            self.store().scan(&from, &to, &mut visit_row)?;
         }
-        failed.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 
     /// One event of a run's history.
@@ -178,7 +180,7 @@ impl Shard {
         }
 
         // The event is in the last batch that does not begin after it.
-        let mut found: Option<Batch> = None;
+        let mut last_batch: Option<Batch> = None;
         self.history(
             entity,
             run,
@@ -186,44 +188,49 @@ impl Shard {
             event_id.saturating_add(1),
             true,
             &mut |batch| {
-                found = Some(batch);
+                last_batch = Some(batch);
                 false
             },
         )?;
 
-        let encoded = found
+        let encoded = last_batch
             .and_then(|(first, batch)| batch.events.into_iter().nth((event_id - first) as usize));
         encoded
             .map(|encoded| decode("an event", &encoded))
             .transpose()
     }
 
-    /// Looks up the first batches one by one: workers and waiting clients ask for the newest events, which are in memory. Returns where a scan has
-    /// to go on; none if the range has ended, or `visit` wants no more.
-    fn latest_history(
+    /// Visits the first few batches of `first..end` by looking up their keys. Workers and waiting
+    /// clients ask for the newest events, which a lookup finds in memory.
+    ///
+    /// Returns the event id from which a scan must go on, or `None` if the range has ended or
+    /// `visit` has returned false.
+    fn read_batches_by_key(
         &self,
-        key: &dyn Fn(i64) -> Vec<u8>,
+        key_of: &dyn Fn(i64) -> Vec<u8>,
         first: i64,
         end: i64,
         visit: &mut dyn FnMut(Batch) -> bool,
     ) -> Result<Option<i64>, StorageError> {
-        let mut next = first;
-        for _ in 0..LOOKED_UP {
-            if next >= end {
+        let mut next_event_id = first;
+        for _ in 0..BATCHES_READ_BY_KEY {
+            if next_event_id >= end {
                 return Ok(None);
             }
-            // A batch may also begin before the range.
-            let Some(value) = self.store().get(&key(next))? else {
+            // The range may begin in the middle of a batch. Then only a scan finds the next one.
+            let Some(value) = self.store().get(&key_of(next_event_id))? else {
                 break;
             };
-            let batch = RawHistory::decode(value).map_err(|e| corrupt("a batch of history", e))?;
-            let count = batch.events.len() as i64;
-            if !visit((next, batch)) {
+
+            let batch =
+                RawHistory::decode(value).map_err(|error| corrupt("a batch of history", error))?;
+            let event_count = batch.events.len() as i64;
+            if !visit((next_event_id, batch)) {
                 return Ok(None);
             }
-            // The events of a run have numbers without gaps, and so have its batches.
-            next += count.max(1);
+            // Event ids have no gaps, so the next batch begins right after this one.
+            next_event_id += event_count.max(1);
         }
-        Ok(Some(next))
+        Ok(Some(next_event_id))
     }
 }

@@ -1,4 +1,5 @@
-//! How much of a replica's data and work belongs to which slots. It decides about splits, and never about rows.
+//! How a replica's data and load are distributed over its slots. These estimates decide about
+//! splits, and never affect rows.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,45 +10,57 @@ use mainstay_base::Slot;
 use crate::listed::SLOTS_COUNTED;
 use crate::{SPLITS_MAX, Shard};
 
-/// Commands for each [`SLOTS_COUNTED`] slots.
-pub(crate) struct CommandCounts([AtomicU32; SPLITS_MAX as usize]);
+/// Counts commands, with one counter for each range of [`SLOTS_COUNTED`] slots.
+pub(crate) struct CommandCounts {
+    by_range: [AtomicU32; SPLITS_MAX as usize],
+}
 
 impl CommandCounts {
     pub(crate) fn new() -> Self {
-        Self(std::array::from_fn(|_| AtomicU32::new(0)))
+        Self {
+            by_range: std::array::from_fn(|_| AtomicU32::new(0)),
+        }
     }
 
+    /// Counts a command, if it is for an entity.
     pub(crate) fn add(&self, command: &Command) {
         if !command.workflow_id.is_empty() {
             let slot = Slot::of(&command.namespace_id, &command.workflow_id).get();
-            self.0[usize::from(slot / SLOTS_COUNTED)].fetch_add(1, Ordering::Relaxed);
+            self.by_range[usize::from(slot / SLOTS_COUNTED)].fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
 impl Shard {
-    /// The commands for entities since the last call: below this slot, and from it on.
+    /// The numbers of commands for entities since the last call: first for the slots below `slot`,
+    /// then for the others. `slot` is rounded up to the next boundary between counters.
     pub fn take_command_counts(&self, slot: u32) -> [u64; 2] {
-        let mut counts = [0; 2];
-        for (number, count) in (0..).zip(&self.commands.0) {
-            counts[usize::from(number * u32::from(SLOTS_COUNTED) >= slot)] +=
-                u64::from(count.swap(0, Ordering::Relaxed));
+        let mut lower = 0;
+        let mut upper = 0;
+        for (range, counter) in (0..).zip(&self.commands.by_range) {
+            let count = u64::from(counter.swap(0, Ordering::Relaxed));
+            let first_slot = range * u32::from(SLOTS_COUNTED);
+            if first_slot < slot {
+                lower += count;
+            } else {
+                upper += count;
+            }
         }
-        counts
+        [lower, upper]
     }
 
-    /// About how many bytes the entities of these slots take. Rows that a split has deleted are of other slots, so they do not count
-    /// while they wait for compaction. Blocks.
+    /// Estimates the bytes of the entities in `slots`. This call blocks.
+    ///
+    /// Rows that a split has deleted belong to other slots, so they do not count while they wait
+    /// for compaction.
     #[must_use]
     pub fn estimate_bytes(&self, slots: Range<u32>) -> u64 {
-        let key = |slot: u32| {
-            [
-                self.keys.entities().as_slice(),
-                &(slot as u16).to_be_bytes(),
-            ]
-            .concat()
+        let first_key_of = |slot: u32| {
+            let mut key = self.keys.entities();
+            key.extend_from_slice(&(slot as u16).to_be_bytes());
+            key
         };
         self.store
-            .estimate_bytes(&key(slots.start), &key(slots.end))
+            .estimate_bytes(&first_key_of(slots.start), &first_key_of(slots.end))
     }
 }
