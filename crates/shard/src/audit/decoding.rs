@@ -1,4 +1,4 @@
-//! Whether rows can be read and decoded, for those that no other check reads.
+//! Checks that rows can be read and decoded. It covers the rows that no other check decodes.
 
 use mainstay_api::record::{
     ExecutionRecord, MessageOutcome, RequestIdRecord, RunDetails, ScheduleDefinition, UpdateRecord,
@@ -14,7 +14,7 @@ use super::Auditor;
 use crate::keys::{MESSAGE_LOW_WATER_MARK, MESSAGE_OUTCOME};
 use crate::{corrupt, decode};
 
-/// A row of an entity.
+/// Checks that the value of an entity's row decodes, unless `runs` decodes that table anyway.
 pub(super) fn check_row(table: Table, value: &[u8]) -> Result<(), StorageError> {
     match table {
         Table::Execution => {
@@ -55,24 +55,25 @@ pub(super) fn check_row(table: Table, value: &[u8]) -> Result<(), StorageError> 
     }
 }
 
+/// Checks a value that is a number or an id of `expected` bytes. `what` names it in the error.
 fn check_length(what: &str, value: &[u8], expected: usize) -> Result<(), StorageError> {
-    let error = || {
-        corrupt(
-            what,
-            format!("expected {expected} bytes, got {}", value.len()),
-        )
-    };
-    (value.len() == expected).then_some(()).ok_or_else(error)
+    if value.len() != expected {
+        let reason = format!("expected {expected} bytes, got {}", value.len());
+        return Err(corrupt(what, reason));
+    }
+    Ok(())
 }
 
-/// The rows that belong to no entity and to no index.
+/// Checks the rows that belong to no entity and to no index.
 pub(super) fn check(auditor: &mut Auditor<'_>) {
     let shard = auditor.shard;
+
+    // Read every row, and decode those that have no reader below. Byte 4 of a key is its space.
     let [settings, _indexes, messages, metadata] = shard.keys().originals();
     for (from, to) in [settings, messages, metadata] {
-        let read = shard.store().scan(&from, &to, &mut |key, value| {
-            auditor.count();
-            auditor.read(match key.get(4) {
+        let result = shard.store().scan(&from, &to, &mut |key, value| {
+            auditor.count_row();
+            auditor.check_read(match key.get(4) {
                 Some(&MESSAGE_OUTCOME) => {
                     decode::<MessageOutcome>("the outcome of a message", value).map(drop)
                 }
@@ -83,9 +84,11 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
             });
             true
         });
-        auditor.read(read);
+        auditor.check_read(result);
     }
-    let reads = [
+
+    // The shard's own readers decode the other rows.
+    let results = [
         shard.namespaces(&mut |_| true),
         shard.messages(&mut |_| true),
         shard.set_aside(&mut |_| true),
@@ -106,5 +109,7 @@ pub(super) fn check(auditor: &mut Auditor<'_>) {
         shard.deployments().map(drop),
         shard.nexus_endpoints().map(drop),
     ];
-    reads.into_iter().for_each(|read| auditor.read(read));
+    for result in results {
+        auditor.check_read(result);
+    }
 }

@@ -1,7 +1,9 @@
-//! Reads all rows of a shard that nobody changes, and compares them with each other: histories with their runs, tasks and timers with what
-//! waits for them, lists with what they list. For the data of a stopped node, and for tests.
+//! Checks the consistency of a shard that is not being changed: the data of a stopped node, or a
+//! test's. It compares histories with their runs, tasks and timers with what waits for them, and
+//! lists with what they list.
 //!
-//! It goes through the rows in the order of their keys and looks up what they belong to, so its memory does not grow with the shard.
+//! It reads the rows in the order of their keys and looks up what each belongs to, so its memory
+//! does not grow with the shard.
 
 mod decoding;
 mod indexes;
@@ -18,117 +20,133 @@ use mainstay_storage::StorageError;
 use crate::keys::after;
 use crate::{Shard, corrupt};
 
-/// Problems of one shard that are kept as text. The others are counted.
-const KEPT_MAX: usize = 20;
-/// Workflows whose rows cannot be read that are named.
+/// How many problems of one shard are kept as text. Further ones are only counted.
+const PROBLEM_TEXTS_MAX: usize = 20;
+/// The most workflows with unreadable rows that an audit names.
 pub const DAMAGED_MAX: usize = 100;
 
-/// What a problem is about, which decides what can be done.
+/// The kind of a problem, which decides how it can be repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum About {
-    /// Rows that cannot be read, or mean nothing.
+    /// Rows cannot be read or decoded, or belong to nothing.
     Rows,
-    /// A history that is not that of its run.
+    /// A run's history or rows disagree with its record.
     History,
-    /// A task, timer, message or other row that open work needs is missing, or nobody waits for it.
+    /// A task, timer, message or other row that open work needs is missing, or nothing waits for it.
     Work,
-    /// What lists, counts and filters are made from; it can be made again.
+    /// The rows behind lists, counts and filters are wrong. They can be rebuilt.
     Lists,
     /// The start of a child is lost. [`crate::find_lost_messages`] finds that too, with a remedy.
     Messages,
 }
 
-/// What an audit found.
+/// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Audit {
-    /// Rows that were read.
+    /// How many rows were read.
     pub rows: u64,
-    /// Runs that are open, and that are closed.
+    /// How many runs are open.
     pub open: u64,
-    /// Closed runs.
+    /// How many runs are closed.
     pub closed: u64,
-    /// The first problems, in sentences.
+    /// The first problems, each as a sentence for the operator.
     pub problems: Vec<(About, String)>,
-    /// How many there are of each kind, by [`About`].
+    /// How many problems there are of each kind, indexed by [`About`].
     pub counts: [u64; 5],
-    /// Workflows, by namespace id and workflow id, of which something cannot be read: the first [`DAMAGED_MAX`].
+    /// The namespace id and workflow id of the first [`DAMAGED_MAX`] workflows with unreadable rows.
     pub damaged: BTreeSet<(String, String)>,
 }
 
 impl Audit {
+    /// Records a problem, unless one with the same text is already listed.
     fn add(&mut self, about: About, text: String) {
-        // A damaged block is met again and again.
-        if self.problems.iter().any(|(_, known)| *known == text) {
+        // Several scans may fail at the same damaged block.
+        if self.problems.iter().any(|(_, listed)| *listed == text) {
             return;
         }
+
         self.counts[about as usize] += 1;
-        if self.problems.len() < KEPT_MAX {
+        if self.problems.len() < PROBLEM_TEXTS_MAX {
             self.problems.push((about, text));
         }
     }
-}
 
-impl Audit {
     /// Drops the problems of these kinds.
     pub fn forget(&mut self, kinds: &[About]) {
         self.problems.retain(|(about, _)| !kinds.contains(about));
-        kinds
-            .iter()
-            .for_each(|about| self.counts[*about as usize] = 0);
+        for about in kinds {
+            self.counts[*about as usize] = 0;
+        }
     }
 }
 
-/// An audit under way.
+/// The state of an audit in progress.
 struct Auditor<'a> {
     shard: &'a Shard,
-    found: Audit,
-    /// Slots in which entities have rows that cannot be read.
+    report: Audit,
+    /// The slots at which the scan of entities failed.
     damaged_slots: BTreeSet<u16>,
-    /// Their records do not say when their timers are due, so only the numbers are compared.
+    /// How many batch jobs have closed. Their records do not say when their retention timers are
+    /// due, so only the numbers of jobs and of timers are compared.
     closed_jobs: u64,
-    /// Is told the number of rows now and then.
+    /// Called with the number of rows read, after every thousand.
     progress: &'a mut dyn FnMut(u64),
 }
 
 impl Auditor<'_> {
-    fn count(&mut self) {
-        self.found.rows += 1;
-        if self.found.rows.is_multiple_of(1_000) {
-            (self.progress)(self.found.rows);
+    fn count_row(&mut self) {
+        self.report.rows += 1;
+        if self.report.rows.is_multiple_of(1_000) {
+            (self.progress)(self.report.rows);
         }
     }
 
-    /// Notes what could not be read.
-    fn read(&mut self, done: Result<(), StorageError>) {
-        if let Err(error) = done {
-            self.found.add(About::Rows, error.to_string());
+    /// Records a problem if a read has failed.
+    fn check_read(&mut self, result: Result<(), StorageError>) {
+        if let Err(error) = result {
+            self.add_read_error(&error);
         }
+    }
+
+    fn add_read_error(&mut self, error: &StorageError) {
+        self.report.add(About::Rows, error.to_string());
     }
 }
 
+/// What reading all entities' rows has failed at.
+#[derive(Default)]
+struct ReadFailures {
+    errors: Vec<StorageError>,
+    /// For each failure, the slot in which the scan was last. The damage is in it or after it.
+    slots: BTreeSet<u16>,
+}
+
 impl Shard {
-    /// Reads and compares all rows of the shard. In the middle of a split there are rows that belong to nobody yet, so then they are only
-    /// read.
+    /// Reads all rows of the shard, and checks them against each other.
+    ///
+    /// During a split some rows lack their counterparts, so then only unreadable rows are reported.
     pub fn audit(&self, progress: &mut dyn FnMut(u64)) -> Audit {
         let mut auditor = Auditor {
             shard: self,
-            found: Audit::default(),
+            report: Audit::default(),
             damaged_slots: BTreeSet::new(),
             closed_jobs: 0,
             progress,
         };
+        // The check of indexes uses what the check of runs has counted.
         runs::check(&mut auditor);
         indexes::check(&mut auditor);
         decoding::check(&mut auditor);
-        if !self.serving().is_ok_and(|serving| !serving.is_splitting()) {
-            auditor
-                .found
-                .forget(&[About::History, About::Work, About::Lists, About::Messages]);
-        } else if auditor.found.counts[About::Rows as usize] > 0 {
-            // What cannot be read is missing in the lists, too.
-            auditor.found.forget(&[About::Lists]);
+
+        let mut report = auditor.report;
+        let may_be_splitting = self.serving().map_or(true, |slots| slots.is_splitting());
+        if may_be_splitting {
+            report.forget(&[About::History, About::Work, About::Lists, About::Messages]);
+        } else if report.counts[About::Rows as usize] > 0 {
+            // Unreadable runs would be reported again, as mistakes of the lists.
+            report.forget(&[About::Lists]);
         }
-        auditor.found
+        report
     }
 
     /// Visits every row of every entity.
@@ -153,50 +171,48 @@ impl Shard {
         self.rows_between(&from, &after(&from), &mut |_, row, _| visit(row))
     }
 
+    /// Visits the rows of entities whose keys are in `from..to`.
     fn rows_between(
         &self,
         from: &[u8],
         to: &[u8],
         visit: &mut dyn FnMut(EntityKey, Row, Bytes),
     ) -> Result<(), StorageError> {
-        let mut failed = None;
-        self.store().scan(
-            from,
-            to,
-            &mut |key, value| match self.keys().read_row(key) {
-                Some((entity, row)) => {
-                    visit(entity, row, Bytes::copy_from_slice(value));
-                    true
-                }
-                None => {
-                    failed = Some(corrupt("a key of an entity", format!("{key:02x?}")));
-                    false
-                }
-            },
-        )?;
-        failed.map_or(Ok(()), Err)
+        let mut failure = None;
+        self.store().scan(from, to, &mut |key, value| {
+            let Some((entity, row)) = self.keys().read_row(key) else {
+                failure = Some(corrupt("a key of an entity", format!("{key:02x?}")));
+                return false;
+            };
+            visit(entity, row, Bytes::copy_from_slice(value));
+            true
+        })?;
+        failure.map_or(Ok(()), Err)
     }
 
-    /// As [`Shard::rows`], but goes on behind what cannot be read, with the next slot. Answers the failures and their slots.
-    fn readable_rows(
-        &self,
-        visit: &mut dyn FnMut(EntityKey, Row, Bytes),
-    ) -> (Vec<StorageError>, BTreeSet<u16>) {
+    /// Like [`Shard::rows`], but after a failure it resumes at the next slot.
+    fn readable_rows(&self, visit: &mut dyn FnMut(EntityKey, Row, Bytes)) -> ReadFailures {
         let prefix = self.keys().entities();
-        let (mut slot, mut failures, mut slots) = (0, Vec::new(), BTreeSet::new());
+        let mut failures = ReadFailures::default();
+
+        let mut slot = 0;
         while slot < SLOT_COUNT {
             let from = [prefix.as_slice(), &slot.to_be_bytes()].concat();
-            let read = self.rows_between(&from, &after(&prefix), &mut |entity, row, value| {
+            let result = self.rows_between(&from, &after(&prefix), &mut |entity, row, value| {
                 slot = Slot::of(&entity.namespace_id, &entity.workflow_id).get();
                 visit(entity, row, value);
             });
-            let Err(error) = read else { break };
-            if failures.last() != Some(&error) {
-                failures.push(error);
+            let Err(error) = result else {
+                break;
+            };
+
+            // Scans from several slots may run into the same damage.
+            if failures.errors.last() != Some(&error) {
+                failures.errors.push(error);
             }
-            slots.insert(slot);
+            failures.slots.insert(slot);
             slot += 1;
         }
-        (failures, slots)
+        failures
     }
 }

@@ -1,5 +1,6 @@
-//! Offline repair: changes rows of a shard outside of its log. Only for a node that is alone and stopped: other
-//! replicas would differ for ever.
+//! Offline repair, which changes the rows of a shard outside its log.
+//!
+//! It is only for a stopped node that has no other replicas, since those would differ for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,91 +8,122 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstay_api::record::{ListSpace as Space, RunDetails, RunRecord, VisibilityRecord};
 use mainstay_base::{RunId, SLOT_COUNT, Slot};
-use mainstay_engine::{EntityKey, Row, Table, listed_run};
+use mainstay_engine::{EntityKey, Table, details_row, listed_run};
 use mainstay_storage::{StateBatch, StateStore, StorageError};
 
 use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{METADATA_GROUP, Shard, decode, listed};
 
-/// Rows that are written together.
-const TOGETHER: usize = 500;
+/// How many rows are written in one batch.
+const ROWS_PER_BATCH: usize = 500;
 
 impl Shard {
-    /// Makes again what lists, counts and filters read, from the runs themselves; answers how many are listed. If it is
-    /// interrupted, it is to be done again. Blocks.
+    /// Rebuilds the lists with their indexes and counters from the runs, and returns how many rows
+    /// are listed. If it is interrupted, it must be run again. This call blocks.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn rebuild_lists(&self) -> Result<u64, StorageError> {
-        let (store, keys) = (self.store(), self.keys());
-        let mut batch = StateBatch::new();
-        for prefix in keys
-            .of_lists()
-            .into_iter()
-            .map(|(prefix, _)| prefix)
-            .chain([keys.all_counters()])
-        {
-            batch.delete_range(prefix.clone(), after(&prefix));
-        }
-        store.write(batch)?;
-        let (mut kept, mut removed, mut failed) = (Vec::new(), StateBatch::new(), None);
-        let from = keys.lists();
-        store.scan(&from, &after(&from), &mut |key, value| {
-            let checked = decode::<VisibilityRecord>("a list row", value).and_then(|row| {
-                if row.space() != Space::Unspecified {
-                    // Schedules and batch jobs are few.
-                    kept.push(row);
-                } else if self
-                    .listed_again(&row)?
-                    .is_none_or(|now| keys.list_row(&now) != key)
-                {
-                    removed.delete(key);
-                }
-                Ok(())
-            });
-            failed = checked.err();
-            failed.is_none()
-        })?;
-        failed.map_or(Ok(()), Err)?;
-        store.write(removed)?;
-        let mut count = 0;
-        let mut put = |rows: &mut Vec<VisibilityRecord>| {
-            let mut overlay = Overlay::new(keys, store);
-            count += rows.len() as u64;
-            rows.drain(..)
-                .try_for_each(|row| listed::put(&mut overlay, &row))?;
-            store.write(overlay.into_batch())
-        };
-        put(&mut kept)?;
-        let (mut rows, mut failed) = (Vec::new(), None);
-        self.rows(&mut |entity, row, value| {
-            let Some(run) = row
-                .run
-                .filter(|_| row.table == Table::Run && failed.is_none())
-            else {
-                return;
-            };
-            let made = decode::<RunRecord>("a run", &value)
-                .and_then(|record| self.listed_as(&entity, run, record));
-            let written = made.and_then(|row| {
-                rows.push(row);
-                if rows.len() < TOGETHER {
-                    Ok(())
-                } else {
-                    put(&mut rows)
-                }
-            });
-            failed = written.err();
-        })?;
-        failed.map_or(Ok(()), Err)?;
-        put(&mut rows)?;
-        store.flush()?;
-        Ok(count)
+        self.delete_list_indexes()?;
+
+        // The rows of other entities than workflows are not rebuilt, only indexed again.
+        let other_rows = self.delete_stale_list_rows()?;
+        self.write_list_rows(&other_rows)?;
+        let run_count = self.list_all_runs()?;
+
+        self.store().flush()?;
+        Ok(other_rows.len() as u64 + run_count)
     }
 
-    /// What lists should have in place of a row; none if there is no such run.
-    fn listed_again(
+    /// Deletes all pointers, postings and counters of lists. The list rows themselves stay.
+    fn delete_list_indexes(&self) -> Result<(), StorageError> {
+        let mut batch = StateBatch::new();
+        for (prefix, _) in self.keys().of_lists() {
+            batch.delete_range(prefix.clone(), after(&prefix));
+        }
+        let counters = self.keys().all_counters();
+        batch.delete_range(counters.clone(), after(&counters));
+        self.store().write(batch)
+    }
+
+    /// Deletes the list rows of workflow runs that do not exist, or that belong under another key.
+    /// Returns the rows of all other entities, such as schedules and batch jobs.
+    fn delete_stale_list_rows(&self) -> Result<Vec<VisibilityRecord>, StorageError> {
+        let mut other_rows = Vec::new();
+        let mut deletions = StateBatch::new();
+        let mut check_row = |key: &[u8], value: &[u8]| -> Result<(), StorageError> {
+            let row: VisibilityRecord = decode("a list row", value)?;
+            if row.space() != Space::Unspecified {
+                // These are taken to be few enough to hold in memory.
+                other_rows.push(row);
+                return Ok(());
+            }
+
+            let rebuilt = self.rebuild_list_row(&row)?;
+            if rebuilt.is_none_or(|rebuilt| self.keys().list_row(&rebuilt) != key) {
+                deletions.delete(key);
+            }
+            Ok(())
+        };
+
+        let prefix = self.keys().lists();
+        let mut result = Ok(());
+        self.store()
+            .scan(&prefix, &after(&prefix), &mut |key, value| {
+                result = check_row(key, value);
+                result.is_ok()
+            })?;
+        result?;
+
+        self.store().write(deletions)?;
+        Ok(other_rows)
+    }
+
+    /// Writes the list row of every run of a workflow, and returns how many there are.
+    fn list_all_runs(&self) -> Result<u64, StorageError> {
+        let mut run_count = 0;
+        let mut pending_rows = Vec::new();
+        let mut list_run =
+            |entity: &EntityKey, run: RunId, value: &[u8]| -> Result<(), StorageError> {
+                let record: RunRecord = decode("a run", value)?;
+                pending_rows.push(self.list_row_of_run(entity, run, record)?);
+                run_count += 1;
+
+                if pending_rows.len() >= ROWS_PER_BATCH {
+                    self.write_list_rows(&pending_rows)?;
+                    pending_rows.clear();
+                }
+                Ok(())
+            };
+
+        // This scan cannot be stopped, so after an error the remaining rows are skipped.
+        let mut result = Ok(());
+        self.rows(&mut |entity, row, value| {
+            if result.is_ok()
+                && row.table == Table::Run
+                && let Some(run) = row.run
+            {
+                result = list_run(&entity, run, &value);
+            }
+        })?;
+        result?;
+
+        self.write_list_rows(&pending_rows)?;
+        Ok(run_count)
+    }
+
+    /// Writes list rows with their pointers, postings and counters, in one batch.
+    fn write_list_rows(&self, rows: &[VisibilityRecord]) -> Result<(), StorageError> {
+        let mut overlay = Overlay::new(self.keys(), self.store());
+        for row in rows {
+            listed::put(&mut overlay, row)?;
+        }
+        self.store().write(overlay.into_batch())
+    }
+
+    /// Builds a list row anew from the run that it names. `None` if there is no such run.
+    fn rebuild_list_row(
         &self,
         row: &VisibilityRecord,
     ) -> Result<Option<VisibilityRecord>, StorageError> {
@@ -102,180 +134,219 @@ impl Shard {
         let Ok(run) = row.run_id.parse() else {
             return Ok(None);
         };
-        self.run(&entity, run)?
-            .map(|record| self.listed_as(&entity, run, record))
-            .transpose()
+        let Some(record) = self.run(&entity, run)? else {
+            return Ok(None);
+        };
+
+        self.list_row_of_run(&entity, run, record).map(Some)
     }
 
-    fn listed_as(
+    /// Builds the list row of a run from its record and details.
+    fn list_row_of_run(
         &self,
         entity: &EntityKey,
         run: RunId,
         record: RunRecord,
     ) -> Result<VisibilityRecord, StorageError> {
-        let details: Option<RunDetails> = self.record(
-            entity,
-            &Row {
-                table: Table::RunDetails,
-                run: Some(run),
-                id: Vec::new(),
-            },
-        )?;
+        let details: Option<RunDetails> = self.record(entity, &details_row(run))?;
         let mut row = listed_run(entity, record, details.unwrap_or_default());
-        // A closed run may still hear of others, and lists have the count as it was when the run closed.
-        if let Some(known) = self.store().get(&self.keys().list_row(&row))? {
-            row.state_transition_count =
-                decode::<VisibilityRecord>("a list row", &known)?.state_transition_count;
+
+        // Messages from other workflows can cause transitions of a closed run, but lists show the
+        // count as it was at the close. Only the old list row still has that.
+        if let Some(value) = self.store().get(&self.keys().list_row(&row))? {
+            let old_row: VisibilityRecord = decode("a list row", &value)?;
+            row.state_transition_count = old_row.state_transition_count;
         }
         Ok(row)
     }
 
-    /// Removes all that there is of a workflow id: its runs with their histories, tasks, timers and places in lists.
-    /// Its own rows need not be readable. Blocks.
+    /// Deletes an entity: its runs with their histories, and its tasks, timers and list rows. The
+    /// entity's own rows need not be readable. This call blocks.
     ///
     /// # Errors
     /// If the store fails or holds other bytes that do not decode.
     pub fn drop_entity(&self, entity: &EntityKey) -> Result<(), StorageError> {
-        let (store, keys) = (self.store(), self.keys());
-        let is_its = |namespace_id: &str, workflow_id: &str| {
+        let mut overlay = Overlay::new(self.keys(), self.store());
+        for key in self.task_and_timer_keys(entity)? {
+            overlay.delete(key);
+        }
+
+        for run_id in self.listed_run_ids(entity)? {
+            let row = VisibilityRecord {
+                namespace_id: entity.namespace_id.clone(),
+                workflow_id: entity.workflow_id.clone(),
+                run_id,
+                ..VisibilityRecord::default()
+            };
+            listed::remove(&mut overlay, &row)?;
+        }
+        listed::remove_unindexed(&mut overlay, entity)?;
+
+        let mut batch = overlay.into_batch();
+        let prefix = self.keys().entity(entity);
+        batch.delete_range(prefix.clone(), after(&prefix));
+        self.store().write(batch)?;
+        self.store().flush()
+    }
+
+    /// The keys of an entity's tasks and timers. It scans those of the whole shard, so that it needs
+    /// none of the entity's rows.
+    fn task_and_timer_keys(&self, entity: &EntityKey) -> Result<Vec<Vec<u8>>, StorageError> {
+        let keys = self.keys();
+        let is_of_entity = |namespace_id: &str, workflow_id: &str| {
             namespace_id == entity.namespace_id && workflow_id == entity.workflow_id
         };
-        let mut overlay = Overlay::new(keys, store);
-        let mut found = Vec::new();
+
+        let mut row_keys = Vec::new();
         self.tasks(&mut |row| {
-            if is_its(&row.namespace_id, &row.workflow_id) {
-                found.push(keys.task(&row));
+            if is_of_entity(&row.namespace_id, &row.workflow_id) {
+                row_keys.push(keys.task(&row));
             }
             true
         })?;
         self.timers_from(i64::MIN, &mut |row| {
-            if is_its(&row.namespace_id, &row.workflow_id) {
-                found.push(keys.timer(&row));
+            if is_of_entity(&row.namespace_id, &row.workflow_id) {
+                row_keys.push(keys.timer(&row));
             }
             true
         })?;
-        found.into_iter().for_each(|key| overlay.delete(key));
-        let runs = keys.listed_by_workflow(&entity.namespace_id, &entity.workflow_id);
-        let mut ids = Vec::new();
-        store.scan(&runs, &after(&runs), &mut |key, _| {
-            ids.extend(
-                key.get(runs.len()..)
-                    .and_then(|id| String::from_utf8(id.to_vec()).ok()),
-            );
-            true
-        })?;
-        for run_id in ids {
-            let EntityKey {
-                namespace_id,
-                workflow_id,
-            } = entity.clone();
-            listed::remove(
-                &mut overlay,
-                &VisibilityRecord {
-                    namespace_id,
-                    workflow_id,
-                    run_id,
-                    ..VisibilityRecord::default()
-                },
-            )?;
-        }
-        listed::remove_unindexed(&mut overlay, entity)?;
-        let mut batch = overlay.into_batch();
-        let from = keys.entity(entity);
-        batch.delete_range(from.clone(), after(&from));
-        store.write(batch)?;
-        store.flush()
+        Ok(row_keys)
     }
 
-    /// Copies the shard's rows into another state, and makes its lists again there. What cannot be read of entities is
-    /// left out, so those must be dropped from the copy; everything else must be readable. Answers how many rows were
-    /// copied. Blocks.
+    /// The ids of a workflow's listed runs, from the index by workflow id.
+    fn listed_run_ids(&self, entity: &EntityKey) -> Result<Vec<String>, StorageError> {
+        let prefix = self
+            .keys()
+            .listed_by_workflow(&entity.namespace_id, &entity.workflow_id);
+
+        let mut run_ids = Vec::new();
+        self.store().scan(&prefix, &after(&prefix), &mut |key, _| {
+            if let Some(id_bytes) = key.get(prefix.len()..)
+                && let Ok(run_id) = String::from_utf8(id_bytes.to_vec())
+            {
+                run_ids.push(run_id);
+            }
+            true
+        })?;
+        Ok(run_ids)
+    }
+
+    /// Copies the shard's rows into another state store, and rebuilds its lists there. Returns how
+    /// many rows were copied. This call blocks.
+    ///
+    /// Unreadable rows of entities are left out, so the caller must drop those entities from the
+    /// copy. All other rows must be readable.
     ///
     /// # Errors
-    /// If something else cannot be read, or the other state fails.
+    /// If a row of no entity cannot be read, or the other store fails.
     pub fn salvage(&self, into: &Arc<dyn StateStore>) -> Result<u64, StorageError> {
-        let entities = self.keys().entities();
-        let behind = after(&entities);
-        let mut copied = CopyProgress::default();
+        let mut progress = CopyProgress::default();
         for (from, to) in self.keys().originals() {
-            self.copy(&from, &to, into.as_ref(), &mut copied)?;
+            self.copy(&from, &to, into.as_ref(), &mut progress)?;
         }
-        let (mut slot, mut interrupted) = (0, BTreeMap::new());
-        while slot < SLOT_COUNT {
-            let from = [entities.as_slice(), &slot.to_be_bytes()].concat();
-            match self.copy(&from, &behind, into.as_ref(), &mut copied) {
-                Ok(()) => break,
-                Err(StorageError::Corrupt(_)) => {}
-                Err(error) => return Err(error),
-            }
-            // It goes on with the slot behind the last row that could be read.
-            let last = copied
-                .last
-                .strip_prefix(entities.as_slice())
-                .and_then(|key| key.first_chunk::<2>());
-            slot = slot.max(last.map_or(0, |last| u16::from_be_bytes(*last)));
-            interrupted.insert(
-                slot,
-                if last.is_some() {
-                    copied.last.clone()
-                } else {
-                    from
-                },
-            );
-            slot += 1;
-        }
-        for entity in self.entities_behind(&interrupted)? {
-            let from = self.keys().entity(&entity);
-            match self.copy(&from, &after(&from), into.as_ref(), &mut copied) {
+
+        // The scan skips the rest of a damaged slot, so its other entities are copied one by one.
+        let interrupted_slots = self.copy_entities(into.as_ref(), &mut progress)?;
+        for entity in self.skipped_entities(&interrupted_slots)? {
+            let prefix = self.keys().entity(&entity);
+            match self.copy(&prefix, &after(&prefix), into.as_ref(), &mut progress) {
                 Ok(()) | Err(StorageError::Corrupt(_)) => {}
                 Err(error) => return Err(error),
             }
         }
+
         Self::new(self.keys().0, Arc::clone(into)).rebuild_lists()?;
-        Ok(copied.rows)
+        Ok(progress.rows)
     }
 
-    /// The entities that come after the given key of their slot. A scan cannot get past damage to find them, but lists name most,
-    /// timers the deleted schedules, and namespaces their settings.
-    fn entities_behind(
+    /// Copies the rows of all entities, and resumes at the next slot when it meets damage. Returns
+    /// the slots at which it was interrupted, each with the key that it had reached.
+    fn copy_entities(
         &self,
-        slots: &BTreeMap<u16, Vec<u8>>,
-    ) -> Result<BTreeSet<EntityKey>, StorageError> {
-        let (from, mut found) = (self.keys().lists(), BTreeSet::new());
-        let mut consider = |entity: EntityKey| {
-            let reached = slots.get(&Slot::of(&entity.namespace_id, &entity.workflow_id).get());
-            if reached.is_some_and(|reached| self.keys().entity(&entity) > *reached) {
-                found.insert(entity);
+        into: &dyn StateStore,
+        progress: &mut CopyProgress,
+    ) -> Result<BTreeMap<u16, Vec<u8>>, StorageError> {
+        let prefix = self.keys().entities();
+        let end = after(&prefix);
+        let mut interrupted_slots = BTreeMap::new();
+
+        let mut slot = 0;
+        while slot < SLOT_COUNT {
+            let from = [prefix.as_slice(), &slot.to_be_bytes()].concat();
+            match self.copy(&from, &end, into, progress) {
+                Ok(()) => break,
+                Err(StorageError::Corrupt(_)) => {}
+                Err(error) => return Err(error),
             }
-            true
+
+            // The last key that was copied tells the slot, unless no entity was copied yet.
+            let last_slot = progress
+                .last_key
+                .strip_prefix(prefix.as_slice())
+                .and_then(|rest| rest.first_chunk::<2>());
+            let reached_key = match last_slot {
+                Some(last_slot) => {
+                    slot = slot.max(u16::from_be_bytes(*last_slot));
+                    progress.last_key.clone()
+                }
+                None => from,
+            };
+            interrupted_slots.insert(slot, reached_key);
+            slot += 1;
+        }
+        Ok(interrupted_slots)
+    }
+
+    /// The entities of the interrupted slots that come after the key which the copy had reached.
+    ///
+    /// A scan cannot get past damage to find them. But lists name most entities, timers name the
+    /// deleted schedules, and namespaces name those with the settings of task queues.
+    fn skipped_entities(
+        &self,
+        interrupted_slots: &BTreeMap<u16, Vec<u8>>,
+    ) -> Result<BTreeSet<EntityKey>, StorageError> {
+        let mut skipped = BTreeSet::new();
+        let mut add_if_skipped = |entity: EntityKey| {
+            let slot = Slot::of(&entity.namespace_id, &entity.workflow_id).get();
+            if let Some(reached_key) = interrupted_slots.get(&slot)
+                && self.keys().entity(&entity) > *reached_key
+            {
+                skipped.insert(entity);
+            }
         };
-        self.records("a list row", &from, &after(&from), &mut |row| {
-            consider(listed::entity_of(&row))
+
+        let lists = self.keys().lists();
+        self.records("a list row", &lists, &after(&lists), &mut |row| {
+            add_if_skipped(listed::entity_of(&row));
+            true
         })?;
         self.timers_from(i64::MIN, &mut |row| {
-            consider(EntityKey {
+            add_if_skipped(EntityKey {
                 namespace_id: row.namespace_id,
                 workflow_id: row.workflow_id,
-            })
+            });
+            true
         })?;
-        self.queue_settings()?
-            .into_iter()
-            .for_each(|entity| _ = consider(entity));
-        Ok(found)
+        for entity in self.queue_settings_entities()? {
+            add_if_skipped(entity);
+        }
+        Ok(skipped)
     }
 
-    fn queue_settings(&self) -> Result<Vec<EntityKey>, StorageError> {
-        let mut all = Vec::new();
+    /// The entities that hold the settings of task queues: one for each namespace, with an empty
+    /// workflow id. They exist only in the metadata group.
+    fn queue_settings_entities(&self) -> Result<Vec<EntityKey>, StorageError> {
+        let mut entities = Vec::new();
         if self.keys().0 == METADATA_GROUP {
             self.namespaces(&mut |namespace| {
-                all.push(EntityKey {
+                entities.push(EntityKey {
                     namespace_id: namespace.id,
                     workflow_id: String::new(),
                 });
                 true
             })?;
         }
-        Ok(all)
+        Ok(entities)
     }
 
     /// The ids of the namespaces of which [`Shard::salvage`] may leave out settings of task queues.
@@ -284,13 +355,13 @@ impl Shard {
     /// If the namespaces cannot be read.
     pub fn damaged_queue_settings(&self) -> Result<Vec<String>, StorageError> {
         let damaged = self
-            .queue_settings()?
+            .queue_settings_entities()?
             .into_iter()
             .filter(|entity| self.rows_of(entity, &mut |_| {}).is_err());
         Ok(damaged.map(|entity| entity.namespace_id).collect())
     }
 
-    /// Whether [`Shard::salvage`] can read what it must.
+    /// Whether all rows are readable that [`Shard::salvage`] cannot leave out or rebuild.
     #[must_use]
     pub fn can_be_salvaged(&self) -> bool {
         self.keys()
@@ -310,26 +381,32 @@ impl Shard {
         self.store().scan(from, to, &mut |_, _| true).is_ok()
     }
 
+    /// Copies the rows in `from..to` to another store. If the scan fails, the rows before the
+    /// failure are still written.
     fn copy(
         &self,
         from: &[u8],
         to: &[u8],
         into: &dyn StateStore,
-        copied: &mut CopyProgress,
+        progress: &mut CopyProgress,
     ) -> Result<(), StorageError> {
-        let (mut batch, mut failed) = (StateBatch::new(), None);
-        let read = self.store().scan(from, to, &mut |key, value| {
-            copied.rows += 1;
-            copied.last.clear();
-            copied.last.extend_from_slice(key);
+        let mut batch = StateBatch::new();
+        let mut write_result = Ok(());
+        let scan_result = self.store().scan(from, to, &mut |key, value| {
+            progress.rows += 1;
+            progress.last_key.clear();
+            progress.last_key.extend_from_slice(key);
+
             batch.put(key, Bytes::copy_from_slice(value));
-            if batch.ops().len() >= TOGETHER {
-                failed = into.write(std::mem::take(&mut batch)).err();
+            if batch.ops().len() >= ROWS_PER_BATCH {
+                write_result = into.write(std::mem::take(&mut batch));
             }
-            failed.is_none()
+            write_result.is_ok()
         });
-        failed.map_or_else(|| into.write(batch), Err)?;
-        read
+
+        write_result?;
+        into.write(batch)?;
+        scan_result
     }
 }
 
@@ -337,7 +414,8 @@ impl Shard {
 #[derive(Default)]
 struct CopyProgress {
     rows: u64,
-    last: Vec<u8>,
+    /// The key of the last row that was copied.
+    last_key: Vec<u8>,
 }
 
 #[cfg(test)]

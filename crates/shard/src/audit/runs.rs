@@ -1,4 +1,5 @@
-//! Each run against its history, and against the tasks, timers and messages that it waits for.
+//! Checks each run against its history, and against the tasks, timers and messages that it waits
+//! for. Schedules, batch jobs and standalone runs are checked here too.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,6 @@ use mainstay_api::record::{
     StandaloneOperationRecord, TaskRow, TimerRow, UserTimerRecord, task_row, timer_row,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_api::wire::NamedMessage;
 use mainstay_base::{RunId, Slot};
 use mainstay_engine::{EntityKey, MessageId, Row, Table, activity_input_row, ends_run, outbound};
 use mainstay_storage::StorageError;
@@ -17,172 +17,203 @@ use mainstay_storage::StorageError;
 use super::{About, Auditor, decoding};
 use crate::{Shard, corrupt, decode};
 
-/// The run whose rows are being read.
-struct Run {
+/// The audit of one run, which is fed the run's rows in the order of their keys.
+struct RunAudit {
     entity: EntityKey,
     id: RunId,
-    /// None if its record is missing. It is the first of a run's rows.
+    /// The first of a workflow run's rows. `None` if it is missing, and for a standalone run.
     record: Option<RunRecord>,
+    /// The event that should follow the history that was read so far.
     next_event_id: i64,
     history_bytes: i64,
-    /// Whether the last event ends the run.
+    /// Whether the last event that was read closes the run.
     has_ended: bool,
-    /// How many rows of each table it has.
-    rows: BTreeMap<Table, i64>,
+    /// How many rows of each table were read.
+    row_counts: BTreeMap<Table, i64>,
     problems: Vec<(About, String)>,
 }
 
+/// Checks the rows of all entities, and counts open and closed runs.
 pub(super) fn check(auditor: &mut Auditor<'_>) {
     let shard = auditor.shard;
-    let mut current: Option<Run> = None;
-    let (failures, slots) = shard.readable_rows(&mut |entity, row, value| {
-        auditor.count();
-        let Some(id) = row.run else {
-            if row.is_schedule() {
-                check_schedule(auditor, &entity, &value);
-            } else {
-                let checked = decoding::check_row(row.table, &value)
-                    .and_then(|()| check_other_entity(auditor, entity.clone(), row.table, &value));
-                if let Err(error) = checked {
-                    auditor
-                        .found
-                        .add(About::Rows, format!("{:?}: {error}", entity.workflow_id));
-                }
-            }
+    let mut current: Option<RunAudit> = None;
+
+    let failures = shard.readable_rows(&mut |entity, row, value| {
+        auditor.count_row();
+        let Some(run_id) = row.run else {
+            check_entity_row(auditor, &entity, &row, &value);
             return;
         };
-        if current
+
+        // The rows of a run are adjacent, so a row of another run ends the current one.
+        let is_same_run = current
             .as_ref()
-            .is_none_or(|run| run.id != id || run.entity != entity)
-        {
-            finish(auditor, current.replace(Run::new(entity, id)));
+            .is_some_and(|run| run.id == run_id && run.entity == entity);
+        if !is_same_run && let Some(previous) = current.replace(RunAudit::new(entity, run_id)) {
+            finish_run(auditor, previous);
         }
+
         if let Some(run) = &mut current
-            && let Err(error) = run.take(shard, &row, &value)
+            && let Err(error) = run.check_row(shard, &row, &value)
         {
             run.problems.push((About::Rows, error.to_string()));
         }
     });
-    finish(auditor, current);
-    auditor.damaged_slots = slots;
-    failures
-        .into_iter()
-        .for_each(|error| auditor.read(Err(error)));
+    if let Some(last) = current {
+        finish_run(auditor, last);
+    }
+
+    auditor.damaged_slots = failures.slots;
+    for error in &failures.errors {
+        auditor.add_read_error(error);
+    }
 }
 
-/// A standalone activity or operation, or a batch job.
-fn check_other_entity(
+/// Checks a row that belongs to an entity itself, and not to a run of a workflow.
+fn check_entity_row(auditor: &mut Auditor<'_>, entity: &EntityKey, row: &Row, value: &[u8]) {
+    if row.is_schedule() {
+        match problem_of_schedule(auditor.shard, entity, value) {
+            Ok(None) => {}
+            Ok(Some(text)) => auditor.report.add(About::Work, text),
+            Err(error) => auditor.add_read_error(&error),
+        }
+        return;
+    }
+
+    let result = match row.table {
+        Table::StandaloneActivity => check_standalone_activity(auditor, entity, value),
+        Table::StandaloneOperation => check_standalone_operation(auditor, entity, value),
+        Table::Batch => check_batch_job(auditor, entity, value),
+        table => decoding::check_row(table, value),
+    };
+    if let Err(error) = result {
+        let text = format!("{:?}: {error}", entity.workflow_id);
+        auditor.report.add(About::Rows, text);
+    }
+}
+
+/// Checks that a standalone activity has the pointer, tasks and timers that it waits for.
+fn check_standalone_activity(
     auditor: &mut Auditor<'_>,
-    entity: EntityKey,
-    table: Table,
+    entity: &EntityKey,
     value: &[u8],
 ) -> Result<(), StorageError> {
     let shard = auditor.shard;
-    let run_of = |id: &str| {
-        id.parse()
-            .map(|id| Run::new(entity.clone(), id))
-            .map_err(|_| corrupt("a standalone run", "its run id is invalid"))
-    };
-    let (mut run, retention, due_ns) = match table {
-        Table::StandaloneActivity => {
-            let record: StandaloneActivityRecord = decode("an activity", value)?;
-            let mut run = run_of(&record.run_id)?;
-            if record.close_ns == 0 {
-                run.expect_pointer(shard, Table::StandaloneActivityRun)?;
-            }
-            run.check_activity(shard, &record.activity.unwrap_or_default())?;
-            record
-                .callbacks
-                .iter()
-                .try_for_each(|callback| run.check_callback(shard, callback))?;
-            (run, timer_row::Kind::Retention, record.retention_timer_ns)
-        }
-        Table::StandaloneOperation => {
-            let record: StandaloneOperationRecord = decode("an operation", value)?;
-            let mut run = run_of(&record.run_id)?;
-            if record.close_ns == 0 {
-                run.expect_pointer(shard, Table::StandaloneOperationRun)?;
-            }
-            run.check_operation(shard, &record.operation.unwrap_or_default())?;
-            (
-                run,
-                timer_row::Kind::StandaloneRetention,
-                record.retention_timer_ns,
-            )
-        }
-        Table::Batch => {
-            auditor.closed_jobs +=
-                u64::from(decode::<BatchRecord>("a batch job", value)?.close_ns != 0);
-            if !has_row(shard, &entity, Table::BatchRequest)? {
-                auditor.found.add(
-                    About::Work,
-                    format!(
-                        "the request of batch job {:?} is missing",
-                        entity.workflow_id
-                    ),
-                );
-            }
-            return Ok(());
-        }
-        _ => return Ok(()),
-    };
-    if due_ns != 0 {
-        run.expect_timer(shard, retention, 0, due_ns, "the end of its retention")?;
+    let record: StandaloneActivityRecord = decode("an activity", value)?;
+    let mut run = RunAudit::standalone(entity, &record.run_id)?;
+
+    if record.close_ns == 0 {
+        run.expect_pointer(shard, Table::StandaloneActivityRun)?;
     }
+    run.check_activity(shard, &record.activity.unwrap_or_default())?;
+    for callback in &record.callbacks {
+        run.check_callback(shard, callback)?;
+    }
+
+    let retention = timer_row::Kind::Retention;
+    finish_standalone_run(auditor, run, retention, record.retention_timer_ns)
+}
+
+/// Checks that a standalone Nexus operation has the pointer, tasks and timers that it waits for.
+fn check_standalone_operation(
+    auditor: &mut Auditor<'_>,
+    entity: &EntityKey,
+    value: &[u8],
+) -> Result<(), StorageError> {
+    let shard = auditor.shard;
+    let record: StandaloneOperationRecord = decode("an operation", value)?;
+    let mut run = RunAudit::standalone(entity, &record.run_id)?;
+
+    if record.close_ns == 0 {
+        run.expect_pointer(shard, Table::StandaloneOperationRun)?;
+    }
+    run.check_operation(shard, &record.operation.unwrap_or_default())?;
+
+    let retention = timer_row::Kind::StandaloneRetention;
+    finish_standalone_run(auditor, run, retention, record.retention_timer_ns)
+}
+
+/// Checks the retention timer of a standalone run, if it has one, and reports the run's problems.
+fn finish_standalone_run(
+    auditor: &mut Auditor<'_>,
+    mut run: RunAudit,
+    retention: timer_row::Kind,
+    retention_ns: i64,
+) -> Result<(), StorageError> {
+    if retention_ns != 0 {
+        let what = "the end of its retention";
+        run.expect_timer(auditor.shard, retention, 0, retention_ns, what)?;
+    }
+
     for (about, text) in run.problems {
-        auditor
-            .found
-            .add(about, format!("standalone run {}: {text}", run.id));
+        let text = format!("standalone run {}: {text}", run.id);
+        auditor.report.add(about, text);
+    }
+    Ok(())
+}
+
+/// Checks that a batch job has its request, and counts the job if it has closed.
+fn check_batch_job(
+    auditor: &mut Auditor<'_>,
+    entity: &EntityKey,
+    value: &[u8],
+) -> Result<(), StorageError> {
+    let job: BatchRecord = decode("a batch job", value)?;
+    if job.close_ns != 0 {
+        auditor.closed_jobs += 1;
+    }
+
+    if !has_row(auditor.shard, entity, Table::BatchRequest)? {
+        let text = format!(
+            "the request of batch job {:?} is missing",
+            entity.workflow_id
+        );
+        auditor.report.add(About::Work, text);
     }
     Ok(())
 }
 
 /// Whether an entity has the row of this table that belongs to no run and has no id.
 fn has_row(shard: &Shard, entity: &EntityKey, table: Table) -> Result<bool, StorageError> {
-    Ok(shard
-        .store()
-        .get(&shard.keys().rows(entity, table, None))?
-        .is_some())
+    has_key(shard, &shard.keys().rows(entity, table, None))
 }
 
-/// A schedule without its definition or its timer would never act again.
-fn check_schedule(auditor: &mut Auditor<'_>, entity: &EntityKey, value: &[u8]) {
-    let shard = auditor.shard;
-    let found = decode::<ScheduleRecord>("a schedule", value).and_then(|schedule| {
-        if !has_row(shard, entity, Table::ScheduleDefinition)? {
-            return Ok(Some(format!(
-                "the definition of schedule {} is missing",
-                schedule.schedule_id
-            )));
-        }
-        let row = TimerRow {
-            due_ns: schedule.timer_ns,
-            namespace_id: entity.namespace_id.clone(),
-            workflow_id: entity.workflow_id.clone(),
-            run_id: schedule.run_id.clone(),
-            kind: timer_row::Kind::Schedule as i32,
-            id: 0,
-        };
-        let has_timer =
-            schedule.timer_ns == 0 || shard.store().get(&shard.keys().timer(&row))?.is_some();
-        Ok((!has_timer).then(|| {
-            format!(
-                "schedule {} has no timer, and would not act again",
-                schedule.schedule_id
-            )
-        }))
-    });
-    match found {
-        Ok(None) => {}
-        Ok(Some(text)) => auditor.found.add(About::Work, text),
-        Err(error) => auditor.read(Err(error)),
+fn has_key(shard: &Shard, key: &[u8]) -> Result<bool, StorageError> {
+    Ok(shard.store().get(key)?.is_some())
+}
+
+/// The problem of a schedule that lacks its definition or its timer, and so would never act again.
+fn problem_of_schedule(
+    shard: &Shard,
+    entity: &EntityKey,
+    value: &[u8],
+) -> Result<Option<String>, StorageError> {
+    let schedule: ScheduleRecord = decode("a schedule", value)?;
+    let id = &schedule.schedule_id;
+    if !has_row(shard, entity, Table::ScheduleDefinition)? {
+        return Ok(Some(format!("the definition of schedule {id} is missing")));
     }
+
+    let timer = TimerRow {
+        due_ns: schedule.timer_ns,
+        namespace_id: entity.namespace_id.clone(),
+        workflow_id: entity.workflow_id.clone(),
+        run_id: schedule.run_id.clone(),
+        kind: timer_row::Kind::Schedule as i32,
+        id: 0,
+    };
+    if schedule.timer_ns != 0 && !has_key(shard, &shard.keys().timer(&timer))? {
+        return Ok(Some(format!(
+            "schedule {id} has no timer, and would not act again"
+        )));
+    }
+    Ok(None)
 }
 
-fn finish(auditor: &mut Auditor<'_>, run: Option<Run>) {
-    let Some(mut run) = run else { return };
-
-    // A split copies and deletes rows some at a time, so a run of a slot that the shard does not serve may be there in part.
+/// Ends the audit of a workflow's run after its last row: counts the run, and reports its problems.
+fn finish_run(auditor: &mut Auditor<'_>, mut run: RunAudit) {
+    // A split copies and deletes rows some at a time, so a run of a slot that the shard does not
+    // serve may be there only in part.
     let slot = Slot::of(&run.entity.namespace_id, &run.entity.workflow_id).get();
     let is_in_transit = || {
         auditor
@@ -194,24 +225,23 @@ fn finish(auditor: &mut Auditor<'_>, run: Option<Run>) {
         return;
     }
 
-    run.compare();
+    run.compare_with_record();
     match &run.record {
-        Some(record) if record.close_ns == 0 => auditor.found.open += 1,
-        Some(_) => auditor.found.closed += 1,
+        Some(record) if record.close_ns == 0 => auditor.report.open += 1,
+        Some(_) => auditor.report.closed += 1,
         None => {}
     }
+
     for (about, text) in run.problems {
-        auditor.found.add(
-            about,
-            format!(
-                "workflow {}, run {}: {text}",
-                run.entity.workflow_id, run.id
-            ),
+        let text = format!(
+            "workflow {}, run {}: {text}",
+            run.entity.workflow_id, run.id
         );
+        auditor.report.add(about, text);
     }
 }
 
-impl Run {
+impl RunAudit {
     fn new(entity: EntityKey, id: RunId) -> Self {
         Self {
             entity,
@@ -220,30 +250,42 @@ impl Run {
             next_event_id: 1,
             history_bytes: 0,
             has_ended: false,
-            rows: BTreeMap::new(),
+            row_counts: BTreeMap::new(),
             problems: Vec::new(),
         }
     }
 
+    /// Begins the audit of a standalone run, whose id is in its record and not in its key.
+    fn standalone(entity: &EntityKey, run_id: &str) -> Result<Self, StorageError> {
+        let id = run_id
+            .parse()
+            .map_err(|_| corrupt("a standalone run", "its run id is invalid"))?;
+        Ok(Self::new(entity.clone(), id))
+    }
+
+    /// Whether the record of a workflow's run was read, and says that the run is open.
     fn is_open(&self) -> bool {
         self.record
             .as_ref()
             .is_some_and(|record| record.close_ns == 0)
     }
 
-    fn take(&mut self, shard: &Shard, row: &Row, value: &[u8]) -> Result<(), StorageError> {
-        *self.rows.entry(row.table).or_default() += 1;
+    /// Checks the next row of the run. Inconsistencies go to `problems`, and an error means that a
+    /// row cannot be read.
+    fn check_row(&mut self, shard: &Shard, row: &Row, value: &[u8]) -> Result<(), StorageError> {
+        *self.row_counts.entry(row.table).or_default() += 1;
+
         match row.table {
             Table::Run => {
                 let record: RunRecord = decode("a run", value)?;
-                // First, since the run's clock says when its timers are due.
+                // Store the record first, since the run's clock says when its timers are due.
                 self.record = Some(record.clone());
                 self.check_run(shard, &record)?;
                 if self.is_open() {
                     self.check_reachable(shard)?;
                 }
             }
-            Table::History => self.take_batch(&row.id, &decode("a batch of history", value)?)?,
+            Table::History => self.check_batch(&row.id, &decode("a batch of history", value)?)?,
             Table::Activity => {
                 let activity: ActivityRecord = decode("an activity", value)?;
                 if self.is_open() {
@@ -252,40 +294,28 @@ impl Run {
             }
             Table::UserTimer => {
                 let timer: UserTimerRecord = decode("a timer", value)?;
-                let (kind, id) = (timer_row::Kind::UserTimer, timer.started_event_id);
-                self.expect_timer(
-                    shard,
-                    kind,
-                    id,
-                    timer.due_ns,
-                    &format!("timer {}", timer.timer_id),
-                )?;
+                let kind = timer_row::Kind::UserTimer;
+                let what = format!("timer {}", timer.timer_id);
+                self.expect_timer(shard, kind, timer.started_event_id, timer.due_ns, &what)?;
             }
             Table::UserTimerEvent => {
+                // The value of this row is the timer's id.
                 let timer = Row {
                     table: Table::UserTimer,
                     run: Some(self.id),
                     id: value.to_vec(),
                 };
-                if self.is_open()
-                    && shard
-                        .store()
-                        .get(&shard.keys().row(&self.entity, &timer))?
-                        .is_none()
-                {
-                    self.problems
-                        .push((About::Work, "the event of a timer leads to no timer".into()));
+                if self.is_open() && !has_key(shard, &shard.keys().row(&self.entity, &timer))? {
+                    let text = "the event of a timer leads to no timer";
+                    self.problems.push((About::Work, text.into()));
                 }
             }
             Table::Child => {
                 let child: ChildRecord = decode("a child", value)?;
-                if child.run_id.is_empty() {
-                    self.expect_message(
-                        shard,
-                        About::Messages,
-                        child.sequence,
-                        &format!("the start of child {}", child.workflow_id),
-                    )?;
+                let is_start_unanswered = child.run_id.is_empty();
+                if is_start_unanswered {
+                    let what = format!("the start of child {}", child.workflow_id);
+                    self.expect_message(shard, About::Messages, child.sequence, &what)?;
                 }
             }
             Table::External => {
@@ -305,34 +335,36 @@ impl Run {
         Ok(())
     }
 
-    fn take_batch(&mut self, id: &[u8], batch: &RawHistory) -> Result<(), StorageError> {
-        let first = <[u8; 8]>::try_from(id)
+    /// Checks that a batch of history continues the previous one: its events have consecutive ids,
+    /// and none follows the run's close event. `row_id` is the id of its first event.
+    fn check_batch(&mut self, row_id: &[u8], batch: &RawHistory) -> Result<(), StorageError> {
+        let first_event_id = <[u8; 8]>::try_from(row_id)
             .map(i64::from_be_bytes)
             .unwrap_or_default();
-        if first != self.next_event_id {
-            let missing = format!(
+        if first_event_id != self.next_event_id {
+            let text = format!(
                 "its history lacks the events from {} to {}",
                 self.next_event_id,
-                first - 1
+                first_event_id - 1
             );
-            self.problems.push((About::History, missing));
-            self.next_event_id = first;
+            self.problems.push((About::History, text));
+            self.next_event_id = first_event_id;
         }
+
         for encoded in &batch.events {
             let event: HistoryEvent = decode("an event", encoded)?;
             if event.event_id != self.next_event_id {
-                let wrong = format!(
+                let text = format!(
                     "event {} of its history is where {} should be",
                     event.event_id, self.next_event_id
                 );
-                self.problems.push((About::History, wrong));
+                self.problems.push((About::History, text));
             }
             if self.has_ended {
-                self.problems.push((
-                    About::History,
-                    format!("event {} follows its end", event.event_id),
-                ));
+                let text = format!("event {} follows its end", event.event_id);
+                self.problems.push((About::History, text));
             }
+
             self.next_event_id = event.event_id + 1;
             self.history_bytes += encoded.len() as i64;
             self.has_ended = event.attributes.as_ref().is_some_and(ends_run);
@@ -340,18 +372,20 @@ impl Run {
         Ok(())
     }
 
-    fn compare(&mut self) {
+    /// Compares the history and the numbers of rows that were read with what the run's record says.
+    fn compare_with_record(&mut self) {
         let Some(record) = &self.record else {
             self.problems
                 .push((About::Rows, "it has rows, and its record is missing".into()));
             return;
         };
-        let rows = |table| self.rows.get(&table).copied().unwrap_or_default();
+        let rows = |table| self.row_counts.get(&table).copied().unwrap_or_default();
         let mut must = |holds: bool, text: &str| {
             if !holds {
                 self.problems.push((About::History, text.to_owned()));
             }
         };
+
         must(
             record.next_event_id == self.next_event_id,
             "its history has another length than its record says",
@@ -364,6 +398,7 @@ impl Run {
             (record.close_ns != 0) == self.has_ended,
             "its record and its history disagree on whether it has ended",
         );
+
         must(
             record.activity_count == rows(Table::Activity),
             "it has not as many activities as its record says",
@@ -376,6 +411,11 @@ impl Run {
             record.buffered_count == rows(Table::Buffered),
             "it has not as many buffered events as its record says",
         );
+
+        // A forced termination leaves out what it cannot read, so a closed run may lack other rows.
+        if record.close_ns != 0 {
+            return;
+        }
         let needed = [
             (Table::RunDetails, 1, "its details"),
             (
@@ -402,37 +442,35 @@ impl Run {
             ),
             (Table::Callback, record.callback_count, "a callback"),
         ];
-        // A forced termination leaves out what it cannot read, so a closed run may lack these.
-        for (table, count, what) in needed.into_iter().filter(|_| record.close_ns == 0) {
+        for (table, count, what) in needed {
             must(rows(table) >= count, &format!("it lacks the row of {what}"));
         }
     }
 
-    /// Calls and timers find an open run through its namespace and its workflow id.
+    /// Checks that an open run can be reached. Calls and timers need its namespace, and find it as
+    /// the current run of its workflow id.
     fn check_reachable(&mut self, shard: &Shard) -> Result<(), StorageError> {
-        let Some(namespace) = shard
-            .store()
-            .get(&shard.keys().namespace(&self.entity.namespace_id))?
-        else {
+        let namespace_key = shard.keys().namespace(&self.entity.namespace_id);
+        let Some(namespace) = shard.store().get(&namespace_key)? else {
             self.problems
                 .push((About::Work, "its namespace is missing".into()));
             return Ok(());
         };
+
         // A migration copies one run at a time, and they agree only when it opens the namespace.
-        let is_held = decode::<NamespaceRecord>("a namespace", &namespace)?.is_held();
-        let current = shard
+        let is_being_migrated = decode::<NamespaceRecord>("a namespace", &namespace)?.is_held();
+        let is_current_run = shard
             .execution(&self.entity)?
-            .map(|execution| execution.current_run_id);
-        if !is_held && current != Some(self.id.to_string()) {
-            self.problems.push((
-                About::Work,
-                "it is open, and its workflow id does not lead to it".into(),
-            ));
+            .is_some_and(|execution| execution.current_run_id == self.id.to_string());
+        if !is_being_migrated && !is_current_run {
+            let text = "it is open, and its workflow id does not lead to it";
+            self.problems.push((About::Work, text.into()));
         }
         Ok(())
     }
 
-    /// Without it a second start of the same id would succeed.
+    /// Checks that an open standalone run is the current one of its id, by the pointer in `table`.
+    /// Otherwise a second start with the same id would succeed.
     fn expect_pointer(&mut self, shard: &Shard, table: Table) -> Result<(), StorageError> {
         let pointer = shard
             .store()
@@ -446,6 +484,8 @@ impl Run {
         Ok(())
     }
 
+    /// Checks that the outbox has the message whose answer an open run waits for. `what` names the
+    /// request in the problem's text.
     fn expect_message(
         &mut self,
         shard: &Shard,
@@ -453,26 +493,21 @@ impl Run {
         sequence: u64,
         what: &str,
     ) -> Result<(), StorageError> {
-        let source_slot = Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get();
-        if self.is_open()
-            && shard
-                .message(MessageId {
-                    source_slot,
-                    sequence,
-                })?
-                .is_none()
-        {
-            self.problems.push((
-                about,
-                format!("{what} has no message, and would wait for ever"),
-            ));
+        let id = MessageId {
+            source_slot: Slot::of(&self.entity.namespace_id, &self.entity.workflow_id).get(),
+            sequence,
+        };
+        if self.is_open() && shard.message(id)?.is_none() {
+            let text = format!("{what} has no message, and would wait for ever");
+            self.problems.push((about, text));
         }
         Ok(())
     }
 
-    /// The tasks and timers of the run itself.
+    /// Checks the timers of the run as a whole, and the rows of its pending workflow task.
     fn check_run(&mut self, shard: &Shard, record: &RunRecord) -> Result<(), StorageError> {
         use timer_row::Kind;
+
         for (kind, due_ns, what) in [
             (Kind::RunTimeout, record.run_timer_ns, "its time-out"),
             (
@@ -495,13 +530,15 @@ impl Run {
                 self.expect_timer(shard, kind, 0, due_ns, what)?;
             }
         }
-        let Some(task) = record
-            .workflow_task
-            .as_ref()
-            .filter(|_| record.close_ns == 0)
-        else {
+
+        // A closed run keeps its last pending task in its record, but without rows.
+        if record.close_ns != 0 {
+            return Ok(());
+        }
+        let Some(task) = &record.workflow_task else {
             return Ok(());
         };
+
         if task.task_sequence != 0 && task.started_event_id == 0 {
             let kind = task_row::Kind::Workflow;
             self.expect_task(
@@ -525,22 +562,23 @@ impl Run {
         Ok(())
     }
 
+    /// Checks that an activity has the rows that its record refers to: its input, its task, the
+    /// claims of its running attempt, and its timer.
     fn check_activity(
         &mut self,
         shard: &Shard,
         activity: &ActivityRecord,
     ) -> Result<(), StorageError> {
         let what = format!("activity {}", activity.activity_id);
-        let input = || {
-            shard.keys().row(
-                &self.entity,
-                &activity_input_row(self.id, activity.scheduled_event_id),
-            )
-        };
-        if activity.input_row_bytes > 0 && shard.store().get(&input())?.is_none() {
-            self.problems
-                .push((About::Rows, format!("the input of {what} is missing")));
+
+        if activity.input_row_bytes > 0 {
+            let input_row = activity_input_row(self.id, activity.scheduled_event_id);
+            if !has_key(shard, &shard.keys().row(&self.entity, &input_row))? {
+                let text = format!("the input of {what} is missing");
+                self.problems.push((About::Rows, text));
+            }
         }
+
         if activity.task_sequence != 0 {
             let kind = task_row::Kind::Activity;
             self.expect_task(
@@ -569,62 +607,65 @@ impl Run {
                 &what,
             )?;
         }
+
         if activity.timer_ns != 0 {
-            let (kind, id) = (timer_row::Kind::Activity, activity.scheduled_event_id);
+            let kind = timer_row::Kind::Activity;
+            let id = activity.scheduled_event_id;
             self.expect_timer(shard, kind, id, activity.timer_ns, &what)?;
         }
         Ok(())
     }
 
+    /// Checks that a Nexus operation has the tasks of its start and cancel calls, and its timer.
     fn check_operation(
         &mut self,
         shard: &Shard,
         operation: &NexusOperationRecord,
     ) -> Result<(), StorageError> {
-        let id = operation.scheduled_event_id;
-        let (timer, what) = match id {
-            0 => (
-                timer_row::Kind::StandaloneOperation,
-                "its Nexus operation".into(),
-            ),
-            _ => (
-                timer_row::Kind::NexusOperation,
-                format!("the Nexus operation of event {id}"),
-            ),
+        let event_id = operation.scheduled_event_id;
+        let is_standalone = event_id == 0;
+        let what = if is_standalone {
+            "its Nexus operation".into()
+        } else {
+            format!("the Nexus operation of event {event_id}")
         };
-        let cancel = operation
+
+        let cancel_attempts = operation
             .cancellation
             .as_ref()
             .and_then(|cancellation| cancellation.attempts.as_ref());
         for (kind, attempts) in [
             (task_row::Kind::NexusStart, operation.start.as_ref()),
-            (task_row::Kind::NexusCancel, cancel),
+            (task_row::Kind::NexusCancel, cancel_attempts),
         ] {
-            if let Some(attempts) = attempts.filter(|attempts| attempts.task_sequence != 0) {
-                self.expect_task(
-                    shard,
-                    kind,
-                    &operation.endpoint,
-                    attempts.task_sequence,
-                    &what,
-                )?;
+            let sequence = attempts.map_or(0, |attempts| attempts.task_sequence);
+            if sequence != 0 {
+                self.expect_task(shard, kind, &operation.endpoint, sequence, &what)?;
             }
         }
+
         if operation.timer_ns != 0 {
-            self.expect_timer(shard, timer, id, operation.timer_ns, &what)?;
+            let kind = if is_standalone {
+                timer_row::Kind::StandaloneOperation
+            } else {
+                timer_row::Kind::NexusOperation
+            };
+            self.expect_timer(shard, kind, event_id, operation.timer_ns, &what)?;
         }
         Ok(())
     }
 
+    /// Checks that a callback that is being delivered has its task, or the timer of its retry.
     fn check_callback(
         &mut self,
         shard: &Shard,
         callback: &CallbackRecord,
     ) -> Result<(), StorageError> {
-        let (Some(attempts), what) = (&callback.attempts, format!("callback {}", callback.id))
-        else {
+        let Some(attempts) = &callback.attempts else {
             return Ok(());
         };
+        let what = format!("callback {}", callback.id);
+
         if attempts.task_sequence != 0 {
             let destination = outbound::destination(callback.callback.as_ref());
             self.expect_task(
@@ -647,6 +688,7 @@ impl Run {
         Ok(())
     }
 
+    /// Checks that a task row exists. `what` names its owner in the problem's text.
     fn expect_task(
         &mut self,
         shard: &Shard,
@@ -662,7 +704,8 @@ impl Run {
             sequence,
             ..TaskRow::default()
         };
-        if shard.store().get(&shard.keys().task(&row))?.is_none() {
+
+        if !has_key(shard, &shard.keys().task(&row))? {
             self.problems.push((
                 About::Work,
                 format!("{what} waits for a worker, and no task queue has it"),
@@ -671,6 +714,8 @@ impl Run {
         Ok(())
     }
 
+    /// Checks that a timer row exists. `due_ns` is by the run's clock, and `what` names the timer's
+    /// owner in the problem's text.
     fn expect_timer(
         &mut self,
         shard: &Shard,
@@ -690,38 +735,13 @@ impl Run {
             kind: kind as i32,
             id,
         };
-        if shard.store().get(&shard.keys().timer(&row))?.is_none() {
+
+        if !has_key(shard, &shard.keys().timer(&row))? {
             self.problems.push((
                 About::Work,
                 format!("{what} has no timer, and would wait for ever"),
             ));
         }
         Ok(())
-    }
-}
-
-impl Shard {
-    /// A row of a run, if the run and the row are there.
-    pub(super) fn row_of_run<M: NamedMessage>(
-        &self,
-        (namespace_id, workflow_id, run_id): (&str, &str, &str),
-        table: Table,
-        id: &[u8],
-    ) -> Result<Option<M>, StorageError> {
-        let Ok(run) = run_id.parse::<RunId>() else {
-            return Ok(None);
-        };
-        let entity = EntityKey {
-            namespace_id: namespace_id.to_owned(),
-            workflow_id: workflow_id.to_owned(),
-        };
-        self.record(
-            &entity,
-            &Row {
-                table,
-                run: Some(run),
-                id: id.to_vec(),
-            },
-        )
     }
 }
