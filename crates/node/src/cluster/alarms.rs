@@ -55,7 +55,10 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
         if node.evidence().is_dirty() {
             let persisted = persist(&node).await;
-            if let (Err(error), false) = (&persisted, has_failed) {
+            // Only the first failure of a series is logged.
+            if let Err(error) = &persisted
+                && !has_failed
+            {
                 tracing::warn!(component = "alarms", "{error}");
             }
             has_failed = persisted.is_err();
@@ -89,6 +92,7 @@ pub(crate) async fn clear<R: Runtime>(node: &Node<R>, id: String) -> Result<(), 
         CLEAR_TIMEOUT.get(),
     )
     .await;
+
     let unanswered =
         |error| Error::Unavailable(format!("node {} has the alarm: {error}", holder.name));
     reply.map_err(unanswered)?.result()
@@ -99,6 +103,7 @@ pub(crate) async fn clear_here<R: Runtime>(node: &Node<R>, id: String) -> Result
     if !node.evidence().clear(&id) {
         return Err(unknown_alarm());
     }
+
     tracing::info!(
         component = "alarms",
         id,
@@ -107,6 +112,7 @@ pub(crate) async fn clear_here<R: Runtime>(node: &Node<R>, id: String) -> Result
     persist(node).await
 }
 
+/// Writes the alarms of this node to its disk, and waits for the sync.
 async fn persist<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     let evidence = Arc::clone(node.evidence());
     R::disk(move || evidence.persist()).await.map_err(|error| {

@@ -20,7 +20,7 @@ use crate::routing::full_disks;
 const CLOCKS_APART_NS: i64 = 500_000_000;
 
 /// How long a group may have no leader while one hands over to the next.
-const HAND_OVER: Knob<Duration> =
+const HAND_OVER_TIMEOUT: Knob<Duration> =
     Knob::near("cluster check: hand over", Duration::from_millis(1_500));
 
 const HELD: &str = "this cluster was restored from a backup and is held: no task, timer or schedule runs; mainstay cluster release --dry-run \
@@ -29,40 +29,41 @@ const HELD: &str = "this cluster was restored from a backup and is held: no task
 const UNPROTECTED: &str = "this cluster was restored from an archive, and has no backup of its own yet: archiving is off after \
                            a restore; to turn it on: mainstay backup start";
 
-/// A replica that is this many entries behind is a problem.
-const BEHIND: u64 = 10_000;
+/// A replica that is more than this many entries behind is a problem.
+const LAG_MAX: u64 = 10_000;
 
 /// The problems of the cluster, as far as this node can tell. A single node has only its own.
 pub(crate) async fn check<R: Runtime>(node: &Node<R>) -> Vec<String> {
-    let restored = node
-        .state()
-        .restored
-        .record()
-        .filter(|record| record.released_ns == 0);
-    let mut found: Vec<String> = restored.map(|_| HELD.to_owned()).into_iter().collect();
-    found.extend(node.fence_notice());
-    if node.is_single_node() {
-        found.extend(lock(&node.state().archival).notice());
-        found.extend(lock(&node.config().remarks).problems.iter().cloned());
-        found.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
-        found.extend(readiness::notices(node));
-        found.extend(full_disks::problem(node));
-        found.extend(archive_lease::problem(node));
-        found.extend(clock_check::problem(node));
-        found.extend(set_aside::problems(status::own_status(node).groups.iter()));
-        return found;
+    let mut lines = Vec::new();
+    let restore = node.state().restored.record();
+    if restore.is_some_and(|record| record.released_ns == 0) {
+        lines.push(HELD.to_owned());
     }
+    lines.extend(node.fence_notice());
+
+    if node.is_single_node() {
+        lines.extend(lock(&node.state().archival).notice());
+        lines.extend(lock(&node.config().remarks).problems.iter().cloned());
+        lines.extend(archived_log::problem(lock(&node.config().archive).as_ref()));
+        lines.extend(readiness::notices(node));
+        lines.extend(full_disks::problem(node));
+        lines.extend(archive_lease::problem(node));
+        lines.extend(clock_check::problem(node));
+        lines.extend(set_aside::problems(status::own_status(node).groups.iter()));
+        return lines;
+    }
+
     let mut status = status::status_of_all(node).await;
     if !has_leaders(&status) {
         // A leader may just be handing over.
-        R::sleep(HAND_OVER.get()).await;
+        R::sleep(HAND_OVER_TIMEOUT.get()).await;
         status = status::status_of_all(node).await;
     }
-    found.extend(problems(&status));
-    found
+    lines.extend(problems(&status));
+    lines
 }
 
-/// What a restore leaves to do, for the status.
+/// A remark for the status of a restored cluster, if it is still held or has no backup of its own.
 pub(super) fn restore_remark<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
@@ -71,18 +72,21 @@ pub(super) fn restore_remark<R: Runtime>(
     if record.released_ns == 0 {
         return Some(HELD.to_owned());
     }
+
+    let is_from_archive = !record.archive.is_empty();
     let is_protected = status.archive.is_some() || status.last_backup.is_some();
-    (!record.archive.is_empty() && !is_protected).then(|| UNPROTECTED.to_owned())
+    (is_from_archive && !is_protected).then(|| UNPROTECTED.to_owned())
 }
 
+/// Whether every group that any node reports has a node that leads it.
 fn has_leaders(status: &GetClusterStatusResponse) -> bool {
-    let all = status.nodes.iter().flat_map(|node| &node.groups);
-    let led: BTreeSet<u32> = all
+    let mut replicas = status.nodes.iter().flat_map(|node| &node.groups);
+    let led_groups: BTreeSet<u32> = replicas
         .clone()
-        .filter(|group| group.leads)
-        .map(|group| group.group)
+        .filter(|replica| replica.leads)
+        .map(|replica| replica.group)
         .collect();
-    all.into_iter().all(|group| led.contains(&group.group))
+    replicas.all(|replica| led_groups.contains(&replica.group))
 }
 
 /// A node's report with its member record.
@@ -91,6 +95,7 @@ struct NodeReport<'a> {
     status: &'a NodeStatus,
 }
 
+/// The problems that the status of a cluster shows, in the order in which operators see them.
 fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
     let nodes: Vec<NodeReport<'_>> = status
         .nodes
@@ -100,184 +105,212 @@ fn problems(status: &GetClusterStatusResponse) -> Vec<String> {
             status,
         })
         .collect();
-    let mut found = Vec::from_iter(readiness::lost_majority(status));
-    let has_majority = found.is_empty();
-    of_members(&nodes, has_majority, &mut found);
-    of_clocks(&nodes, &mut found);
+
+    let lost_majority = readiness::lost_majority(status);
+    let has_majority = lost_majority.is_none();
+    let mut lines = Vec::from_iter(lost_majority);
+    check_members(&nodes, has_majority, &mut lines);
+    check_clocks(&nodes, &mut lines);
+
     let unusable = Vec::from_iter(usable::without_usable_replica(status));
     if !unusable.is_empty() {
-        found.push(format!(
+        lines.push(format!(
             "no usable replica of {}: it is quarantined on every node that answers. Start the nodes that do not answer; \
              if there are none: mainstay backup restore",
-            list(&unusable)
+            group_names(&unusable)
         ));
     }
-    found.extend(set_aside::problems(
+    lines.extend(set_aside::problems(
         status.nodes.iter().flat_map(|node| &node.groups),
     ));
-    of_groups(&nodes, status.replicas_per_shard as usize, &mut found);
+    check_groups(&nodes, status.replicas_per_shard as usize, &mut lines);
+
     for node in &nodes {
-        found.extend(archived_log::problem(node.status.archive.as_ref()));
-        let (name, preflight_error) = (&node.member.name, &node.status.archive_hindrance);
-        found.extend(
-            node.status
-                .alarms
-                .iter()
-                .map(|alarm| alarms::problem(name, alarm)),
-        );
-        if !preflight_error.is_empty() {
-            found.push(format!(
-                "node {name} cannot write the archive: {preflight_error}"
-            ));
-        }
-        found.extend(
-            node.status
-                .notices
-                .iter()
-                .map(|notice| format!("node {}: {notice}", node.member.name)),
-        );
+        add_reported_problems(node, &mut lines);
     }
-    found
+    lines
 }
 
-fn of_members(nodes: &[NodeReport<'_>], has_majority: bool, found: &mut Vec<String>) {
+/// Adds what a node reports as wrong by itself: trouble with the archive, alarms and notices.
+fn add_reported_problems(node: &NodeReport<'_>, lines: &mut Vec<String>) {
+    let name = &node.member.name;
+    lines.extend(archived_log::problem(node.status.archive.as_ref()));
+
+    for alarm in &node.status.alarms {
+        lines.push(alarms::problem(name, alarm));
+    }
+
+    let preflight_error = &node.status.archive_hindrance;
+    if !preflight_error.is_empty() {
+        lines.push(format!(
+            "node {name} cannot write the archive: {preflight_error}"
+        ));
+    }
+
+    for notice in &node.status.notices {
+        lines.push(format!("node {name}: {notice}"));
+    }
+}
+
+/// Adds a line for each member that is silent, leaving or drained, and lines for duplicate names, mixed releases and a
+/// cluster that is too small.
+fn check_members(nodes: &[NodeReport<'_>], has_majority: bool, lines: &mut Vec<String>) {
     let mut names: BTreeMap<&str, usize> = BTreeMap::new();
     let mut versions: BTreeSet<&str> = BTreeSet::new();
+
     for NodeReport { member, status } in nodes {
         if status.answers {
             *names.entry(&member.name).or_default() += 1;
             versions.insert(features::release_of(&member.version));
         } else if !has_majority {
             // Replacing or removing a node takes a majority.
-            found.push(format!(
+            lines.push(format!(
                 "node {} does not answer at {}; start it with its data directory, or check the network between the nodes",
                 member.name, member.peer_address
             ));
         } else {
-            found.push(format!(
+            lines.push(format!(
                 "node {} does not answer at {}; start it, or check the network between the nodes. If its disk is lost, start it \
                  with an empty directory; if it is permanently gone: mainstay cluster remove {}",
                 member.name, member.peer_address, member.name
             ));
         }
+
         if member.leaving {
-            found.push(format!(
+            lines.push(format!(
                 "node {} is being removed and still has replicas or is not stopped",
                 member.name
             ));
         }
         if member.drained {
-            found.push(format!(
+            lines.push(format!(
                 "node {} is drained and leads nothing; to undo: mainstay cluster resume {}",
                 member.name, member.name
             ));
         }
     }
+
     for (name, count) in names.into_iter().filter(|(_, count)| *count > 1) {
-        found.push(format!("{count} nodes have the name {name}; stop all but one, and restart them with unique names"));
+        lines.push(format!("{count} nodes have the name {name}; stop all but one, and restart them with unique names"));
     }
     if versions.len() > 1 {
         let versions: Vec<&str> = versions.into_iter().collect();
-        found.push(format!(
+        lines.push(format!(
             "nodes run different versions ({}); finish the rolling upgrade",
             versions.join(", ")
         ));
     }
+
     let count = nodes.iter().filter(|node| !node.member.leaving).count();
-    // A fourth or sixth node adds capacity, and takes nothing away.
+    // Of the even counts, only two is a problem. A fourth or sixth node adds capacity, and takes nothing away.
     if count == 2 {
-        found.push(even(count));
+        lines.push(even(count));
     } else if count == 1 {
-        found.push("there is one node only; a cluster that survives a failure has three".into());
+        lines.push("there is one node only; a cluster that survives a failure has three".into());
     }
 }
 
-fn of_clocks(nodes: &[NodeReport<'_>], found: &mut Vec<String>) {
-    // Offsets are relative to the asked node, whose own offset is 0.
-    let offsets = nodes
-        .iter()
-        .filter(|node| node.status.answers)
-        .map(|node| node.status.clock_ahead_ns);
+/// Adds a line for each node whose clock is far from the median of all clocks.
+fn check_clocks(nodes: &[NodeReport<'_>], lines: &mut Vec<String>) {
+    let answering = || nodes.iter().filter(|node| node.status.answers);
+
+    // Offsets are relative to the node that collected the status, whose offset is 0.
+    let offsets = answering().map(|node| node.status.clock_ahead_ns);
     let (median, _) = clock_check::median(offsets.collect());
-    for NodeReport { member, status } in nodes.iter().filter(|node| node.status.answers) {
-        let off = status.clock_ahead_ns - median;
-        if off.abs() > CLOCKS_APART_NS {
-            let (by, side) = (
-                off.abs() / 1_000_000,
-                if off > 0 { "ahead of" } else { "behind" },
-            );
-            found.push(format!(
-                "the clock of node {} is {by} ms {side} the others; set it, and let NTP or chrony keep it",
+
+    for NodeReport { member, status } in answering() {
+        let ahead_ns = status.clock_ahead_ns - median;
+        if ahead_ns.abs() > CLOCKS_APART_NS {
+            let distance_ms = ahead_ns.abs() / 1_000_000;
+            let side = if ahead_ns > 0 { "ahead of" } else { "behind" };
+            lines.push(format!(
+                "the clock of node {} is {distance_ms} ms {side} the others; set it, and let NTP or chrony keep it",
                 member.name
             ));
         }
     }
 }
 
-fn of_groups(nodes: &[NodeReport<'_>], wanted: usize, found: &mut Vec<String>) {
-    let mut groups: BTreeMap<u32, Vec<(&str, &GroupStatus)>> = BTreeMap::new();
+/// Adds lines for replicas that are quarantined or far behind, for groups without a leader, and for groups with fewer
+/// than `wanted` voters although there are nodes for more.
+fn check_groups(nodes: &[NodeReport<'_>], wanted: usize, lines: &mut Vec<String>) {
+    // Each replica comes with the name of its node.
+    let mut replicas_by_group: BTreeMap<u32, Vec<(&str, &GroupStatus)>> = BTreeMap::new();
     for NodeReport { member, status } in nodes {
-        for group in &status.groups {
-            groups
-                .entry(group.group)
+        for replica in &status.groups {
+            replicas_by_group
+                .entry(replica.group)
                 .or_default()
-                .push((&member.name, group));
+                .push((&member.name, replica));
         }
     }
-    let serving = nodes
+
+    let serving_nodes = nodes
         .iter()
         .filter(|node| node.status.answers && !node.member.leaving)
         .count();
+    let possible_voters = wanted.min(serving_nodes);
     // A voter that is no longer a member of the cluster will never vote again.
     let usable_voters = |group: &GroupStatus| {
         let is_member = |id: &&u64| nodes.iter().any(|node| node.member.node_id == **id);
         group.voters.iter().filter(is_member).count()
     };
-    let (mut headless, mut thin) = (Vec::new(), Vec::new());
-    for (number, replicas) in groups {
-        let led = replicas.iter().find(|(_, group)| group.leads);
-        match led {
-            None => headless.push(number),
-            Some((_, group)) if usable_voters(group) < wanted.min(serving) => thin.push(number),
+
+    let mut leaderless = Vec::new();
+    let mut under_replicated = Vec::new();
+    for (number, replicas) in replicas_by_group {
+        match replicas.iter().find(|(_, replica)| replica.leads) {
+            None => leaderless.push(number),
+            Some((_, leader)) if usable_voters(leader) < possible_voters => {
+                under_replicated.push(number)
+            }
             Some(_) => {}
         }
-        let most = replicas
-            .iter()
-            .map(|(_, group)| group.applied)
-            .max()
-            .unwrap_or_default();
-        for (name, group) in replicas {
-            if !group.fenced.is_empty() {
-                found.push(format!(
-                    "node {name} does not trust its replica of {}: {}",
-                    called(number),
-                    group.fenced
-                ));
-            } else if most - group.applied.min(most) > BEHIND {
-                found.push(format!(
-                    "node {name} is {} entries behind in {}; it catches up by itself unless its disk or network is too slow",
-                    most - group.applied,
-                    called(number)
-                ));
-            }
-        }
+        check_replicas(number, &replicas, lines);
     }
-    if !headless.is_empty() {
-        found.push(format!(
+
+    if !leaderless.is_empty() {
+        lines.push(format!(
             "no leader for {}: a quorum of its voters must run and reach each other; start those that do not answer. \
              If they are permanently lost: mainstay cluster recover",
-            list(&headless)
+            group_names(&leaderless)
         ));
     }
-    if !thin.is_empty() {
-        found.push(format!(
+    if !under_replicated.is_empty() {
+        lines.push(format!(
             "{} have fewer than {wanted} voters; wait for the new replicas to catch up",
-            list(&thin)
+            group_names(&under_replicated)
         ));
     }
 }
 
-fn called(group: u32) -> String {
+/// Adds a line for each replica of one group that is quarantined or far behind. Each comes with the name of its node.
+fn check_replicas(number: u32, replicas: &[(&str, &GroupStatus)], lines: &mut Vec<String>) {
+    let highest_applied = replicas
+        .iter()
+        .map(|(_, replica)| replica.applied)
+        .max()
+        .unwrap_or_default();
+
+    for (name, replica) in replicas {
+        let quarantine_reason = &replica.fenced;
+        let lag = highest_applied - replica.applied;
+        if !quarantine_reason.is_empty() {
+            lines.push(format!(
+                "node {name} does not trust its replica of {}: {quarantine_reason}",
+                group_name(number)
+            ));
+        } else if lag > LAG_MAX {
+            lines.push(format!(
+                "node {name} is {lag} entries behind in {}; it catches up by itself unless its disk or network is too slow",
+                group_name(number)
+            ));
+        }
+    }
+}
+
+/// What a group is called in texts for operators.
+fn group_name(group: u32) -> String {
     if group == METADATA_GROUP {
         "the metadata group".into()
     } else {
@@ -286,12 +319,12 @@ fn called(group: u32) -> String {
 }
 
 /// The names of some groups. A long list is cut.
-fn list(groups: &[u32]) -> String {
+fn group_names(groups: &[u32]) -> String {
     const SHOWN: usize = 5;
     let mut names: Vec<String> = groups
         .iter()
         .take(SHOWN)
-        .map(|group| called(*group))
+        .map(|group| group_name(*group))
         .collect();
     if groups.len() > SHOWN {
         names.push(format!("{} more", groups.len() - SHOWN));

@@ -13,7 +13,7 @@
 //! the cluster is told why. Members of different clusters ignore each other, since neither can know which is in the
 //! wrong place.
 //!
-//! Nobody knows names before the greetings. So if a node shows a certificate, it must fit the name in its greeting.
+//! A node's name is not known before its greeting. So if a node shows a certificate, it must fit the name in that greeting.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,11 +36,11 @@ use crate::lock;
 
 const GREET_EVERY: Knob<Duration> =
     Knob::near("cluster forming: greet every", Duration::from_millis(150));
-const GREET_WITHIN: Knob<Duration> =
+const GREET_TIMEOUT: Knob<Duration> =
     Knob::near("cluster forming: greet within", Duration::from_secs(2));
 
-/// How long a node keeps trying although another node runs with its id. That other process may just be ending.
-const TWIN_PATIENCE: Knob<Duration> =
+/// How long a node keeps trying although it is refused. Another process with its id may just be ending.
+const REFUSAL_TIMEOUT: Knob<Duration> =
     Knob::near("cluster forming: twin patience", Duration::from_secs(5));
 
 /// How long a node with `--bootstrap-expect 1` waits for silent addresses before it founds a cluster alone. They may have a
@@ -55,10 +55,14 @@ const VERSION_PREFIX: &str = "0.1.compatible-";
 const OTHER_CLUSTER_ADVICE: &str = "check --join. To move a node to another cluster, give it a new data directory and keep the \
                                     old one, since its workflows do not move with it";
 
-/// Stores durably what a node agreed to. Blocks.
+/// Persists the cluster that a node has agreed to. It blocks until that is durable.
 pub type Keep = Box<dyn Fn(&Founding) -> Result<(), String> + Send + Sync>;
 
-/// A node before and while it is part of a cluster.
+/// The outcome of greeting one address: the answer, `None` for silence or a node of another cluster, or the reason why
+/// one side refuses the other.
+type Answer = Result<Option<Greeting>, String>;
+
+/// A node's side of the greeting protocol. It founds or joins a cluster, and answers greetings for as long as it exists.
 pub struct Bootstrap<R: Runtime> {
     peers: Peers<R>,
     me: MemberRecord,
@@ -67,41 +71,49 @@ pub struct Bootstrap<R: Runtime> {
     /// Whether this node has found that it must not found a cluster.
     joins_only: AtomicBool,
     /// What a new cluster begins with, if this node founds it.
-    new: Founding,
-    keep: Keep,
+    template: Founding,
+    persist: Keep,
     level: Arc<FeatureLevel>,
+    /// The cluster that this node belongs to. It is persisted before it is set.
     agreed: Mutex<Option<Founding>>,
-    /// The incarnation and name of each node that greeted.
+    /// The incarnation and name of each node that greeted, by node id.
     met: Mutex<BTreeMap<u64, (u64, String)>>,
-    /// Peer addresses by node, which the answers to greetings have told.
-    told: Mutex<BTreeMap<u64, String>>,
+    /// The peer addresses that answers to greetings have listed, by node id.
+    learned_addresses: Mutex<BTreeMap<u64, String>>,
+}
+
+/// Another node that has no cluster yet, and could found one with this node.
+struct Candidate {
+    member: MemberRecord,
+    /// The address at which it answered.
+    address: String,
 }
 
 impl<R: Runtime> Bootstrap<R> {
-    /// Answers greetings from now on. `new`: what a new cluster begins with, if this node founds it. `agreed`: the
-    /// cluster that the data directory already names.
+    /// Answers greetings from now on. `template` is what a new cluster begins with, if this node founds it. `agreed` is
+    /// the cluster that the data directory already names.
     pub fn open(
         peers: Peers<R>,
         me: MemberRecord,
         expect: Option<u32>,
-        new: Founding,
+        template: Founding,
         agreed: Option<Founding>,
         level: Arc<FeatureLevel>,
-        keep: Keep,
+        persist: Keep,
     ) -> Arc<Self> {
-        let (agreed, met) = (Mutex::new(agreed), Mutex::default());
         let forming = Arc::new(Self {
             peers,
             me,
             expect,
             joins_only: AtomicBool::new(false),
-            new,
-            keep,
+            template,
+            persist,
             level,
-            agreed,
-            met,
-            told: Mutex::default(),
+            agreed: Mutex::new(agreed),
+            met: Mutex::default(),
+            learned_addresses: Mutex::default(),
         });
+
         forming.peers.register(
             GREETING_SERVICE,
             Arc::new(Reception(Arc::downgrade(&forming))),
@@ -118,11 +130,10 @@ impl<R: Runtime> Bootstrap<R> {
         let mut has_explained = false;
 
         loop {
-            match self.round(join, begun).await {
-                Err(reason) if R::Instant::now() - begun > TWIN_PATIENCE.get() => {
-                    return Err(reason);
-                }
-                Err(_) | Ok(()) => {}
+            if let Err(reason) = self.round(join, begun).await
+                && R::Instant::now() - begun > REFUSAL_TIMEOUT.get()
+            {
+                return Err(reason);
             }
             if let Some(agreed) = self.agreed() {
                 return Ok(agreed);
@@ -142,19 +153,24 @@ impl<R: Runtime> Bootstrap<R> {
         }
     }
 
-    /// Greets the nodes at these addresses once, so that all of them know each other's addresses.
+    /// Greets the nodes at these addresses once, so that all of them know each other's addresses. Returns how many
+    /// have answered, which may include this node itself.
     ///
     /// # Errors
     /// If the others refuse this node: a sentence that says why.
     pub async fn greet_all(&self, addresses: &[String]) -> Result<usize, String> {
-        self.greet_each(addresses)
-            .await
-            .into_iter()
-            .try_fold(0, |met, answer| Ok(met + usize::from(answer?.is_some())))
+        let mut answered = 0;
+        for answer in self.greet_each(addresses).await {
+            if answer?.is_some() {
+                answered += 1;
+            }
+        }
+        Ok(answered)
     }
 
-    /// All at once: each machine that is switched off costs the whole time limit.
-    async fn greet_each(&self, addresses: &[String]) -> Vec<Result<Option<Greeting>, String>> {
+    /// Greets all addresses concurrently, since each machine that is switched off costs the whole timeout. The answers
+    /// are in the order of the addresses.
+    async fn greet_each(&self, addresses: &[String]) -> Vec<Answer> {
         let greetings: Vec<_> = addresses
             .iter()
             .map(|address| self.greet(address, None))
@@ -166,10 +182,7 @@ impl<R: Runtime> Bootstrap<R> {
     ///
     /// A DNS name may stand for several nodes, and a greeting reaches only the first that accepts. If that is this node, the
     /// name's other addresses are greeted too.
-    async fn greet_seeds(
-        &self,
-        join: &[String],
-    ) -> Vec<(String, Result<Option<Greeting>, String>)> {
+    async fn greet_seeds(&self, join: &[String]) -> Vec<(String, Answer)> {
         let mut answers = Vec::new();
         let mut hidden = Vec::new();
 
@@ -210,10 +223,10 @@ impl<R: Runtime> Bootstrap<R> {
         Ok(addresses.iter().map(SocketAddr::to_string).collect())
     }
 
-    /// Sets the addresses that others have told, where none is known. A new node must reach the metadata group's leader, which
-    /// may be neither a founder nor named in `--join`.
+    /// Passes the addresses that answers to greetings have listed to the peer connections, where those know none. A new
+    /// node must reach the metadata group's leader, which may be neither a founder nor named in `--join`.
     pub(super) fn introduce_others(&self) {
-        for (node, address) in std::mem::take(&mut *lock(&self.told)) {
+        for (node, address) in std::mem::take(&mut *lock(&self.learned_addresses)) {
             if self.peers.address(node).is_none() {
                 self.peers.set_address(node, address);
             }
@@ -231,8 +244,9 @@ impl<R: Runtime> Bootstrap<R> {
 
     /// Greets all addresses once. Joins the first cluster that a node names, or founds one if that is this node's task.
     async fn round(&self, join: &[String], begun: R::Instant) -> Result<(), String> {
-        let mut others: BTreeMap<String, (MemberRecord, String)> = BTreeMap::new();
+        let mut candidates: BTreeMap<String, Candidate> = BTreeMap::new();
         let mut silent = Vec::new();
+        // Whether `--join` names any node but this one.
         let mut names_others = false;
 
         for (address, answer) in self.greet_seeds(join).await {
@@ -247,7 +261,7 @@ impl<R: Runtime> Bootstrap<R> {
                         && cluster
                             .members
                             .iter()
-                            .any(|one| one.node_id == self.me.node_id),
+                            .any(|founder| founder.node_id == self.me.node_id),
                     "forming: a founder learned of its cluster from a greeting"
                 );
                 return self.agree(&cluster);
@@ -266,16 +280,18 @@ impl<R: Runtime> Bootstrap<R> {
                 continue;
             }
             names_others = true;
-            // Nobody would found the cluster if such a node counted as the one with the lowest name.
+
+            // A node that only joins is no candidate. If it had the lowest name, all would wait for it to found the cluster.
             if !greeting.joins_only {
-                others.insert(member.name.clone(), (member, address));
+                candidates.insert(member.name.clone(), Candidate { member, address });
             }
         }
 
         let joins_only = self.expect.is_none() && names_others;
         self.joins_only.store(joins_only, Ordering::Relaxed);
-        let are_enough = others.len() + 1 >= self.founders() as usize;
-        let has_lowest_name = others
+
+        let are_enough = candidates.len() + 1 >= self.founders() as usize;
+        let has_lowest_name = candidates
             .keys()
             .next()
             .is_none_or(|first| self.me.name < *first);
@@ -294,32 +310,35 @@ impl<R: Runtime> Bootstrap<R> {
                 silent.join(", ")
             );
         }
-        self.found(others).await
+        self.found(candidates).await
     }
 
-    async fn found(&self, others: BTreeMap<String, (MemberRecord, String)>) -> Result<(), String> {
-        let others: Vec<_> = others
+    /// Proposes a new cluster to as many candidates as are needed, in the order of their names, and joins it once all
+    /// of them have agreed. If one does not answer, this node stays without a cluster, and the result is still `Ok`.
+    async fn found(&self, candidates: BTreeMap<String, Candidate>) -> Result<(), String> {
+        let cofounders: Vec<Candidate> = candidates
             .into_values()
             .take(self.founders().saturating_sub(1) as usize)
             .collect();
         let mut members = vec![self.me.clone()];
-        members.extend(others.iter().map(|(member, _)| member.clone()));
-        let cluster_id = RunId::from_random(R::random()).to_string();
-        // The newest level that all founders know. The first one is not written, as by releases that know no other.
-        let level = members
+        members.extend(cofounders.iter().map(|cofounder| cofounder.member.clone()));
+
+        let newest_common_level = members
             .iter()
             .map(|member| features::newest_of(&member.version))
             .min()
             .unwrap_or_default();
-        let level = if level > features::FIRST { level } else { 0 };
         let proposal = Founding {
-            cluster_id,
+            cluster_id: RunId::from_random(R::random()).to_string(),
             members,
-            level,
-            ..self.new.clone()
+            level: written_level(newest_common_level),
+            ..self.template.clone()
         };
-        for (_, address) in &others {
-            let answer = self.greet(address, Some(proposal.clone())).await?;
+
+        for cofounder in &cofounders {
+            let answer = self
+                .greet(&cofounder.address, Some(proposal.clone()))
+                .await?;
             let agreed = answer.and_then(|greeting| greeting.cluster);
             if agreed.is_none_or(|agreed| agreed.cluster_id != proposal.cluster_id) {
                 sometimes!("forming: a proposal was not answered");
@@ -329,28 +348,32 @@ impl<R: Runtime> Bootstrap<R> {
         self.agree(&proposal)
     }
 
-    /// Joins a cluster, unless this node belongs to another one.
+    /// Joins a cluster, and blocks until that is persisted. Fails if this node belongs to another one.
     fn agree(&self, cluster: &Founding) -> Result<(), String> {
         let mut agreed = lock(&self.agreed);
         match &*agreed {
-            Some(known) if known.cluster_id == cluster.cluster_id => return Ok(()),
-            Some(known) => return Err(foreign(&known.cluster_id, &cluster.cluster_id)),
+            Some(current) if current.cluster_id == cluster.cluster_id => return Ok(()),
+            Some(current) => {
+                return Err(other_cluster_error(
+                    &current.cluster_id,
+                    &cluster.cluster_id,
+                ));
+            }
             None => {}
         }
-        (self.keep)(cluster)?;
-        // Before the next greeting: another founder may hear of the cluster from this node, and begins with the level that it is told.
+
+        (self.persist)(cluster)?;
+        // The level is set before the next greeting: another founder may hear of the cluster from this node, and begins
+        // with the level that it is told.
         self.level.begin_with(cluster.level);
         *agreed = Some(cluster.clone());
         self.peers.set_cluster(cluster.cluster_id.clone());
         Ok(())
     }
 
-    /// Greets the node at an address. None if nobody answers, or a node of another cluster.
-    async fn greet(
-        &self,
-        address: &str,
-        proposal: Option<Founding>,
-    ) -> Result<Option<Greeting>, String> {
+    /// Greets the node at an address, perhaps with the proposal of a new cluster. A node of another cluster counts as
+    /// silent, and operators get a notice of it.
+    async fn greet(&self, address: &str, proposal: Option<Founding>) -> Answer {
         match self.exchange_greetings(address, proposal).await {
             Err(reason) if Reason::of(&reason) == Some(Reason::OtherCluster) => {
                 // Not in the other node's words: release 0.2.0 advises there to empty the directory.
@@ -363,54 +386,48 @@ impl<R: Runtime> Bootstrap<R> {
         }
     }
 
-    async fn exchange_greetings(
-        &self,
-        address: &str,
-        proposal: Option<Founding>,
-    ) -> Result<Option<Greeting>, String> {
-        let own = Greeting {
+    /// Sends a greeting, checks the answer, and notes the addresses that it lists.
+    async fn exchange_greetings(&self, address: &str, proposal: Option<Founding>) -> Answer {
+        let request = Greeting {
             proposal,
             ..self.greeting()
         };
-        let body = own.encode_to_vec().into();
-        match self
+        let body = request.encode_to_vec().into();
+        let response = self
             .peers
-            .call_address(address, GREETING_SERVICE, body, GREET_WITHIN.get())
-            .await
-        {
-            Ok(PeerResponse {
-                certificate, body, ..
-            }) => {
-                let greeting = decode(body)
-                    .map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
-                self.meet(&greeting, certificate.as_deref())?;
-                let told = greeting.others.iter().chain(
-                    greeting
-                        .member
-                        .iter()
-                        .filter(|_| !greeting.others.is_empty()),
-                );
-                lock(&self.told)
-                    .extend(told.map(|other| (other.node_id, other.peer_address.clone())));
-                Ok(Some(greeting))
-            }
-            Err(PeerError::Refused(reason)) => Err(reason),
-            Err(_) => Ok(None),
+            .call_address(address, GREETING_SERVICE, body, GREET_TIMEOUT.get())
+            .await;
+        let PeerResponse {
+            certificate, body, ..
+        } = match response {
+            Ok(response) => response,
+            Err(PeerError::Refused(reason)) => return Err(reason),
+            Err(_) => return Ok(None),
+        };
+
+        let answer = decode(body)
+            .map_err(|error| format!("{address} sent an invalid handshake: {error}"))?;
+        self.meet(&answer, certificate.as_deref())?;
+
+        // The list leaves out the node that sends it.
+        if !answer.others.is_empty() {
+            let listed = answer.others.iter().chain(&answer.member);
+            lock(&self.learned_addresses)
+                .extend(listed.map(|other| (other.node_id, other.peer_address.clone())));
         }
+        Ok(Some(answer))
     }
 
+    /// What this node says of itself, in a greeting and in the answer to one.
     fn greeting(&self) -> Greeting {
-        // Who joins begins with the level that is in force now.
-        let level = if self.level.required() > features::FIRST {
-            self.level.required()
-        } else {
-            0
-        };
+        // A node that joins begins with the level that is in force now.
+        let level = written_level(self.level.required());
         let cluster = self.agreed().map(|cluster| Founding { level, ..cluster });
         let member = Some(MemberRecord {
             version: with_prefix(&self.me.version),
             ..self.me.clone()
         });
+
         Greeting {
             member,
             cluster,
@@ -421,7 +438,8 @@ impl<R: Runtime> Bootstrap<R> {
         }
     }
 
-    /// Checks whether the greeting node may belong to the same cluster, and learns its address.
+    /// Checks whether the sender of a greeting or an answer may belong to the same cluster as this node, and learns its
+    /// address. The error is a sentence for operators.
     fn meet(&self, greeting: &Greeting, certificate: Option<&Certificate>) -> Result<(), String> {
         let Some(member) = &greeting.member else {
             return Err("a greeting without a name".into());
@@ -429,29 +447,30 @@ impl<R: Runtime> Bootstrap<R> {
         if let Some(certificate) = certificate {
             self.check_certificate(member, certificate)?;
         }
+
         let agreed = self.agreed();
-        if let (Some(own), Some(other)) = (&agreed, &greeting.cluster)
-            && own.cluster_id != other.cluster_id
+        if let (Some(ours), Some(theirs)) = (&agreed, &greeting.cluster)
+            && ours.cluster_id != theirs.cluster_id
         {
-            return Err(foreign(&own.cluster_id, &other.cluster_id));
+            return Err(other_cluster_error(&ours.cluster_id, &theirs.cluster_id));
         }
         self.check_level(member, agreed.is_some(), greeting.cluster.as_ref())?;
+
         if member.node_id == self.me.node_id {
             // The node greeted itself, or another process with the same data.
             return if member.incarnation == self.me.incarnation {
                 Ok(())
             } else {
-                Err(twin(&self.me.peer_address))
+                Err(already_running_error(&self.me.peer_address))
             };
         }
         if member.name == self.me.name {
-            return Err(format!(
-                "the name {} is that of the node at {}; choose another",
-                member.name, self.me.peer_address
-            ));
+            return Err(name_taken_error(&member.name, &self.me.peer_address));
         }
         self.refuse_twin(member)?;
-        if agreed.is_some() && greeting.cluster.is_some() {
+
+        let are_both_members = agreed.is_some() && greeting.cluster.is_some();
+        if are_both_members {
             sometimes!(
                 self.peers
                     .address(member.node_id)
@@ -464,6 +483,7 @@ impl<R: Runtime> Bootstrap<R> {
         Ok(())
     }
 
+    /// Checks that a certificate belongs to the node that `member` claims to be.
     fn check_certificate(
         &self,
         member: &MemberRecord,
@@ -476,11 +496,13 @@ impl<R: Runtime> Bootstrap<R> {
         if !certificate.is_of_node(&member.name, host) {
             return Err(wrong_holder(certificate, &member.name, host));
         }
+
         // It may give the name of one node with the id of another.
         self.peers.check_certificate(member.node_id, certificate)
     }
 
-    /// Whether a node's release knows the feature level of this cluster, and this one the level of the other's.
+    /// Checks that the release of `member` knows the feature level of this node's cluster, if that `is_founded`, and
+    /// that this node's release knows the level of the other's `cluster`.
     fn check_level(
         &self,
         member: &MemberRecord,
@@ -497,6 +519,7 @@ impl<R: Runtime> Bootstrap<R> {
                 features::release_of(&member.version)
             ));
         }
+
         match cluster {
             Some(cluster) if cluster.level > self.level.newest() => Err(format!(
                 "this cluster is at feature level {}, and node {} runs release {}, which knows no level above {}; start it with the release \
@@ -511,33 +534,31 @@ impl<R: Runtime> Bootstrap<R> {
     }
 
     /// Refuses a node whose id or name belongs to a running process at another address. An equal id means a copied data
-    /// directory.
+    /// directory. A node that is accepted is remembered for later checks.
     fn refuse_twin(&self, member: &MemberRecord) -> Result<(), String> {
         let mut met = lock(&self.met);
-        // Not any sign of life: that may come from the very process that greets.
-        let runs = |node| self.peers.answers_at_its_address(node);
+
         for (node, (incarnation, name)) in met.iter() {
-            let at = || self.peers.address(*node).unwrap_or_default();
-            // There can be only one process at an address, so the earlier one has ended.
-            let elsewhere = at() != member.peer_address;
-            if *node == member.node_id
-                && *incarnation != member.incarnation
-                && elsewhere
-                && runs(*node)
-            {
-                return Err(twin(&at()));
+            let address = || self.peers.address(*node).unwrap_or_default();
+            // There can be only one process at an address, so an earlier one at the same address has ended. And only
+            // an answer at its address shows that it runs: other signs of life may come from the process that greets.
+            let runs_elsewhere =
+                || address() != member.peer_address && self.peers.answers_at_its_address(*node);
+
+            let is_same_id = *node == member.node_id;
+            if is_same_id && *incarnation != member.incarnation && runs_elsewhere() {
+                return Err(already_running_error(&address()));
             }
-            if *node != member.node_id && *name == member.name && elsewhere && runs(*node) {
-                return Err(format!(
-                    "the name {name} is that of the node at {}; choose another",
-                    at()
-                ));
+            if !is_same_id && *name == member.name && runs_elsewhere() {
+                return Err(name_taken_error(name, &address()));
             }
         }
+
         met.insert(member.node_id, (member.incarnation, member.name.clone()));
         Ok(())
     }
 
+    /// Answers a greeting. It blocks if the greeting proposes a cluster, which is persisted first.
     fn receive(&self, certificate: Option<&Certificate>, body: Bytes) -> Result<Bytes, String> {
         let greeting = decode(body).map_err(|error| error.to_string())?;
         if let Err(reason) = self.meet(&greeting, certificate) {
@@ -548,42 +569,59 @@ impl<R: Runtime> Bootstrap<R> {
             ));
             return Err(reason);
         }
+
         if let Some(proposal) = &greeting.proposal
-            && proposal
-                .members
-                .iter()
-                .any(|member| member.node_id == self.me.node_id)
+            && is_founder(proposal, self.me.node_id)
         {
             self.agree(proposal)?;
         }
+
+        // A founder may learn of its cluster here, and needs it exactly as it was agreed. Any other caller needs the
+        // current addresses instead.
         let mut answer = self.greeting();
-        // A founder may learn of its cluster here, and needs it as it was agreed. Others need to find this node.
         let caller = greeting.member.unwrap_or_default().node_id;
         if let Some(cluster) = answer
             .cluster
-            .take_if(|it| it.members.iter().all(|founder| founder.node_id != caller))
+            .take_if(|cluster| !is_founder(cluster, caller))
         {
             answer.cluster = Some(with_address_of(&self.me, cluster));
             if self.level.now() >= features::AUTO_SCALING {
-                let reached = self
-                    .peers
-                    .nodes()
-                    .into_iter()
-                    .filter(|node| self.peers.answers_at_its_address(*node));
-                let record = |node_id| {
-                    Some(MemberRecord {
-                        node_id,
-                        peer_address: self.peers.address(node_id)?,
-                        ..MemberRecord::default()
-                    })
-                };
-                answer.others = reached.filter_map(record).collect();
+                answer.others = self.reachable_peers();
             }
         }
         Ok(answer.encode_to_vec().into())
     }
+
+    /// The ids and addresses of the nodes that answer this one.
+    fn reachable_peers(&self) -> Vec<MemberRecord> {
+        self.peers
+            .nodes()
+            .into_iter()
+            .filter(|node_id| self.peers.answers_at_its_address(*node_id))
+            .filter_map(|node_id| {
+                Some(MemberRecord {
+                    node_id,
+                    peer_address: self.peers.address(node_id)?,
+                    ..MemberRecord::default()
+                })
+            })
+            .collect()
+    }
 }
 
+fn is_founder(cluster: &Founding, node_id: u64) -> bool {
+    cluster
+        .members
+        .iter()
+        .any(|founder| founder.node_id == node_id)
+}
+
+/// A feature level as a [`Founding`] holds it. The first level is written as 0, as by releases that know no other.
+fn written_level(level: u32) -> u32 {
+    if level > features::FIRST { level } else { 0 }
+}
+
+/// A version as it is sent in a greeting. See [`VERSION_PREFIX`].
 fn with_prefix(version: &str) -> String {
     if version.is_empty() || version.starts_with("0.1.") {
         version.into()
@@ -592,6 +630,7 @@ fn with_prefix(version: &str) -> String {
     }
 }
 
+/// Decodes a greeting, and takes [`VERSION_PREFIX`] off its version.
 fn decode(body: Bytes) -> Result<Greeting, prost::DecodeError> {
     let mut greeting = Greeting::decode(body)?;
     if let Some(member) = &mut greeting.member
@@ -602,7 +641,7 @@ fn decode(body: Bytes) -> Result<Greeting, prost::DecodeError> {
     Ok(greeting)
 }
 
-/// This node is where it listens now, whatever was noted when the cluster was founded.
+/// Replaces the address that was recorded for `me` at the founding, if it is a founder, with its current one.
 pub(super) fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Founding {
     if let Some(founder) = founding
         .members
@@ -614,18 +653,22 @@ pub(super) fn with_address_of(me: &MemberRecord, mut founding: Founding) -> Foun
     founding
 }
 
-fn foreign(own: &str, other: &str) -> String {
+fn other_cluster_error(our_id: &str, their_id: &str) -> String {
     let condition = Reason::OtherCluster.text();
-    format!("{condition} ({own} and {other}); {OTHER_CLUSTER_ADVICE}")
+    format!("{condition} ({our_id} and {their_id}); {OTHER_CLUSTER_ADVICE}")
 }
 
-fn twin(address: &str) -> String {
+fn name_taken_error(name: &str, address: &str) -> String {
+    format!("the name {name} is that of the node at {address}; choose another")
+}
+
+fn already_running_error(address: &str) -> String {
     format!(
         "this node runs already, at {address}; is its data directory a copy? Keep that one, and give a new node a new directory"
     )
 }
 
-/// Answers greetings.
+/// Answers greetings. The reference is weak because the [`Bootstrap`] owns the peers, which own this handler.
 struct Reception<R: Runtime>(Weak<Bootstrap<R>>);
 
 impl<R: Runtime> Handler for Reception<R> {
@@ -639,7 +682,9 @@ impl<R: Runtime> Handler for Reception<R> {
         certificate: Option<&Arc<Certificate>>,
         body: Bytes,
     ) -> ResponseFuture {
-        let (forming, certificate) = (self.0.upgrade(), certificate.cloned());
+        let forming = self.0.upgrade();
+        let certificate = certificate.cloned();
+
         Box::pin(async move {
             let forming = forming.ok_or("the node is stopping")?;
             R::disk(move || forming.receive(certificate.as_deref(), body)).await

@@ -1,4 +1,4 @@
-//! Gauges that are set only when somebody is about to read them: groups, task queues, stores and the disk budget.
+//! Gauges that are set only just before they are read: groups, task queues, stores and the disk budget.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,83 +11,94 @@ use metrics::gauge;
 
 use crate::backup::archived_log::archived_until;
 use crate::backup::restore_point::last_backup;
-use crate::cluster::readiness::GroupReadiness;
 use crate::cluster::set_aside;
 use crate::node::Node;
 use crate::resources::APPLY_BATCH_BYTES;
 
 impl<R: Runtime> Node<R> {
-    /// Sets every gauge to what is true now. Takes milliseconds; for whoever is about to read them.
+    /// Sets every gauge to its current value. It takes milliseconds, and is meant to be called before the metrics are read.
     /// `allocated` is what the Rust code of the process has on the heap, in bytes.
     pub fn set_gauges(&self, allocated: f64) {
         set_groups(self);
         set_queues(self);
         set_stores(self, allocated);
-        let members = self.state().members.now();
-        let alive = members
-            .members
-            .iter()
-            .filter(|member| member.alive && !member.removed)
-            .count();
-        gauge!("mainstay_cluster_members_alive").set(if self.is_single_node() {
-            1.0
-        } else {
-            alive as f64
-        });
-        gauge!("mainstay_cluster_members").set(
-            members
-                .members
-                .iter()
-                .filter(|member| !member.removed)
-                .count()
-                .max(1) as f64,
-        );
-        gauge!("mainstay_alarms").set(self.evidence().alarms().len() as f64);
-        gauge!("mainstay_cluster_epoch").set(members.epoch as f64);
-        let last_backup = last_backup(self).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
-        gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup as f64);
-        gauge!("mainstay_archive_timestamp_seconds")
-            .set((archived_until(self) / 1_000_000_000) as f64);
-        gauge!("mainstay_cluster_fenced")
-            .set(u8::from(self.state().holds.active_fence().is_some()));
-        let oldest_ns = crate::lock(&self.state().archival)
-            .oldest_due_ns
-            .unwrap_or(i64::MAX);
-        gauge!("mainstay_archival_lag_seconds")
-            .set(self.now().as_nanos().saturating_sub(oldest_ns).max(0) as f64 / 1e9);
+        set_cluster(self);
+        set_backups(self);
         gauge!("mainstay_retention_delay_seconds").set(retention_delay_s(self) as f64);
         gauge!("mainstay_namespaces").set(self.state().registry.all().len() as f64);
     }
 }
 
-fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
-    // The earlier reading first, so that the difference is never above 0 without a reason.
-    let now = node.now();
-    node.0.clock.target_ns().map_or(0, |_| {
-        (now - node.retention_time()).as_nanos().max(0) / 1_000_000_000
-    })
+fn set_cluster<R: Runtime>(node: &Node<R>) {
+    // A single node has no record of members, and counts as one.
+    let cluster = node.state().members.now();
+    let members = cluster
+        .members
+        .iter()
+        .filter(|member| !member.removed)
+        .count()
+        .max(1);
+    let alive = if node.is_single_node() {
+        1
+    } else {
+        mainstay_shard::live(&cluster).count()
+    };
+
+    gauge!("mainstay_cluster_members_alive").set(alive as f64);
+    gauge!("mainstay_cluster_members").set(members as f64);
+    gauge!("mainstay_alarms").set(node.evidence().alarms().len() as f64);
+    gauge!("mainstay_cluster_epoch").set(cluster.epoch as f64);
 }
 
+/// Sets the gauges of backups, the archive, the fence and archival.
+fn set_backups<R: Runtime>(node: &Node<R>) {
+    let last_backup_s = last_backup(node).map_or(0, |backup| backup.taken_ns / 1_000_000_000);
+    gauge!("mainstay_last_backup_timestamp_seconds").set(last_backup_s as f64);
+
+    let archived_until_s = archived_until(node) / 1_000_000_000;
+    gauge!("mainstay_archive_timestamp_seconds").set(archived_until_s as f64);
+
+    let is_fenced = node.state().holds.active_fence().is_some();
+    gauge!("mainstay_cluster_fenced").set(u8::from(is_fenced));
+
+    // If no run is due for archival, the lag is 0.
+    let oldest_due_ns = crate::lock(&node.state().archival)
+        .oldest_due_ns
+        .unwrap_or(i64::MAX);
+    let lag_ns = node.now().as_nanos().saturating_sub(oldest_due_ns).max(0);
+    gauge!("mainstay_archival_lag_seconds").set(lag_ns as f64 / 1e9);
+}
+
+/// By how many seconds the time that retention goes by is behind the node's clock.
+fn retention_delay_s<R: Runtime>(node: &Node<R>) -> i64 {
+    // The clock is read first, so that the time between the two readings does not count as a delay.
+    let now = node.now();
+    if node.0.clock.target_ns().is_none() {
+        return 0;
+    }
+    (now - node.retention_time()).as_nanos().max(0) / 1_000_000_000
+}
+
+/// Sets the gauges of each Raft group, their totals, and those of admission control.
 fn set_groups<R: Runtime>(node: &Node<R>) {
-    let (mut leads, mut set_aside) = (0, 0);
-    for (
-        GroupReadiness {
-            group: number,
-            problem,
-        },
-        group,
-    ) in node.readiness().into_iter().zip(node.groups())
-    {
+    let mut led_shards = 0;
+    let mut set_aside = 0;
+
+    for (readiness, group) in node.readiness().into_iter().zip(node.groups()) {
+        let number = readiness.group;
+        let is_ready = readiness.problem.is_none();
         let metrics = group.metrics();
-        let label = [("group", number.to_string())];
-        let is_led = node.state().leads(number);
-        leads += u32::from(is_led && number != METADATA_GROUP);
         let last = metrics.last.unwrap_or_default();
         let applied = metrics.applied.unwrap_or_default();
-        set_aside += set_aside::of_group(node, number).0;
+
+        let is_led = node.state().leads(number);
+        led_shards += u32::from(is_led && number != METADATA_GROUP);
+        set_aside += set_aside::of_group(node, number).count;
+
+        let label = [("group", number.to_string())];
         gauge!("mainstay_raft_term", &label).set(metrics.term as f64);
         gauge!("mainstay_raft_leader", &label).set(f64::from(u8::from(is_led)));
-        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(problem.is_none())));
+        gauge!("mainstay_raft_has_leader", &label).set(f64::from(u8::from(is_ready)));
         gauge!("mainstay_raft_last_log_index", &label).set(last as f64);
         gauge!("mainstay_raft_commit_index", &label)
             .set(metrics.committed.unwrap_or_default() as f64);
@@ -98,33 +109,28 @@ fn set_groups<R: Runtime>(node: &Node<R>) {
         gauge!("mainstay_raft_purged_index", &label).set(metrics.purged.unwrap_or_default() as f64);
         gauge!("mainstay_raft_pending_proposals", &label).set(metrics.pending as f64);
     }
-    let ((commands, window), (lists, _)) = (
-        node.state().command_limiter.queued_and_limit(),
-        node.state().list_limiter.queued_and_limit(),
-    );
-    gauge!("mainstay_admission_waiting").set((commands + lists) as f64);
+
+    let (queued_commands, window) = node.state().command_limiter.queued_and_limit();
+    let (queued_lists, _) = node.state().list_limiter.queued_and_limit();
+    gauge!("mainstay_admission_waiting").set((queued_commands + queued_lists) as f64);
     gauge!("mainstay_admission_window").set(window as f64);
     gauge!("mainstay_workflows_set_aside").set(set_aside as f64);
-    gauge!("numshards_gauge", "service_name" => "history").set(f64::from(leads));
+    gauge!("numshards_gauge", "service_name" => "history").set(f64::from(led_shards));
 }
 
 fn set_queues<R: Runtime>(node: &Node<R>) {
     let dispatch = &node.state().dispatch;
     dispatch.queues.report(dispatch.backlogs(node.now()));
-    let limited = dispatch
-        .own_limits()
-        .into_iter()
-        .filter_map(|(key, limit)| {
-            let (namespace, usage) = (
-                node.state().registry.by_id(&key.namespace_id)?,
-                dispatch.permit_usage(&key),
-            );
-            Some(((namespace.name.clone(), key.name), limit, usage))
-        });
-    node.state()
-        .meter
-        .queue_limits
-        .report(&limited.collect::<Vec<_>>());
+
+    let mut limited_queues = Vec::new();
+    for (key, limit) in dispatch.own_limits() {
+        if let Some(namespace) = node.state().registry.by_id(&key.namespace_id) {
+            let usage = dispatch.permit_usage(&key);
+            limited_queues.push(((namespace.name.clone(), key.name), limit, usage));
+        }
+    }
+    node.state().meter.queue_limits.report(&limited_queues);
+
     let (queues, tasks, pollers) = dispatch.sizes();
     gauge!("loaded_task_queue_count", "service_name" => "matching").set(queues as f64);
     gauge!("mainstay_matching_tasks").set(tasks as f64);
@@ -133,17 +139,16 @@ fn set_queues<R: Runtime>(node: &Node<R>) {
 
 fn set_stores<R: Runtime>(node: &Node<R>, allocated: f64) {
     let figures = [node.0.stores.log.figures(), node.0.stores.state.figures()];
-    ["log", "state"]
-        .into_iter()
-        .zip(&figures)
-        .for_each(|(store, figures)| set_store(store, figures));
+    for (store, figures) in ["log", "state"].into_iter().zip(&figures) {
+        set_store(store, figures);
+    }
     set_resources(node, &figures, allocated);
-    let room = node.0.disk.room();
-    gauge!("mainstay_disk_room_bytes").set(if room == i64::MAX {
-        f64::INFINITY
-    } else {
-        room as f64
-    });
+
+    let room = match node.0.disk.room() {
+        i64::MAX => f64::INFINITY,
+        bytes => bytes as f64,
+    };
+    gauge!("mainstay_disk_room_bytes").set(room);
     gauge!("mainstay_disk_used_bytes").set(node.0.disk.usage().both().used as f64);
     gauge!("mainstay_state_unflushed_bytes")
         .set(node.state().unflushed_bytes.load(Ordering::Relaxed) as f64);
@@ -192,17 +197,23 @@ fn set_store(store: &'static str, figures: &StoreFigures) {
             figures.background_errors,
         ),
     ];
+
     for (name, value) in values {
         gauge!(name, "store" => store).set(value as f64);
     }
 }
 
-/// `stores`: the figures of the log and of the state.
+/// Sets the gauges that say what memory is used for, and that of outbound connections. `stores` are the figures of the
+/// log and of the state, and `allocated` is the size of the Rust heap in bytes.
 fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocated: f64) {
-    let (resources, state, caches) = (node.resources(), node.state(), node.resources().caches());
+    let resources = node.resources();
+    let state = node.state();
+    let caches = resources.caches();
     let of_stores =
         |figure: fn(&StoreFigures) -> u64| stores.iter().map(figure).sum::<u64>() as usize;
     let (dirty, dirty_max) = node.0.write_back.bytes_and_limit();
+
+    // Each part of the memory is its name, the bytes that it uses, and its share in bytes if it has one.
     let quotas = resources
         .memory_shares()
         .map(|(part, quota)| (part, quota.used(), Some(quota.capacity())));
@@ -233,23 +244,28 @@ fn set_resources<R: Runtime>(node: &Node<R>, stores: &[StoreFigures; 2], allocat
         ),
         (
             "block_cache",
-            of_stores(|it| it.cache_bytes + it.readers_bytes),
-            Some(of_stores(|it| it.cache_capacity_bytes)),
+            of_stores(|store| store.cache_bytes + store.readers_bytes),
+            Some(of_stores(|store| store.cache_capacity_bytes)),
         ),
-        ("write_buffers", of_stores(|it| it.buffer_bytes), None),
+        ("write_buffers", of_stores(|store| store.buffer_bytes), None),
     ];
+
+    // RocksDB's memory is counted among the parts, but is not on the Rust heap.
     let counted: usize = quotas.iter().chain(&others).map(|(_, used, _)| used).sum();
-    let of_rocksdb = of_stores(|it| it.cache_bytes + it.readers_bytes + it.buffer_bytes);
+    let of_rocksdb =
+        of_stores(|store| store.cache_bytes + store.readers_bytes + store.buffer_bytes);
     let rest = (
         "heap_other",
         (allocated as usize + of_rocksdb).saturating_sub(counted),
         None,
     );
+
     for (part, used, share) in quotas.into_iter().chain(others).chain([rest]) {
         gauge!("mainstay_memory_used_bytes", "part" => part).set(used as f64);
-        share.inspect(|share| {
-            gauge!("mainstay_memory_share_bytes", "part" => part).set(*share as f64)
-        });
+        if let Some(share) = share {
+            gauge!("mainstay_memory_share_bytes", "part" => part).set(share as f64);
+        }
     }
+
     gauge!("mainstay_outbound_connections").set(resources.outbound_connections.used() as f64);
 }

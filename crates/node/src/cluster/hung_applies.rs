@@ -25,10 +25,15 @@ pub(super) const SLOW_AFTER: Knob<Duration> =
 const POLL_INTERVAL: Knob<Duration> =
     Knob::near("hung applies: poll interval", Duration::from_millis(500));
 
-/// The replicas that have committed entries to apply.
-pub(super) struct ApplyProgress<R: Runtime>(BTreeMap<u32, Backlog<R>>);
+/// Tracks for how long each replica of this node has had committed entries without applying any.
+pub(super) struct ApplyProgress<R: Runtime> {
+    /// By group. A replica that has applied everything has no entry.
+    backlogs: BTreeMap<u32, Backlog<R>>,
+}
 
+/// The committed entries that one replica has yet to apply.
 struct Backlog<R: Runtime> {
+    /// The replica's applied index. When it changes, a new backlog begins.
     applied: Option<u64>,
     /// What was committed when the replica was first seen at `applied`. Its next batch ends there at the latest.
     committed: u64,
@@ -38,14 +43,16 @@ struct Backlog<R: Runtime> {
 
 impl<R: Runtime> ApplyProgress<R> {
     pub(super) fn new() -> Self {
-        Self(BTreeMap::new())
+        Self {
+            backlogs: BTreeMap::new(),
+        }
     }
 
-    /// Looks at all replicas of the node again.
+    /// Samples the progress of all replicas of the node. The watchdog calls it in each of its rounds.
     pub(super) fn update(&mut self, node: &Node<R>) {
         for (number, group) in (0..).zip(node.groups()) {
             let metrics = group.metrics();
-            let earlier = self.0.remove(&number);
+            let earlier = self.backlogs.remove(&number);
             let has_backlog = metrics.committed > metrics.applied && node.has_replica(number);
             if !has_backlog {
                 continue;
@@ -61,14 +68,15 @@ impl<R: Runtime> ApplyProgress<R> {
             if group.is_in_durable_log(backlog.committed) {
                 backlog.applicable_since.get_or_insert_with(R::Instant::now);
             }
-            self.0.insert(number, backlog);
+            self.backlogs.insert(number, backlog);
         }
     }
 
     /// The groups whose replicas have applied nothing for longer than this, although they could.
     pub(super) fn stuck_for(&self, duration: Duration) -> impl Iterator<Item = u32> {
-        self.0.iter().filter_map(move |(group, backlog)| {
-            (backlog.applicable_since?.elapsed() > duration).then_some(*group)
+        self.backlogs.iter().filter_map(move |(group, backlog)| {
+            let is_stuck = backlog.applicable_since?.elapsed() > duration;
+            is_stuck.then_some(*group)
         })
     }
 }
@@ -89,6 +97,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
+/// If this node leads the group, transfers it to the first voter that is fit to lead and accepts.
 async fn hand_over<R: Runtime>(node: &Node<R>, number: u32, findings: &Findings) {
     // This asks Raft and not the node's state: a replica that was elected while it hung never begins to act as the leader.
     let Some(group) = node.group(number).ok().filter(|group| group.is_leader()) else {

@@ -16,8 +16,8 @@ use crate::cluster::forming::{Bootstrap, Keep, with_address_of};
 use crate::cluster::watchdog;
 use crate::config::{ClusterContext, Config, REPLICAS};
 
-/// A node that restarts may find that its former process still counts as running. It tries again for so long.
-const RESTART_RETRY: Knob<Duration> =
+/// How long a restarted node retries although it is refused. Its former process may still count as running.
+const REFUSAL_TIMEOUT: Knob<Duration> =
     Knob::near("cluster joining: restart retry", Duration::from_secs(5));
 const GREET_EVERY: Knob<Duration> =
     Knob::near("cluster joining: greet every", Duration::from_millis(500));
@@ -42,7 +42,7 @@ pub struct JoinConfig {
     pub expect: Option<u32>,
     /// The cluster that the data directory names, if any.
     pub agreed: Option<Founding>,
-    /// Stores the cluster that it agrees to.
+    /// Persists the cluster that it agrees to.
     pub keep: Keep,
 }
 
@@ -72,56 +72,54 @@ impl JoinConfig {
             agreed,
             keep,
         } = self;
-        let (incarnation, version) = ((R::random() as u64).max(1), config.level.binary());
         let member = MemberRecord {
             node_id,
             name,
             peer_address,
             address,
-            incarnation,
+            incarnation: (R::random() as u64).max(1),
             alive: true,
-            version,
+            version: config.level.binary(),
             ..MemberRecord::default()
         };
+
         // Each founder writes the first entry of a group by itself, so several must keep the addresses that they agreed on.
-        let agreed = agreed.map(|own| {
-            if own.members.len() == 1 {
-                with_address_of(&member, own)
+        let agreed = agreed.map(|founding| {
+            if founding.members.len() == 1 {
+                with_address_of(&member, founding)
             } else {
-                own
+                founding
             }
         });
-        let peers = Peers::<R>::new(
-            node_id,
-            agreed
-                .as_ref()
-                .map(|own| own.cluster_id.clone())
-                .unwrap_or_default(),
-        );
-        let new = Founding {
+        let cluster_id = agreed.as_ref().map(|founding| founding.cluster_id.clone());
+        let peers = Peers::<R>::new(node_id, cluster_id.unwrap_or_default());
+
+        let template = Founding {
             shards: config.shards,
             replicas: config.replicas,
             ..Founding::default()
         };
-        let keep: Keep = Box::new(move |agreed| {
+        let persist: Keep = Box::new(move |agreed| {
             keep(&Founding {
                 replicas: replicas_of(agreed),
                 ..agreed.clone()
             })
         });
-        let level = Arc::clone(&config.level);
         let forming = Bootstrap::open(
             peers.clone(),
             member.clone(),
             expect,
-            new,
+            template,
             agreed.clone(),
-            level,
-            keep,
+            Arc::clone(&config.level),
+            persist,
         );
+
+        // Both handlers are registered before the first call can arrive.
         watchdog::report_starting(&peers);
         peers.serve(listener);
-        let founding = match agreed {
+
+        let joined = match agreed {
             Some(founding) => greet_patiently(&forming, &join).await.map(|()| founding),
             None => {
                 tracing::info!(
@@ -132,37 +130,44 @@ impl JoinConfig {
                 forming.form(&join).await
             }
         };
-        let founding = founding.inspect_err(|_| peers.stop()).map_err(JoinError)?;
+        let founding = match joined {
+            Ok(founding) => founding,
+            Err(reason) => {
+                peers.stop();
+                return Err(JoinError(reason));
+            }
+        };
+
         introduce(&peers, &with_address_of(&member, founding.clone()).members);
         forming.introduce_others();
-        let ids: Vec<u64> = founding
+
+        let founder_ids: Vec<u64> = founding
             .members
             .iter()
             .map(|founder| founder.node_id)
             .collect();
         sometimes!(
-            !ids.contains(&node_id),
+            !founder_ids.contains(&node_id),
             "joining: a node that is no founder started"
         );
         R::spawn_supervised(
             "join greeting",
-            keep_greeting(peers.clone(), forming, join, ids),
+            keep_greeting(peers.clone(), forming, join, founder_ids),
         );
-        let replicas = replicas_of(&founding);
+
+        // The cluster's shards and replicas count, whatever this node was configured with.
         let config = Config {
+            replicas: replicas_of(&founding),
             cluster_id: founding.cluster_id,
             shards: founding.shards,
-            replicas,
             ..config
         };
-        Ok((
-            config,
-            ClusterContext {
-                peers,
-                member,
-                founders: founding.members,
-            },
-        ))
+        let context = ClusterContext {
+            peers,
+            member,
+            founders: founding.members,
+        };
+        Ok((config, context))
     }
 }
 
@@ -175,21 +180,21 @@ fn replicas_of(founding: &Founding) -> u32 {
     }
 }
 
-/// Sets the founders' names, and the addresses of those that no greeting has told a newer one of.
+/// Tells the peer connections the founders' names, and their recorded addresses unless a greeting has brought a newer one.
 fn introduce<R: Runtime>(peers: &Peers<R>, founders: &[MemberRecord]) {
     for founder in founders {
         peers.set_name(founder.node_id, &founder.name, &founder.peer_address);
     }
-    for founder in founders
-        .iter()
-        .filter(|founder| peers.address(founder.node_id).is_none())
-    {
-        peers.set_address(founder.node_id, founder.peer_address.clone());
+
+    for founder in founders {
+        if peers.address(founder.node_id).is_none() {
+            peers.set_address(founder.node_id, founder.peer_address.clone());
+        }
     }
 }
 
 /// Introduces this node to the others before it sends them anything else: they may refuse it, or have other addresses
-/// by now.
+/// by now. A refusal is retried for [`REFUSAL_TIMEOUT`]. Silence is no error.
 async fn greet_patiently<R: Runtime>(
     forming: &Bootstrap<R>,
     join: &[String],
@@ -201,7 +206,7 @@ async fn greet_patiently<R: Runtime>(
                 sometimes!(met <= 1, "joining: a member restarted and met no other");
                 return Ok(());
             }
-            Err(reason) if begun.elapsed() > RESTART_RETRY.get() => return Err(reason),
+            Err(reason) if begun.elapsed() > REFUSAL_TIMEOUT.get() => return Err(reason),
             Err(_) => {
                 sometimes!("joining: a restarted member was refused and greeted again");
                 R::sleep(GREET_EVERY.get()).await;
@@ -218,18 +223,19 @@ async fn keep_greeting<R: Runtime>(
     peers: Peers<R>,
     forming: Arc<Bootstrap<R>>,
     join: Vec<String>,
-    members: Vec<u64>,
+    founder_ids: Vec<u64>,
 ) {
     loop {
         R::sleep(SILENT_AFTER.get()).await;
-        let silent = |node: &u64| {
+
+        let is_silent = |node: &u64| {
             let heard = peers.last_heard(*node);
             // A founder that was removed has no address.
             peers.address(*node).is_some()
                 && heard.is_none_or(|heard| heard.elapsed() > SILENT_AFTER.get())
         };
-        if members.iter().any(silent) || peers.is_any_unreachable() {
-            // Who refuses it logs the reason.
+        if founder_ids.iter().any(is_silent) || peers.is_any_unreachable() {
+            // A node that refuses the greeting logs the reason itself.
             let _met = forming.greet_all(&join).await;
         }
     }

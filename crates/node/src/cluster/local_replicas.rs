@@ -16,29 +16,34 @@ const RETRY_AFTER: Knob<Duration> = Knob::near(
     "cluster local replicas: retry after",
     Duration::from_secs(1),
 );
+/// How long to wait for a change of the assignments before all replicas are checked anyway.
 const IDLE_FOR: Knob<Duration> = Knob::new(
     "cluster local replicas: idle for",
     Duration::from_secs(60),
     &[Duration::from_secs(5)],
 );
 
-/// Runs until the node stops.
+/// Makes this node's replicas match the assignments whenever those change, until the node stops. A replica that is
+/// assigned elsewhere becomes *dormant*: its rows are deleted, and the group stays open so that it can be revived.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
+        // The wait is registered before the assignments are read, so that no change is missed.
         let changed = node.state().replica_assignments.changed.notified();
-        let record = node.state().replica_assignments.now();
-        let mut rest = IDLE_FOR.get();
+        let assignments = node.state().replica_assignments.now();
+        let mut pause = IDLE_FOR.get();
+
         for (number, group) in (0..).zip(node.groups()) {
-            let Some(known) = replicas_of(&record, number) else {
+            let Some(assignment) = replicas_of(&assignments, number) else {
                 // An earlier process may have deleted its rows to make room for a snapshot.
                 if group.members().voters.contains(&node.id()) {
                     group.end_dormancy();
                 }
                 continue;
             };
-            if known.nodes.contains(&node.id()) {
+
+            if assignment.nodes.contains(&node.id()) {
                 group.end_dormancy();
-            } else if known.placed && !group.is_dormant() {
+            } else if assignment.placed && !group.is_dormant() {
                 // The move is complete, so no other node needs the replica here.
                 match group.make_dormant().await {
                     Ok(()) => {
@@ -51,11 +56,12 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                     }
                     Err(error) => {
                         tracing::warn!(component = "replicas", "shard-id" = number, %error, "a replica is removed later");
-                        rest = RETRY_AFTER.get();
+                        pause = RETRY_AFTER.get();
                     }
                 }
             }
         }
-        node.sleep_or_wake(rest, changed).await;
+
+        node.sleep_or_wake(pause, changed).await;
     }
 }

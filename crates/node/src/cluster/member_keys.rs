@@ -16,79 +16,81 @@ use crate::node::Node;
 const KEYS_MAX: usize = 8;
 
 /// The keys with which members have authenticated to this node since it started.
-fn seen<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Vec<NodeKey> {
+fn seen_keys<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) -> Vec<NodeKey> {
     let Some(peers) = node.peers() else {
         return Vec::new();
     };
-    let members = cluster
-        .members
-        .iter()
-        .filter(|member| !member.removed)
-        .map(|member| member.node_id);
-    let keys = members.flat_map(|node_id| {
-        peers
-            .keys_of(node_id)
-            .into_iter()
-            .map(move |key| (node_id, key))
-    });
-    keys.map(|(node_id, key)| NodeKey {
-        node_id,
-        key: Bytes::copy_from_slice(&key),
-    })
-    .collect()
+
+    let mut keys = Vec::new();
+    for member in cluster.members.iter().filter(|member| !member.removed) {
+        for key in peers.keys_of(member.node_id) {
+            keys.push(NodeKey {
+                node_id: member.node_id,
+                key: Bytes::copy_from_slice(&key),
+            });
+        }
+    }
+    keys
 }
 
-/// Records new keys, as the metadata group's leader.
+/// Records the keys that this node has seen in the cluster's access settings. The metadata group's leader calls it
+/// periodically.
 pub(crate) async fn record<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
-    let seen = seen(node, cluster);
+    let seen = seen_keys(node, cluster);
     if seen.is_empty() || node.level().now() < features::OPERATION_PUT_ACCESS {
         return;
     }
+
     // If it fails, the next round tries again.
     let _recorded =
         access::change_settings(node, |settings| record_in(settings, cluster, &seen)).await;
 }
 
+/// Adds the `seen` keys to the settings, and drops the keys of nodes that are no longer members. A member that has
+/// [`KEYS_MAX`] keys loses its oldest one for each new one.
 fn record_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeKey]) {
     let keys = &mut settings.node_keys;
-    keys.retain(|known| {
+    keys.retain(|recorded| {
         cluster
             .members
             .iter()
-            .any(|member| member.node_id == known.node_id && !member.removed)
+            .any(|member| member.node_id == recorded.node_id && !member.removed)
     });
+
     for new in seen {
         if keys.contains(new) {
             continue;
         }
-        let mut of_node = keys
-            .iter()
-            .enumerate()
-            .filter(|(_, known)| known.node_id == new.node_id)
-            .map(|(at, _)| at);
-        let oldest = of_node.next().filter(|_| of_node.count() + 1 >= KEYS_MAX);
-        if let Some(at) = oldest {
-            keys.remove(at);
+
+        let is_of_same_node = |recorded: &NodeKey| recorded.node_id == new.node_id;
+        let count = keys.iter().filter(|key| is_of_same_node(key)).count();
+        if count >= KEYS_MAX
+            && let Some(oldest) = keys.iter().position(is_of_same_node)
+        {
+            keys.remove(oldest);
         }
         keys.push(new.clone());
     }
 }
 
-/// Revokes the keys of a member that is removed.
+/// Revokes the keys of a member that is being removed. A failure is logged, and not retried.
 pub(crate) async fn revoke<R: Runtime>(
     node: &Node<R>,
     cluster: &ClusterRecord,
     member: &MemberRecord,
 ) {
-    let seen = seen(node, cluster);
+    let seen = seen_keys(node, cluster);
     let revoked =
         access::change_settings(node, |settings| revoke_in(settings, cluster, &seen, member)).await;
+
     if let Err(error) = revoked {
         let name = &member.name;
         tracing::warn!(component = "members", name, %error, "the certificate of a removed node could not be revoked");
     }
 }
 
+/// Records the `seen` keys, then adds all keys of `member` to the refused ones. A key that another node uses too is
+/// spared, since revoking it would lock that node out.
 fn revoke_in(
     settings: &mut AccessRecord,
     cluster: &ClusterRecord,
@@ -96,23 +98,28 @@ fn revoke_in(
     member: &MemberRecord,
 ) {
     record_in(settings, cluster, seen);
-    let of_others = |key: &Bytes| {
-        let holders = settings
+
+    let is_shared = |key: &Bytes| {
+        let mut holders = settings
             .node_keys
             .iter()
-            .filter(|known| known.key == *key)
-            .map(|known| known.node_id);
-        let mut holders =
-            holders.filter_map(|id| cluster.members.iter().find(|other| other.node_id == id));
-        // One of the same name is the same machine, which lost its disk.
-        holders.any(|other| other.name != member.name)
+            .filter(|recorded| recorded.key == *key)
+            .filter_map(|recorded| {
+                cluster
+                    .members
+                    .iter()
+                    .find(|other| other.node_id == recorded.node_id)
+            });
+        // A holder of the same name is the same machine, which lost its disk.
+        holders.any(|holder| holder.name != member.name)
     };
-    let own = settings
+    let (shared, exclusive): (Vec<Bytes>, Vec<Bytes>) = settings
         .node_keys
         .iter()
-        .filter(|known| known.node_id == member.node_id)
-        .map(|known| known.key.clone());
-    let (shared, own): (Vec<Bytes>, Vec<Bytes>) = own.partition(of_others);
+        .filter(|recorded| recorded.node_id == member.node_id)
+        .map(|recorded| recorded.key.clone())
+        .partition(is_shared);
+
     if !shared.is_empty() {
         let name = &member.name;
         tracing::warn!(
@@ -120,11 +127,12 @@ fn revoke_in(
             "the certificate of the removed node {name} is shared with other nodes, so it is not revoked; give each node its own"
         );
     }
-    let new = own
+
+    let newly_refused: Vec<Bytes> = exclusive
         .into_iter()
         .filter(|key| !settings.refused_nodes.contains(key))
-        .collect::<Vec<_>>();
-    settings.refused_nodes.extend(new);
+        .collect();
+    settings.refused_nodes.extend(newly_refused);
 }
 
 #[cfg(test)]

@@ -7,26 +7,28 @@
 use std::sync::Arc;
 
 use mainstay_api::admin::{ChangeMemberRequest, ChangeMemberResponse, MemberChange};
-use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, PutMember};
+use mainstay_api::log::PutMember;
 use mainstay_api::record::{ClusterRecord, MemberRecord};
 use mainstay_base::sometimes;
 use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 use mainstay_shard::{METADATA_GROUP, METADATA_VOTERS_MAX};
 
+use crate::cluster::members::put_member_command;
 use crate::node::Node;
 use crate::routing::{propose, reads};
 
 /// A cluster of fewer nodes stops when one of them fails.
-const SAFE: usize = 3;
+const FAULT_TOLERANT_NODES: usize = 3;
 /// How often a request is decided while the members change under it.
-const TRIES: u32 = 10;
+const ATTEMPTS_MAX: u32 = 10;
 
-/// The member's new record, and remarks for the operator.
+/// The outcome of a request that is accepted.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Decision {
+    /// The member's record with the flags `drained` and `leaving` as they shall be. `None` if nothing is to change.
     wish: Option<MemberRecord>,
+    /// Sentences for the operator.
     remarks: Vec<String>,
 }
 
@@ -47,53 +49,52 @@ pub(crate) async fn decide_member<R: Runtime>(
             node.config().cluster_id
         )));
     }
+
     let mut cluster = current_members(node).await?;
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let Decision { wish, remarks } =
             decide(&cluster, node.replicas(), &request).map_err(Error::FailedPrecondition)?;
         let Some(wish) = wish else {
             return Ok(ChangeMemberResponse { remarks });
         };
-        let (member, expected_epoch) = (Some(wish.clone()), cluster.epoch);
-        let put = PutMember {
-            member,
+
+        let command = put_member_command(PutMember {
+            member: Some(wish.clone()),
             sets_wishes: true,
-            expected_epoch,
+            expected_epoch: cluster.epoch,
             ..PutMember::default()
-        };
-        propose::propose(
-            node,
-            METADATA_GROUP,
-            Command {
-                op: Some(Op::PutMember(put)),
-                ..Command::default()
-            },
-        )
-        .await?;
+        });
+        propose::propose(node, METADATA_GROUP, command).await?;
+
+        // If the epoch had changed, the command has succeeded without an effect.
         cluster = current_members(node).await?;
         if is_recorded(&cluster, &wish) {
             return Ok(ChangeMemberResponse { remarks });
         }
         sometimes!("membership: request decided again after a concurrent change");
     }
+
     Err(Error::Unavailable(
         "the members of the cluster keep changing; try again".into(),
     ))
 }
 
+/// Reads the record of members linearizably.
 async fn current_members<R: Runtime>(node: &Node<R>) -> Result<Arc<ClusterRecord>, Error> {
     reads::catch_up(node, METADATA_GROUP).await?;
     Ok(node.state().members.now())
 }
 
+/// Whether the record has the member with the flags of `wish`.
 fn is_recorded(cluster: &ClusterRecord, wish: &MemberRecord) -> bool {
     let member = cluster
         .members
         .iter()
         .find(|member| member.node_id == wish.node_id);
-    member.is_some_and(|member| (member.drained, member.leaving) == (wish.drained, wish.leaving))
+    member.is_some_and(|member| member.drained == wish.drained && member.leaving == wish.leaving)
 }
 
+/// Decides about a request, or says why it is refused. `replicas` is how many replicas each shard has.
 fn decide(
     cluster: &ClusterRecord,
     replicas: usize,
@@ -105,12 +106,14 @@ fn decide(
         .filter(|member| !member.removed)
         .collect();
     members.sort_by_key(|member| &member.name);
+
     let name = &request.node;
     // A node that lost its disk may be there twice for a while. The living one is meant.
     let named = members.iter().filter(|member| member.name == *name);
     let Some(member) = named.copied().max_by_key(|member| member.alive) else {
         return absent(cluster, request, &members);
     };
+
     let live: Vec<&MemberRecord> = members
         .iter()
         .copied()
@@ -140,14 +143,15 @@ fn absent(
     members: &[&MemberRecord],
 ) -> Result<Decision, String> {
     let name = &request.node;
-    if request.change() == MemberChange::Remove
-        && cluster.members.iter().any(|member| member.name == *name)
-    {
+
+    let was_member = cluster.members.iter().any(|member| member.name == *name);
+    if request.change() == MemberChange::Remove && was_member {
         return Ok(Decision {
             remarks: vec![format!("{name} is removed already")],
             ..Decision::default()
         });
     }
+
     if request.change() == MemberChange::Add {
         let join: Vec<&str> = members
             .iter()
@@ -163,6 +167,7 @@ fn absent(
             ..Decision::default()
         });
     }
+
     let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
     Err(format!(
         "there is no node {name} in this cluster; its nodes are {}",
@@ -170,6 +175,7 @@ fn absent(
     ))
 }
 
+/// Adds a node that is a member already. A node joins by being started, so this only undoes a drain or a pending removal.
 fn add(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String> {
     let mut decision = Decision::default();
     if member.leaving || member.drained {
@@ -179,6 +185,7 @@ fn add(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String
             ..member.clone()
         });
     }
+
     if !member.alive {
         decision.remarks.push(format!(
             "{} is a member, and is down; start it",
@@ -198,7 +205,8 @@ pub(crate) fn even(count: usize) -> String {
     )
 }
 
-/// Which members vote follows from how many are alive. A promotion that would not help is refused.
+/// Checks whether a member can vote, and changes nothing: which members vote follows from how many are alive. A
+/// promotion that would not help is refused.
 fn promote(
     member: &MemberRecord,
     replicas: usize,
@@ -222,6 +230,7 @@ fn promote(
              mainstay cluster replace NODE --by {name}"
         ));
     }
+
     let mut decision = Decision::default();
     if live.len() > replicas {
         let remark = format!("{name} votes in the metadata group; a shard has {replicas} voters");
@@ -230,35 +239,38 @@ fn promote(
     Ok(decision)
 }
 
+/// Marks a member as leaving. Unless `force` is set, enough live members must remain to survive a failure.
 fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<Decision, String> {
-    let rest: Vec<&str> = live
+    let remaining: Vec<&str> = live
         .iter()
-        .filter(|one| one.node_id != member.node_id)
-        .map(|one| one.name.as_str())
+        .filter(|other| other.node_id != member.node_id)
+        .map(|other| other.name.as_str())
         .collect();
-    if rest.is_empty() {
+
+    if remaining.is_empty() {
         return Err(format!(
             "{} is the last node that serves; it cannot be removed",
             member.name
         ));
     }
-    if rest.len() < SAFE && !force {
+    if remaining.len() < FAULT_TOLERANT_NODES && !force {
+        let count = match remaining.len() {
+            1 => "one node".to_owned(),
+            count => format!("{count} nodes"),
+        };
         return Err(format!(
             "without {} the cluster has only {} ({}), and stops when one of them fails. Start another node first, or one with the \
              name {} and an empty directory, which takes its place and is rebuilt from the others. To remove it anyway: --force-quorum-loss --cluster ID",
             member.name,
-            if rest.len() == 1 {
-                "one node".into()
-            } else {
-                format!("{} nodes", rest.len())
-            },
-            rest.join(", "),
+            count,
+            remaining.join(", "),
             member.name
         ));
     }
+
     let mut remarks = Vec::new();
-    if rest.len().is_multiple_of(2) {
-        remarks.push(even(rest.len()));
+    if remaining.len().is_multiple_of(2) {
+        remarks.push(even(remaining.len()));
     }
     Ok(Decision {
         wish: Some(MemberRecord {
@@ -269,21 +281,23 @@ fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<
     })
 }
 
+/// Marks a member as leaving, provided that the member named `by` is ready to take its place.
 fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result<Decision, String> {
     let name = &member.name;
-    let new = members
+    let successor = members
         .iter()
-        .find(|new| new.name == by && new.node_id != member.node_id);
-    match new {
+        .find(|other| other.name == by && other.node_id != member.node_id);
+
+    match successor {
         None if by == name => Err(format!(
             "a node that has lost its disk is replaced by itself: start {name} with an empty directory"
         )),
         None => Err(format!(
             "there is no node {by} yet to replace {name}; start it, and wait: mainstay cluster add {by}"
         )),
-        Some(new) if !new.alive || new.leaving || new.drained => Err(format!(
-            "{by} is down, drained or being removed, and cannot take the place of {name}"
-        )),
+        Some(successor) if !successor.alive || successor.leaving || successor.drained => Err(
+            format!("{by} is down, drained or being removed, and cannot take the place of {name}"),
+        ),
         Some(_) => Ok(Decision {
             wish: Some(MemberRecord {
                 leaving: true,
@@ -294,16 +308,16 @@ fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result
     }
 }
 
+/// Marks a member as drained, so that it leads no groups and owns no task queues.
 fn drain(member: &MemberRecord, live: &[&MemberRecord]) -> Result<Decision, String> {
-    if !live
-        .iter()
-        .any(|other| other.node_id != member.node_id && !other.drained)
-    {
+    let can_take_over = |other: &&MemberRecord| other.node_id != member.node_id && !other.drained;
+    if !live.iter().any(can_take_over) {
         return Err(format!(
             "no other node could take over what {} leads",
             member.name
         ));
     }
+
     let wish = Some(MemberRecord {
         drained: true,
         ..member.clone()

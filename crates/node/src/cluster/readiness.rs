@@ -64,14 +64,13 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn readiness(&self) -> Vec<GroupReadiness> {
         let mut groups = of_groups(self);
-        if let Some(metadata) = groups
-            .get_mut(METADATA_GROUP as usize)
-            .filter(|group| group.problem.is_none())
+        if let Some(metadata) = groups.get_mut(METADATA_GROUP as usize)
+            && metadata.problem.is_none()
         {
             metadata.problem = stale_metadata(self).map(str::to_owned);
         }
 
-        // Such a shard has a leader, so this has no part in the status.
+        // A frozen shard has a leader. So this is not part of `of_groups`, by which the status would show it as leaderless.
         if let Some(shard) = self.state().health.now().frozen_shard
             && let Some(group) = groups.get_mut(shard as usize)
         {
@@ -83,6 +82,7 @@ impl<R: Runtime> Node<R> {
     }
 }
 
+/// The sentence for operators about a shard whose slots a split has kept frozen for too long.
 fn long_freeze<R: Runtime>(node: &Node<R>, shard: u32) -> String {
     let placement = node.state().slots.placement();
     let is_abortable = placement
@@ -97,20 +97,29 @@ fn long_freeze<R: Runtime>(node: &Node<R>, shard: u32) -> String {
     format!("a split has frozen half of the slots of shard {shard} for seconds; {advice}")
 }
 
+/// What keeps this node from serving because of its disk or its peer port.
 fn machine_problem(findings: &Findings) -> Option<String> {
-    let impairment = findings
-        .impairment
-        .filter(|impairment| impairment.stops_service());
-    match impairment {
-        Some(impairment) => Some(format!("this node cannot serve: {}", impairment.problem())),
-        // A single node never withdraws, and neither does one that the others cannot do without.
-        None => findings
-            .is_disk_stuck
-            .then(|| "this node cannot serve: its disk hangs; check the volume".to_owned()),
+    if let Some(problem) = impairment_problem(findings) {
+        return Some(problem);
     }
+
+    // A single node never withdraws, and neither does one that the others cannot do without.
+    if findings.is_disk_stuck {
+        return Some("this node cannot serve: its disk hangs; check the volume".to_owned());
+    }
+    None
 }
 
-/// An election in the metadata group does not count, since it would make all nodes unready at the same moment.
+/// The sentence for operators if this node has withdrawn for a reason that also keeps it from serving clients.
+fn impairment_problem(findings: &Findings) -> Option<String> {
+    let impairment = findings.impairment?;
+    impairment
+        .stops_service()
+        .then(|| format!("this node cannot serve: {}", impairment.problem()))
+}
+
+/// Why this node cannot use the metadata group. An election in it does not count, since it would make all nodes unready
+/// at the same moment.
 fn metadata_problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     lost_quorum(node, METADATA_GROUP).or_else(|| stale_metadata(node).map(str::to_owned))
 }
@@ -133,6 +142,8 @@ pub(crate) fn of_groups<R: Runtime>(node: &Node<R>) -> Vec<GroupReadiness> {
         .collect()
 }
 
+/// Why this node's copy of the metadata may be out of date, if it may.
+///
 /// Renewing the lease on API keys is a linearizable read of the metadata group, and so an end-to-end check. It finds what
 /// pings cannot: a voter that answers them and takes no entries.
 fn stale_metadata<R: Runtime>(node: &Node<R>) -> Option<&'static str> {
@@ -141,20 +152,19 @@ fn stale_metadata<R: Runtime>(node: &Node<R>) -> Option<&'static str> {
             "this node has not reached its cluster since it started; check the other nodes and their disks",
         );
     }
+
     access::is_renewal_overdue(node).then_some(
         "this node has not been able to read the cluster's metadata for seconds; check the other nodes and their disks",
     )
 }
 
+/// Why a group cannot be used from this node. Of several reasons, the most basic one is given.
 fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Option<String> {
     if lock(&node.state().unusable).contains(&group) {
         return Some("it has no usable replica".into());
     }
-    if let Some(impairment) = findings
-        .impairment
-        .filter(|impairment| impairment.stops_service())
-    {
-        return Some(format!("this node cannot serve: {}", impairment.problem()));
+    if let Some(problem) = impairment_problem(findings) {
+        return Some(problem);
     }
     if let Some(problem) = lost_quorum(node, group) {
         return Some(problem);
@@ -162,80 +172,85 @@ fn problem<R: Runtime>(node: &Node<R>, group: u32, findings: &Findings) -> Optio
     if findings.stalled.contains(&group) {
         return Some("its entries are not committed or not applied; check the disks".into());
     }
+
+    // Without a replica here, only the watchdog's probes tell whether the group has a leader.
+    let is_leaderless = findings.leaderless.contains(&group);
     if !groups::has_usable_replica(node, group) {
-        return findings
-            .leaderless
-            .contains(&group)
-            .then(|| "no leader is known".into());
+        return is_leaderless.then(|| "no leader is known".into());
     }
-    match groups::known_leader(node, group) {
-        None => Some("no leader is known".into()),
-        Some(leader) if leader == node.id() => {
-            (!node.state().leads(group)).then(|| "this node is becoming its leader".into())
-        }
-        Some(leader) if !reaches(node, leader) => {
-            Some(format!("its leader, node {leader}, is unreachable"))
-        }
-        Some(leader) => findings
-            .leaderless
-            .contains(&group)
-            .then(|| format!("its leader, node {leader}, makes no progress")),
+
+    let Some(leader) = groups::known_leader(node, group) else {
+        return Some("no leader is known".into());
+    };
+    if leader == node.id() {
+        let has_taken_over = node.state().leads(group);
+        return (!has_taken_over).then(|| "this node is becoming its leader".into());
     }
+    if !reaches(node, leader) {
+        return Some(format!("its leader, node {leader}, is unreachable"));
+    }
+    is_leaderless.then(|| format!("its leader, node {leader}, makes no progress"))
 }
 
-/// A sentence for operators if so many voters of a group do not answer that the others are no majority.
+/// A sentence for operators if so many voters of a group do not answer that the others are no majority. It is about the
+/// first such group.
 #[must_use]
 pub fn lost_majority(status: &GetClusterStatusResponse) -> Option<String> {
-    let silent = status.nodes.iter().filter(|node| !node.answers);
-    let voters = reported_voters(status);
-    if !voters.contains_key(&METADATA_GROUP) {
-        return no_majority(silent.count(), status.nodes.len());
+    let silent_nodes = status.nodes.iter().filter(|node| !node.answers);
+    let voters_by_group = reported_voters(status);
+    if !voters_by_group.contains_key(&METADATA_GROUP) {
+        // The voters are not known, so all nodes count as voters.
+        return no_majority(silent_nodes.count(), status.nodes.len());
     }
-    let silent: Vec<u64> = silent
+
+    let silent_ids: Vec<u64> = silent_nodes
         .filter_map(|node| Some(node.member.as_ref()?.node_id))
         .collect();
-    voters.into_iter().find_map(|(group, voters)| {
-        let (lost, all) = (
-            voters.iter().filter(|id| silent.contains(id)).count(),
-            voters.len(),
-        );
-        let problem = no_majority(lost, all)?;
-        Some(match group {
-            _ if all == status.nodes.len() => problem,
-            METADATA_GROUP => {
-                format!("the metadata group has no majority of its voters: {problem}")
-            }
-            _ => format!("shard {group} has no majority of its voters: {problem}"),
+    voters_by_group.into_iter().find_map(|(group, voters)| {
+        let silent_count = voters.iter().filter(|id| silent_ids.contains(id)).count();
+        let problem = no_majority(silent_count, voters.len())?;
+
+        let all_nodes_vote = voters.len() == status.nodes.len();
+        Some(if all_nodes_vote {
+            problem
+        } else if group == METADATA_GROUP {
+            format!("the metadata group has no majority of its voters: {problem}")
+        } else {
+            format!("shard {group} has no majority of its voters: {problem}")
         })
     })
 }
 
 /// The voters of each group, as its most recent replica knows them, or else as they were assigned.
 fn reported_voters(status: &GetClusterStatusResponse) -> BTreeMap<u32, &[u64]> {
-    let replicas = status.nodes.iter().flat_map(|node| &node.groups);
-    let mut replicas: Vec<&GroupStatus> = replicas
-        .filter(|replica| !replica.voters.is_empty())
-        .collect();
-    replicas.sort_by_key(|replica| (replica.term, replica.last));
     let mut voters: BTreeMap<u32, &[u64]> = status
         .replicas
         .iter()
         .map(|assigned| (assigned.group, assigned.nodes.as_slice()))
         .collect();
-    voters.extend(
-        replicas
-            .into_iter()
-            .map(|replica| (replica.group, replica.voters.as_slice())),
-    );
+
+    // The replica with the most recent log comes last, and so overwrites the others.
+    let mut replicas: Vec<&GroupStatus> = status
+        .nodes
+        .iter()
+        .flat_map(|node| &node.groups)
+        .filter(|replica| !replica.voters.is_empty())
+        .collect();
+    replicas.sort_by_key(|replica| (replica.term, replica.last));
+    for replica in replicas {
+        voters.insert(replica.group, &replica.voters);
+    }
     voters
 }
 
+/// A sentence for operators if the voters that answer are no majority of `all` voters.
 fn no_majority(silent: usize, all: usize) -> Option<String> {
-    (silent > 0 && 2 * silent >= all)
+    let is_majority_lost = silent > 0 && 2 * silent >= all;
+    is_majority_lost
         .then(|| format!("{silent} of {all} nodes do not answer; start them, or check the network"))
 }
 
-/// As the replica here knows them, or else as they were assigned.
+/// The voters of a group, as the replica here knows them, or else as they were assigned.
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> BTreeSet<u64> {
     if node.has_replica(group) {
         return node
@@ -243,74 +258,73 @@ fn voters<R: Runtime>(node: &Node<R>, group: u32) -> BTreeSet<u64> {
             .map(|group| group.members().voters)
             .unwrap_or_default();
     }
+
     let assignments = node.state().replica_assignments.now();
     replicas_of(&assignments, group)
         .map(|assigned| assigned.nodes.iter().copied().collect())
         .unwrap_or_default()
 }
 
-/// What the watchdog has found and no other line of `cluster check` tells.
+/// The lines of `cluster check` for what this node's watchdog and connections have found, and no other line tells.
 pub(crate) fn notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
-    let Findings {
-        impairment,
-        stalled,
-        frozen_shard,
-        ..
-    } = node.state().health.now();
-    let stall = (impairment.is_none() && !stalled.is_empty()).then(|| {
-        format!(
-            "entries of {} groups are not committed or not applied; check the disks",
-            stalled.len()
-        )
-    });
+    let findings = node.state().health.now();
+    let mut notices = Vec::new();
+
+    // An impairment explains stale metadata and stalled groups, so they are not mentioned beside it.
+    if let Some(impairment) = findings.impairment {
+        notices.push(impairment.problem().to_owned());
+    } else {
+        notices.extend(stale_metadata(node).map(str::to_owned));
+        if !findings.stalled.is_empty() {
+            notices.push(format!(
+                "entries of {} groups are not committed or not applied; check the disks",
+                findings.stalled.len()
+            ));
+        }
+    }
+
+    if let Some(shard) = findings.frozen_shard {
+        notices.push(long_freeze(node, shard));
+    }
+    notices.extend(network_notices(node));
+    notices
+}
+
+/// A line for each node that this one reaches only through a relay, and for each dead member that answers calls but
+/// makes none.
+fn network_notices<R: Runtime>(node: &Node<R>) -> Vec<String> {
     let cluster = node.state().members.now();
     let name = |id: u64| {
         cluster
             .members
             .iter()
-            .find(|it| it.node_id == id)
-            .map_or(id.to_string(), |it| it.name.clone())
+            .find(|member| member.node_id == id)
+            .map_or(id.to_string(), |member| member.name.clone())
     };
-    let relays = node
-        .peers()
-        .map(|peers| peers.relays())
-        .unwrap_or_default()
-        .into_iter()
-        .map(|(to, relay)| {
-            format!(
-                "it reaches node {} only through node {}; check the network between them",
-                name(to),
-                name(relay)
-            )
-        });
-    let is_one_way = |id: &u64| {
-        let called = node.peers().and_then(|peers| peers.contact(*id).called);
-        reaches(node, *id) && called.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER.get())
+    let mut notices = Vec::new();
+
+    for (to, relay) in node.peers().map(|peers| peers.relays()).unwrap_or_default() {
+        notices.push(format!(
+            "it reaches node {} only through node {}; check the network between them",
+            name(to),
+            name(relay)
+        ));
+    }
+
+    let is_one_way = |id: u64| {
+        let last_call = node.peers().and_then(|peers| peers.contact(id).called);
+        reaches(node, id) && last_call.is_none_or(|called| called.elapsed() > ONE_WAY_AFTER.get())
     };
-    let dead = cluster
-        .members
-        .iter()
-        .filter(|member| !member.alive && !member.removed && member.node_id != node.id());
-    let one_way = dead
-        .map(|member| member.node_id)
-        .filter(is_one_way)
-        .map(|id| {
-            format!(
+    for member in &cluster.members {
+        let is_dead_peer = !member.alive && !member.removed && member.node_id != node.id();
+        if is_dead_peer && is_one_way(member.node_id) {
+            notices.push(format!(
                 "node {} answers, but makes no connection to other nodes; check its firewall",
-                name(id)
-            )
-        });
-    let own = impairment.map(|impairment| impairment.problem().to_owned());
-    let stale = stale_metadata(node)
-        .filter(|_| own.is_none())
-        .map(str::to_owned);
-    own.into_iter()
-        .chain(stale)
-        .chain(stall)
-        .chain(frozen_shard.map(|shard| long_freeze(node, shard)))
-        .chain(relays)
-        .chain(one_way)
-        .collect()
+                name(member.node_id)
+            ));
+        }
+    }
+    notices
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use std::time::Duration;
 use mainstay_api::admin::{MoveShardRequest, MoveShardResponse};
 use mainstay_api::log::command::Op;
 use mainstay_api::log::{Command, PutReplicas};
-use mainstay_api::record::{ClusterRecord, MemberRecord, ReplicasRecord, ShardReplicas};
+use mainstay_api::record::{ClusterRecord, LoadMove, MemberRecord, ReplicasRecord, ShardReplicas};
 use mainstay_base::{Knob, features, sometimes};
 use mainstay_consensus::Members;
 use mainstay_engine::Error;
@@ -32,7 +32,7 @@ use crate::routing::{propose, reads};
 use crate::state::cluster::is_replaced;
 use crate::state::leader_plan::{evens_out, leader_of_able};
 
-const LOOK_EVERY: Knob<Duration> = Knob::near(
+const POLL_INTERVAL: Knob<Duration> = Knob::near(
     "cluster replica planner: look every",
     Duration::from_secs(1),
 );
@@ -43,46 +43,49 @@ const SETTLED_AFTER: Knob<Duration> = Knob::near(
     Duration::from_secs(3),
 );
 
-/// Runs until the node stops.
+/// Makes at most one decision in each round while this node leads the metadata group, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let mut settled = (0, R::Instant::now());
-    while node.every(LOOK_EVERY.get()).await {
-        let epoch = node.state().members.now().epoch;
-        if settled.0 != epoch {
-            settled = (epoch, R::Instant::now());
+    let mut epoch = 0;
+    let mut epoch_since = R::Instant::now();
+
+    while node.every(POLL_INTERVAL.get()).await {
+        let current_epoch = node.state().members.now().epoch;
+        if epoch != current_epoch {
+            epoch = current_epoch;
+            epoch_since = R::Instant::now();
         }
         if !node.state().leads(METADATA_GROUP)
-            || R::Instant::now() - settled.1 < SETTLED_AFTER.get()
+            || R::Instant::now() - epoch_since < SETTLED_AFTER.get()
         {
             continue;
         }
+
         let Some(replicas) = next_decision(&node) else {
             continue;
         };
-        let (shard, version) = (replicas.group, replicas.version);
         tracing::info!(
             component = "balancer",
-            "shard-id" = shard,
-            version,
+            "shard-id" = replicas.group,
+            version = replicas.version,
             reason = replicas.reason,
             "decided"
         );
-        // If this fails, the next look decides again.
+        // If this fails, the next round decides again.
         let _decided = put_for_both_halves(&node, replicas).await;
     }
 }
 
-/// The next decision, if there is one.
+/// The decision that the planner would make next, by this node's copy of the metadata. Nothing is proposed.
 pub(crate) fn next_decision<R: Runtime>(node: &Node<R>) -> Option<ShardReplicas> {
     let state = node.state();
-    let seen = PlannerInput {
+    let input = PlannerInput {
         cluster: &state.members.now(),
         record: &state.replica_assignments.now(),
         placement: &state.slots.placement(),
         replicas: node.replicas(),
         level: node.level().now(),
     };
-    seen.next()
+    input.next()
 }
 
 /// Whether a shard's leader must still report the shard's voters.
@@ -92,7 +95,7 @@ pub(crate) fn is_undecided<R: Runtime>(node: &Node<R>, group: u32) -> bool {
         && replicas_of(&node.state().replica_assignments.now(), group).is_none()
 }
 
-/// Reports a shard's current voters as the first decision about it.
+/// Reports a shard's current voters as the first decision about it. Does nothing while a split forbids that.
 pub(crate) async fn decide_first<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -102,6 +105,7 @@ pub(crate) async fn decide_first<R: Runtime>(
     if is_pinned_by_split(&placement, node.level().now(), group) || members.voters.is_empty() {
         return Ok(());
     }
+
     put_for_both_halves(node, first(group, members.voters.iter().copied())).await
 }
 
@@ -126,6 +130,7 @@ pub(crate) async fn put_replicas<R: Runtime>(
     put(node, replicas, false).await
 }
 
+/// Proposes a shard's assignment to the metadata group, and waits until its leader has applied it.
 async fn put<R: Runtime>(
     node: &Node<R>,
     replicas: ShardReplicas,
@@ -135,6 +140,7 @@ async fn put<R: Runtime>(
         !replicas.nodes.is_empty(),
         "a shard without replicas is lost"
     );
+
     let put = PutReplicas {
         replicas: Some(replicas),
         includes_split_target,
@@ -148,7 +154,8 @@ async fn put<R: Runtime>(
         .map(drop)
 }
 
-/// Moves a replica because an operator asks for it.
+/// Decides to move a replica because an operator asks for it. Returns once the decision is recorded, which is before
+/// the replica has moved.
 pub(crate) async fn decide_move<R: Runtime>(
     node: &Node<R>,
     request: MoveShardRequest,
@@ -158,30 +165,34 @@ pub(crate) async fn decide_move<R: Runtime>(
             "this server is not a cluster; there is nowhere to move a shard to".into(),
         ));
     }
+
     reads::catch_up(node, METADATA_GROUP).await?;
-    let (cluster, record) = (
-        node.state().members.now(),
-        node.state().replica_assignments.now(),
-    );
+    let cluster = node.state().members.now();
+    let record = node.state().replica_assignments.now();
     let placement = node.state().slots.placement();
     let decided = moved(&cluster, &record, &placement, node.replicas(), &request)
         .map_err(Error::FailedPrecondition)?;
     put_replicas(node, decided.clone()).await?;
+
+    // The proposal succeeds even if a concurrent decision has won, so read back what was recorded.
     reads::catch_up(node, METADATA_GROUP).await?;
-    match replicas_of(&node.state().replica_assignments.now(), decided.group) {
-        Some(known) if known.version == decided.version && known.nodes == decided.nodes => {
-            sometimes!("replica move: decided by an operator");
-            Ok(MoveShardResponse {
-                replicas: Some(decided),
-            })
-        }
-        _ => Err(Error::FailedPrecondition(
+    let record = node.state().replica_assignments.now();
+    let is_recorded = replicas_of(&record, decided.group).is_some_and(|recorded| {
+        recorded.version == decided.version && recorded.nodes == decided.nodes
+    });
+    if !is_recorded {
+        return Err(Error::FailedPrecondition(
             "something else was decided about the shard at the same time; try again".into(),
-        )),
+        ));
     }
+
+    sometimes!("replica move: decided by an operator");
+    Ok(MoveShardResponse {
+        replicas: Some(decided),
+    })
 }
 
-/// The decision that an operator asks for, or why it is refused.
+/// The decision for the move that an operator asks for, or why it is refused.
 fn moved(
     cluster: &ClusterRecord,
     record: &ReplicasRecord,
@@ -190,16 +201,19 @@ fn moved(
     request: &MoveShardRequest,
 ) -> Result<ShardReplicas, String> {
     let MoveShardRequest { shard, from, to } = request;
+
+    // A node that lost its disk may be there twice for a while. The live one is meant.
     let find = |name: &str| {
-        let members = cluster
+        cluster
             .members
             .iter()
-            .filter(|member| !member.removed && member.name == *name);
-        members
+            .filter(|member| !member.removed && member.name == *name)
             .max_by_key(|member| member.alive)
             .ok_or_else(|| format!("there is no node {name} in this cluster"))
     };
-    let (from, to) = (find(from)?, find(to)?);
+    let from = find(from)?;
+    let to = find(to)?;
+
     if !(1..=placement.shards()).contains(shard) {
         return Err(format!(
             "there is no shard {shard}; the shards are 1 to {}",
@@ -211,24 +225,25 @@ fn moved(
             "shard {shard} is being split; when that is done it can move"
         ));
     }
-    let Some(known) = replicas_of(record, *shard) else {
+    let Some(current) = replicas_of(record, *shard) else {
         return Err(format!(
             "every node has a replica of shard {shard}, as in every cluster of up to {replicas} nodes; add another node first"
         ));
     };
-    if !known.placed {
+    if !current.placed {
         return Err(format!(
             "shard {shard} is moving: {}; when that is done it can move again",
-            known.reason
+            current.reason
         ));
     }
-    if !known.nodes.contains(&from.node_id) {
+
+    if !current.nodes.contains(&from.node_id) {
         return Err(format!(
             "node {} has no replica of shard {shard}",
             from.name
         ));
     }
-    if known.nodes.contains(&to.node_id) {
+    if current.nodes.contains(&to.node_id) {
         return Err(format!(
             "node {} has a replica of shard {shard} already",
             to.name
@@ -240,46 +255,47 @@ fn moved(
             to.name
         ));
     }
+
     let reason = format!("moved from {} to {} by an operator", from.name, to.name);
-    let nodes = known
-        .nodes
-        .iter()
-        .copied()
-        .filter(|id| *id != from.node_id)
-        .chain([to.node_id]);
+    let nodes = nodes_after_move(current, from.node_id, to.node_id);
     Ok(ShardReplicas {
         by_operator: true,
-        ..decision(*shard, Some(known), nodes, reason)
+        ..decision(*shard, Some(current), nodes, reason)
     })
+}
+
+/// The nodes that have a shard once its replica on `from` has moved to `to`.
+fn nodes_after_move(current: &ShardReplicas, from: u64, to: u64) -> BTreeSet<u64> {
+    let staying = current.nodes.iter().copied().filter(|id| *id != from);
+    staying.chain([to]).collect()
 }
 
 /// Whether there are more members than a shard has replicas.
 fn is_large(cluster: &ClusterRecord, replicas: usize) -> bool {
-    // A node that lost its disk comes back under its name, perhaps before its old entry is marked as dead.
-    able(cluster)
-        .map(|member| &member.name)
-        .collect::<BTreeSet<_>>()
-        .len()
-        > replicas
+    // Names are counted: a node that lost its disk comes back under its name, perhaps before its old entry is marked as dead.
+    let names: BTreeSet<_> = eligible(cluster).map(|member| &member.name).collect();
+    names.len() > replicas
 }
 
-/// Members that may get replicas.
-fn able(cluster: &ClusterRecord) -> impl Iterator<Item = &MemberRecord> {
+/// The members that may get replicas: those that are alive and not being removed.
+fn eligible(cluster: &ClusterRecord) -> impl Iterator<Item = &MemberRecord> {
     mainstay_shard::live(cluster).filter(|member| !member.leaving)
 }
 
-/// The first decision about a shard.
+/// The first decision about a shard, which leaves it with its current voters.
 fn first(group: u32, voters: impl IntoIterator<Item = u64>) -> ShardReplicas {
     decision(group, None, voters, "its voters have it".into())
 }
 
+/// Whether a shard is the source or the target of the split that is under way.
 fn is_splitting(placement: &Placement, group: u32) -> bool {
     placement
         .under_way()
         .is_some_and(|split| split.source == group || split.target == group)
 }
 
-/// Whether a split forbids even the decisions that keep a shard at its number of replicas. Its target follows its source.
+/// Whether a split forbids even the decisions that keep a shard at its number of replicas. That always holds for the
+/// split's target, which follows the decisions about its source. It holds for the source at older feature levels.
 fn is_pinned_by_split(placement: &Placement, level: u32, group: u32) -> bool {
     let is_source = placement
         .under_way()
@@ -288,226 +304,245 @@ fn is_pinned_by_split(placement: &Placement, level: u32, group: u32) -> bool {
     is_splitting(placement, group) && !may_change
 }
 
+/// Builds the decision that `nodes` shall have a shard. It gets the version after that of the `current` decision.
 pub(super) fn decision(
     group: u32,
-    known: Option<&ShardReplicas>,
+    current: Option<&ShardReplicas>,
     nodes: impl IntoIterator<Item = u64>,
     reason: String,
 ) -> ShardReplicas {
-    let nodes: BTreeSet<u64> = nodes.into_iter().collect();
-    let version = known.map_or(0, |known| known.version) + 1;
+    let sorted_nodes: BTreeSet<u64> = nodes.into_iter().collect();
+    let version = current.map_or(0, |current| current.version) + 1;
     ShardReplicas {
         group,
         version,
-        nodes: nodes.into_iter().collect(),
+        nodes: sorted_nodes.into_iter().collect(),
         reason,
         ..ShardReplicas::default()
     }
 }
 
-/// What a decision depends on.
+/// The autoscaler's last move of a shard, if it moved a replica and not only the leadership.
+fn replica_moved_for_load(assignment: &ShardReplicas) -> Option<LoadMove> {
+    assignment.load_move.filter(|moved| moved.is_of_replica)
+}
+
+/// Everything that a decision depends on.
 struct PlannerInput<'a> {
     cluster: &'a ClusterRecord,
+    /// The decisions so far.
     record: &'a ReplicasRecord,
     placement: &'a Placement,
-    /// Replicas of each shard.
+    /// How many replicas each shard should have.
     replicas: usize,
     /// The cluster's feature level.
     level: u32,
 }
 
+/// A member with its [weight](PlannerInput::weight).
+#[derive(Clone, Copy)]
+struct WeightedMember<'a> {
+    member: &'a MemberRecord,
+    weight: usize,
+}
+
 impl PlannerInput<'_> {
+    /// The most urgent decision: to replace a lost member, else to add a missing replica, else to even out the members.
     fn next(&self) -> Option<ShardReplicas> {
-        let replaced = self
-            .record
-            .shards
-            .iter()
-            .find_map(|known| self.replace(known));
-        if replaced.is_some() {
-            return replaced;
+        let assignments = &self.record.shards;
+
+        // This does not wait for moves under way, since one to a lost member would never end.
+        let replacement = assignments.iter().find_map(|current| self.replace(current));
+        if replacement.is_some() {
+            return replacement;
         }
+
         let is_undecided = |group| {
             replicas_of(self.record, group).is_none() && !is_splitting(self.placement, group)
         };
-        let waits = is_large(self.cluster, self.replicas)
+        let awaits_first_reports = is_large(self.cluster, self.replicas)
             && (1..=self.placement.shards()).any(is_undecided);
-        if waits || self.record.shards.iter().any(|known| !known.placed) {
+        let is_any_moving = assignments.iter().any(|current| !current.placed);
+        if awaits_first_reports || is_any_moving {
             return None;
         }
-        self.record
-            .shards
+
+        assignments
             .iter()
-            .find_map(|known| self.fill(known))
+            .find_map(|current| self.fill(current))
             .or_else(|| self.spread())
     }
 
-    fn name(&self, id: u64) -> &str {
-        let member = self
-            .cluster
+    fn member(&self, id: u64) -> Option<&MemberRecord> {
+        self.cluster
             .members
             .iter()
-            .find(|member| member.node_id == id);
-        member.map_or("a forgotten node", |member| member.name.as_str())
+            .find(|member| member.node_id == id)
     }
 
-    /// How many slots a member has replicas of. One that was moved for its load still counts where it was, or another would take
-    /// its place there.
+    /// The name of a node, for the reason of a decision.
+    fn name(&self, id: u64) -> &str {
+        self.member(id)
+            .map_or("a forgotten node", |member| member.name.as_str())
+    }
+
+    /// How many slots a member has replicas of. A replica that the autoscaler moved for its load still counts where it
+    /// was, or the planner would put another one in its place.
     fn weight(&self, id: u64) -> usize {
-        let counts = |known: &&ShardReplicas| match known.load_move.filter(|it| it.is_of_replica) {
-            Some(moved) if [moved.from, moved.to].contains(&id) => moved.from == id,
-            _ => known.nodes.contains(&id),
+        let counts = |assignment: &&ShardReplicas| match replica_moved_for_load(assignment) {
+            Some(moved) if moved.from == id => true,
+            Some(moved) if moved.to == id => false,
+            _ => assignment.nodes.contains(&id),
         };
+
         self.record
             .shards
             .iter()
             .filter(counts)
-            .map(|known| self.placement.slots_of(known.group).len())
+            .map(|assignment| self.placement.slots_of(assignment.group).len())
             .sum()
     }
 
-    /// The member with the fewest slots, except for these.
-    fn least_loaded(&self, but: &[u64]) -> Option<&MemberRecord> {
-        let able = able(self.cluster).filter(|member| !but.contains(&member.node_id));
-        able.min_by_key(|member| (self.weight(member.node_id), member.node_id))
+    /// The eligible member with the lowest weight that is not in `excluded`.
+    fn least_loaded(&self, excluded: &[u64]) -> Option<&MemberRecord> {
+        eligible(self.cluster)
+            .filter(|member| !excluded.contains(&member.node_id))
+            .min_by_key(|member| (self.weight(member.node_id), member.node_id))
     }
 
-    /// Replaces a member that is gone for good.
-    fn replace(&self, known: &ShardReplicas) -> Option<ShardReplicas> {
-        if is_pinned_by_split(self.placement, self.level, known.group) {
+    /// If one of a shard's nodes is gone for good or being removed: the decision that replaces it, or that drops it if
+    /// no member can take its place. A shard's only node is never dropped.
+    fn replace(&self, current: &ShardReplicas) -> Option<ShardReplicas> {
+        if is_pinned_by_split(self.placement, self.level, current.group) {
             return None;
         }
+
         let is_gone = |id: &u64| {
-            let member = self
-                .cluster
-                .members
-                .iter()
-                .find(|member| member.node_id == *id);
-            member.is_none_or(|member| is_replaced(self.cluster, member))
+            self.member(*id)
+                .is_none_or(|member| is_replaced(self.cluster, member))
         };
-        let gone = known.nodes.iter().copied().find(is_gone)?;
-        let rest = known.nodes.iter().copied().filter(|id| *id != gone);
+        let gone = current.nodes.iter().copied().find(is_gone)?;
+        let gone_name = self.name(gone);
+
         // A node that lost its disk comes back under its name and gets its replicas again.
-        let same = able(self.cluster).find(|member| {
-            member.name == self.name(gone)
+        let namesake = eligible(self.cluster).find(|member| {
+            member.name == gone_name
                 && member.node_id != gone
-                && !known.nodes.contains(&member.node_id)
+                && !current.nodes.contains(&member.node_id)
         });
-        match same.or_else(|| self.least_loaded(&known.nodes)) {
-            Some(new) => {
-                sometimes!("replica move: replacement chosen for a lost member");
-                let reason = format!(
-                    "{} takes the place of {}, which is gone or on its way out",
-                    new.name,
-                    self.name(gone)
-                );
-                Some(decision(
-                    known.group,
-                    Some(known),
-                    rest.chain([new.node_id]),
-                    reason,
-                ))
-            }
-            None if known.nodes.len() > 1 => {
-                let reason = format!(
-                    "{} is gone or on its way out, and nobody can take its place",
-                    self.name(gone)
-                );
-                Some(decision(known.group, Some(known), rest, reason))
-            }
-            None => None,
+        if let Some(successor) = namesake.or_else(|| self.least_loaded(&current.nodes)) {
+            sometimes!("replica move: replacement chosen for a lost member");
+            let reason = format!(
+                "{} takes the place of {gone_name}, which is gone or on its way out",
+                successor.name
+            );
+            let nodes = nodes_after_move(current, gone, successor.node_id);
+            return Some(decision(current.group, Some(current), nodes, reason));
         }
+
+        if current.nodes.len() <= 1 {
+            return None;
+        }
+        let reason =
+            format!("{gone_name} is gone or on its way out, and nobody can take its place");
+        let staying = current.nodes.iter().copied().filter(|id| *id != gone);
+        Some(decision(current.group, Some(current), staying, reason))
     }
 
-    /// Adds a replica to a shard that has too few.
-    fn fill(&self, known: &ShardReplicas) -> Option<ShardReplicas> {
-        if known.nodes.len() >= self.replicas
-            || is_pinned_by_split(self.placement, self.level, known.group)
+    /// The decision that adds a replica to a shard, if it has too few.
+    fn fill(&self, current: &ShardReplicas) -> Option<ShardReplicas> {
+        if current.nodes.len() >= self.replicas
+            || is_pinned_by_split(self.placement, self.level, current.group)
         {
             return None;
         }
-        let new = self.least_loaded(&known.nodes)?;
+
+        let new = self.least_loaded(&current.nodes)?;
         let reason = format!(
             "{} makes {} replicas of it",
             new.name,
-            known.nodes.len() + 1
+            current.nodes.len() + 1
         );
-        Some(decision(
-            known.group,
-            Some(known),
-            known.nodes.iter().copied().chain([new.node_id]),
-            reason,
-        ))
+        let nodes = current.nodes.iter().copied().chain([new.node_id]);
+        Some(decision(current.group, Some(current), nodes, reason))
     }
 
-    /// Moves a replica from a member with many slots to one with few.
+    /// A decision that moves a replica from a member with many slots to one with few. The heaviest member is tried
+    /// first as the source, and the lightest as the destination.
     fn spread(&self) -> Option<ShardReplicas> {
-        let mut members =
-            Vec::from_iter(able(self.cluster).map(|member| (self.weight(member.node_id), member)));
-        members.sort_by_key(|(weight, member)| (*weight, member.node_id));
-        members.iter().rev().find_map(|most| {
-            members
-                .iter()
-                .find_map(|least| self.even_out(*most, *least))
-        })
+        let mut members: Vec<WeightedMember<'_>> = eligible(self.cluster)
+            .map(|member| WeightedMember {
+                member,
+                weight: self.weight(member.node_id),
+            })
+            .collect();
+        members.sort_by_key(|weighted| (weighted.weight, weighted.member.node_id));
+
+        members
+            .iter()
+            .rev()
+            .find_map(|from| members.iter().find_map(|to| self.even_out(*from, *to)))
     }
 
-    /// A shard's leader mostly follows from its number and its replicas, so the choice of the shard also spreads the leaders.
-    fn even_out(
-        &self,
-        (high, most): (usize, &MemberRecord),
-        (low, least): (usize, &MemberRecord),
-    ) -> Option<ShardReplicas> {
-        let for_load = |known: &ShardReplicas| known.load_move.filter(|it| it.is_of_replica);
-        let may_move = |known: &&ShardReplicas| {
-            known.nodes.contains(&most.node_id)
-                && !known.nodes.contains(&least.node_id)
-                && !known.by_operator
-                && !is_splitting(self.placement, known.group)
-                && for_load(known)
-                    .is_none_or(|moved| moved.to != most.node_id && moved.from != least.node_id)
-                && evens_out(high, low, self.placement.slots_of(known.group).len())
+    /// A decision that moves one replica between these two members, if any such move evens out their weights.
+    ///
+    /// A shard's leader mostly follows from its number and its replicas. So of the shards that may move, this picks the
+    /// one that spreads the leaders best.
+    fn even_out(&self, from: WeightedMember<'_>, to: WeightedMember<'_>) -> Option<ShardReplicas> {
+        let from_id = from.member.node_id;
+        let to_id = to.member.node_id;
+
+        let may_move = |current: &&ShardReplicas| {
+            let undoes_load_move = replica_moved_for_load(current)
+                .is_some_and(|moved| moved.to == from_id || moved.from == to_id);
+            current.nodes.contains(&from_id)
+                && !current.nodes.contains(&to_id)
+                && !current.by_operator
+                && !undoes_load_move
+                && !is_splitting(self.placement, current.group)
+                && evens_out(
+                    from.weight,
+                    to.weight,
+                    self.placement.slots_of(current.group).len(),
+                )
         };
+        // Most pairs have nothing to move, and need no count of leaders.
         self.record.shards.iter().find(may_move)?;
-        let after = |known: &ShardReplicas| -> BTreeSet<u64> {
-            known
-                .nodes
-                .iter()
-                .copied()
-                .filter(|id| *id != most.node_id)
-                .chain([least.node_id])
-                .collect()
-        };
-        let mut led: BTreeMap<Option<u64>, i64> = BTreeMap::new();
-        for known in &self.record.shards {
-            *led.entry(leader_of_able(known.group, known.nodes.iter()).copied())
-                .or_default() += 1;
+
+        let mut led_shards: BTreeMap<Option<u64>, i64> = BTreeMap::new();
+        for current in &self.record.shards {
+            let leader = leader_of_able(current.group, current.nodes.iter()).copied();
+            *led_shards.entry(leader).or_default() += 1;
         }
+
         // How many more shards the new leader then leads than the old one does now.
-        let imbalance = |known: &&ShardReplicas| {
-            let old = leader_of_able(known.group, known.nodes.iter()).copied();
-            let new = leader_of_able(known.group, after(known).iter()).copied();
-            let count = |id: Option<u64>| led.get(&id).copied().unwrap_or_default();
-            if old == new {
+        let imbalance = |current: &&ShardReplicas| {
+            let new_nodes = nodes_after_move(current, from_id, to_id);
+            let old_leader = leader_of_able(current.group, current.nodes.iter()).copied();
+            let new_leader = leader_of_able(current.group, new_nodes.iter()).copied();
+            let count = |leader: Option<u64>| led_shards.get(&leader).copied().unwrap_or_default();
+            if old_leader == new_leader {
                 0
             } else {
-                count(new) + 1 - count(old)
+                count(new_leader) + 1 - count(old_leader)
             }
         };
-        let known = self
+        let chosen = self
             .record
             .shards
             .iter()
             .filter(may_move)
             .min_by_key(imbalance)?;
-        let nodes = after(known);
+
         sometimes!("replica move: decided to even out the load");
+        let nodes = nodes_after_move(chosen, from_id, to_id);
         let reason = format!(
-            "{} had replicas of {high} slots, and {} of {low}",
-            most.name, least.name
+            "{} had replicas of {} slots, and {} of {}",
+            from.member.name, from.weight, to.member.name, to.weight
         );
         Some(ShardReplicas {
-            load_move: for_load(known),
-            ..decision(known.group, Some(known), nodes, reason)
+            load_move: replica_moved_for_load(chosen),
+            ..decision(chosen.group, Some(chosen), nodes, reason)
         })
     }
 }
@@ -816,7 +851,7 @@ mod tests {
                 match random(4) {
                     0 => cluster.members[chosen].alive = false,
                     1 => cluster.members[chosen].alive = true,
-                    2 if able(&cluster).count() > 3 => cluster.members[chosen].leaving = true,
+                    2 if eligible(&cluster).count() > 3 => cluster.members[chosen].leaving = true,
                     _ => {
                         let node_id = 10 + cluster.members.len() as u64;
                         let name = format!("n{node_id}");
@@ -847,7 +882,7 @@ mod tests {
                     );
                     assert!(
                         new.iter()
-                            .all(|id| able(&cluster).any(|member| member.node_id == **id)),
+                            .all(|id| eligible(&cluster).any(|member| member.node_id == **id)),
                         "{decided:?}"
                     );
                     assert!(

@@ -9,8 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mainstay_api::log::command::Op;
-use mainstay_api::log::{Command, PutMember};
+use mainstay_api::log::PutMember;
 use mainstay_api::record::{ClusterRecord, MemberRecord, ShardReplicas};
 use mainstay_base::{Knob, sometimes};
 use mainstay_consensus::Members;
@@ -19,6 +18,7 @@ use mainstay_shard::METADATA_GROUP;
 use mainstay_shard::replicas_of;
 
 use crate::cluster::departures::Departures;
+use crate::cluster::members::put_member_command;
 use crate::cluster::{member_keys, replica_planner};
 use crate::groups;
 use crate::node::Node;
@@ -26,7 +26,7 @@ use crate::routing::propose;
 use crate::state::cluster::is_replaced;
 use crate::state::leader_plan::leader_of_able;
 
-const LOOK_EVERY: Knob<Duration> = Knob::near(
+const POLL_INTERVAL: Knob<Duration> = Knob::near(
     "cluster replica reconciler: look every",
     Duration::from_secs(1),
 );
@@ -41,83 +41,30 @@ const LAG_MAX: Knob<u64> = Knob::new(
 /// The next change of a group's members.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
+    /// Adds the node with this id and peer address as a learner.
     AddLearner(u64, String),
+    /// Makes exactly these nodes the voters.
     Voters(BTreeSet<u64>),
+    /// Removes these learners.
     Remove(BTreeSet<u64>),
 }
 
-/// Runs until the node stops.
+/// Reconciles the groups that this node leads, round after round, until the node stops. A step that fails is not
+/// reported: the next round finds the same difference, and tries again.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut departures = Departures::<R>::default();
-    while node.every(LOOK_EVERY.get()).await {
+
+    while node.every(POLL_INTERVAL.get()).await {
         let cluster = node.state().members.now();
+
+        // A node that is being removed changes no members. It hands over its groups first.
+        let is_being_removed = is_leaving(&cluster, node.id());
         for number in 0..node.group_count() {
-            // A node that is to leave hands over its groups first.
-            let leaves = cluster
-                .members
-                .iter()
-                .any(|member| member.node_id == node.id() && member.leaving);
-            if !node.state().leads(number) || node.is_leaving() || leaves {
-                continue;
+            if node.state().leads(number) && !node.is_leaving() && !is_being_removed {
+                reconcile(&node, number, &cluster, &mut departures).await;
             }
-            let Ok(group) = node.group(number) else {
-                continue;
-            };
-            let members = group.members();
-            let near = group.positions().map(|positions| {
-                let last = positions.last.unwrap_or_default();
-                let near = positions
-                    .peers
-                    .into_iter()
-                    .filter(|(_, at)| at.is_some_and(|at| last - at.min(last) <= LAG_MAX.get()));
-                near.map(|(id, _)| id).collect::<BTreeSet<u64>>()
-            });
-            let max = node.voters_max(number);
-            if replica_planner::is_undecided(&node, number) && !members.changing {
-                // If this fails, the next look tries again.
-                let _decided = replica_planner::decide_first(&node, number, &members).await;
-                continue;
-            }
-            let record = node.state().replica_assignments.now();
-            let decided = replicas_of(&record, number);
-            let findings = node.state().health.now();
-            let is_unfit = |id: u64| findings.is_unfit_to_lead(id, number);
-            if let Some(to) = decided
-                .and_then(|decided| next_leader(&cluster, decided, &members, node.id(), is_unfit))
-            {
-                if !is_unfit(to) {
-                    sometimes!("replica move: leader hands over before it leaves");
-                    // A voter that is behind refuses. The next look tries again.
-                    let _handed = group.transfer_leader(to).await;
-                }
-                continue;
-            }
-            let postponed = (number == METADATA_GROUP)
-                .then(|| postpone_departures(&node, &cluster))
-                .flatten();
-            let cluster = postponed.as_ref().unwrap_or(&cluster);
-            let step = near
-                .ok()
-                .map(|near| next_step(cluster, decided, &members, &near, max));
-            // If this fails, the next look tries again.
-            let _done = match step.flatten() {
-                None => {
-                    report_placed(&node, decided, &members).await;
-                    Ok(())
-                }
-                Some(Step::AddLearner(id, address)) => group.add_learner(id, address).await,
-                Some(Step::Voters(voters)) => {
-                    // What makes a departure safe holds only until another node leads.
-                    select2(
-                        groups::lost(&node, number),
-                        departures.change_voters(&node, number, cluster, voters),
-                    )
-                    .await;
-                    Ok(())
-                }
-                Some(Step::Remove(gone)) => group.remove_learners(gone).await,
-            };
         }
+
         if node.state().leads(METADATA_GROUP) {
             member_keys::record(&node, &cluster).await;
             record_lost_founders(&node, &cluster).await;
@@ -126,7 +73,93 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// The next leader, if this node is to lose its replica: a live voter that keeps its own, and if possible one that is fit to lead.
+/// Takes at most one step towards the decided members of a group that this node leads.
+async fn reconcile<R: Runtime>(
+    node: &Node<R>,
+    number: u32,
+    cluster: &ClusterRecord,
+    departures: &mut Departures<R>,
+) {
+    let Ok(group) = node.group(number) else {
+        return;
+    };
+    let members = group.members();
+    let caught_up = caught_up_peers(node, number);
+    let voters_max = node.voters_max(number);
+
+    if replica_planner::is_undecided(node, number) && !members.changing {
+        let _decided = replica_planner::decide_first(node, number, &members).await;
+        return;
+    }
+
+    // A leader that is to lose its replica leaves the change to its successor.
+    let assignments = node.state().replica_assignments.now();
+    let decided = replicas_of(&assignments, number);
+    let findings = node.state().health.now();
+    let is_unfit = |id: u64| findings.is_unfit_to_lead(id, number);
+    if let Some(decided) = decided
+        && let Some(successor) = next_leader(cluster, decided, &members, node.id(), is_unfit)
+    {
+        if !is_unfit(successor) {
+            sometimes!("replica move: leader hands over before it leaves");
+            // A voter that is behind refuses.
+            let _handed = group.transfer_leader(successor).await;
+        }
+        return;
+    }
+
+    let postponed = if number == METADATA_GROUP {
+        postpone_departures(node, cluster)
+    } else {
+        None
+    };
+    let cluster = postponed.as_ref().unwrap_or(cluster);
+
+    let step = caught_up
+        .and_then(|caught_up| next_step(cluster, decided, &members, &caught_up, voters_max));
+    match step {
+        None => report_placed(node, decided, &members).await,
+        Some(Step::AddLearner(id, address)) => {
+            let _added = group.add_learner(id, address).await;
+        }
+        Some(Step::Voters(voters)) => {
+            // What makes a departure safe holds only until another node leads.
+            select2(
+                groups::lost(node, number),
+                departures.change_voters(node, number, cluster, voters),
+            )
+            .await;
+        }
+        Some(Step::Remove(learners)) => {
+            let _removed = group.remove_learners(learners).await;
+        }
+    }
+}
+
+/// The peers whose logs lack no more than [`LAG_MAX`] entries of a group. `None` if this node cannot tell their positions.
+fn caught_up_peers<R: Runtime>(node: &Node<R>, number: u32) -> Option<BTreeSet<u64>> {
+    let positions = node.group(number).ok()?.positions().ok()?;
+    let last = positions.last.unwrap_or_default();
+    let has_caught_up = |index: u64| last.saturating_sub(index) <= LAG_MAX.get();
+
+    let caught_up = positions
+        .peers
+        .into_iter()
+        .filter(|(_, index)| index.is_some_and(has_caught_up))
+        .map(|(id, _)| id);
+    Some(caught_up.collect())
+}
+
+/// Whether an operator has asked for the removal of the member with this id.
+fn is_leaving(cluster: &ClusterRecord, id: u64) -> bool {
+    cluster
+        .members
+        .iter()
+        .any(|member| member.node_id == id && member.leaving)
+}
+
+/// The next leader, if the node `me` is to lose its replica: a live voter that keeps its replica, and if possible one
+/// that is fit to lead.
 fn next_leader(
     cluster: &ClusterRecord,
     decided: &ShardReplicas,
@@ -137,6 +170,7 @@ fn next_leader(
     if decided.nodes.contains(&me) {
         return None;
     }
+
     let is_live = |id: u64| mainstay_shard::live(cluster).any(|member| member.node_id == id);
     let staying: Vec<u64> = decided
         .nodes
@@ -150,64 +184,99 @@ fn next_leader(
     leader_of_able(decided.group, best.iter()).copied()
 }
 
+/// The next change of a group's members, or `None` if none is needed or possible now. Missing learners are added
+/// first, then unwanted learners are removed, and the voters change last.
+///
+/// Without a decision of the planner, every live member is wanted. Only learners in `caught_up` may become voters.
 fn next_step(
     cluster: &ClusterRecord,
     decided: Option<&ShardReplicas>,
     members: &Members,
-    near: &BTreeSet<u64>,
-    max: usize,
+    caught_up: &BTreeSet<u64>,
+    voters_max: usize,
 ) -> Option<Step> {
     if members.changing {
         sometimes!("membership: joint configuration completed by a later attempt");
-        // The leader that began this change may have died. Nobody else would complete it.
+        // The leader that began this change may have died, and Raft does not complete it by itself.
         return Some(Step::Voters(members.target.clone()));
     }
     if members.voters.is_empty() {
         return None;
     }
-    let known = |id: &u64| members.voters.contains(id) || members.learners.contains(id);
-    let is_unwanted = |id: &u64| decided.is_some_and(|decided| !decided.nodes.contains(id));
-    let gone = cluster
+
+    let unwanted: BTreeSet<u64> = cluster
         .members
         .iter()
-        .filter(|member| is_replaced(cluster, member) || is_unwanted(&member.node_id));
-    let gone: BTreeSet<u64> = gone.map(|member| member.node_id).collect();
-    let live: Vec<&MemberRecord> = mainstay_shard::live(cluster)
-        .filter(|member| !gone.contains(&member.node_id))
+        .filter(|member| is_replaced(cluster, member) || is_excluded(decided, member.node_id))
+        .map(|member| member.node_id)
         .collect();
-    if let Some(new) = live.iter().find(|member| !known(&member.node_id)) {
+    let wanted: Vec<&MemberRecord> = mainstay_shard::live(cluster)
+        .filter(|member| !unwanted.contains(&member.node_id))
+        .collect();
+
+    let has_replica = |id: &u64| members.voters.contains(id) || members.learners.contains(id);
+    if let Some(new) = wanted.iter().find(|member| !has_replica(&member.node_id)) {
         return Some(Step::AddLearner(new.node_id, new.peer_address.clone()));
     }
-    let learners: BTreeSet<u64> = gone.intersection(&members.learners).copied().collect();
-    if !learners.is_empty() {
+
+    let unwanted_learners: BTreeSet<u64> =
+        unwanted.intersection(&members.learners).copied().collect();
+    if !unwanted_learners.is_empty() {
         sometimes!("membership: learner removed");
-        return Some(Step::Remove(learners));
+        return Some(Step::Remove(unwanted_learners));
     }
-    let live: BTreeSet<u64> = live.into_iter().map(|member| member.node_id).collect();
-    let able = members
+
+    // The count of voters grows only to odd numbers: an even number survives no more failures than one less.
+    let wanted: BTreeSet<u64> = wanted.into_iter().map(|member| member.node_id).collect();
+    let largest_odd_count = wanted.len().min(voters_max).saturating_sub(1) / 2 * 2 + 1;
+    let target_count = largest_odd_count.max(members.voters.len());
+
+    let mut voters: BTreeSet<u64> = members.voters.difference(&unwanted).copied().collect();
+    let vacancies = target_count.saturating_sub(voters.len());
+    let promotable = members
         .learners
         .iter()
         .copied()
-        .filter(|id| live.contains(id) && near.contains(id));
-    let mut voters: BTreeSet<u64> = members.voters.difference(&gone).copied().collect();
-    // An even number of voters survives no more failures than one less.
-    let wanted = (live.len().min(max).saturating_sub(1) / 2 * 2 + 1).max(members.voters.len());
-    let missing = wanted.saturating_sub(voters.len());
-    voters.extend(able.take(missing));
-    // A voter leaves only when another one comes, if that is possible, since fewer voters survive fewer failures. A
-    // chosen member that is dead may come back. For one that is gone, the planner has yet to say whether another comes.
-    let all_came = |decided: &ShardReplicas| decided.nodes.iter().all(|id| voters.contains(id));
-    let nobody_comes = live.iter().all(|id| voters.contains(id))
-        && decided.is_none_or(all_came)
-        && !voters.is_empty();
-    let leaving = |id: &u64| {
-        is_unwanted(id)
-            || cluster
-                .members
-                .iter()
-                .any(|member| member.node_id == *id && member.leaving)
-    };
-    // The new shard of a split may begin with a lost member and its successor.
+        .filter(|id| wanted.contains(id) && caught_up.contains(id));
+    voters.extend(promotable.take(vacancies));
+
+    // Fewer voters survive fewer failures, so a voter leaves only when another one comes, if that is possible.
+    let is_acceptable = voters.len() >= members.voters.len()
+        || may_shrink(cluster, decided, &members.voters, &voters, &wanted);
+    sometimes!(
+        is_acceptable && !members.voters.is_subset(&voters) && !voters.is_subset(&members.voters),
+        "membership: voter replaced"
+    );
+    if !is_acceptable || voters == members.voters {
+        return None;
+    }
+    Some(Step::Voters(voters))
+}
+
+/// Whether the planner has decided about a group, and gave this node no replica of it.
+fn is_excluded(decided: Option<&ShardReplicas>, id: u64) -> bool {
+    decided.is_some_and(|decided| !decided.nodes.contains(&id))
+}
+
+/// Whether a group may go from `old_voters` to the fewer `new_voters`: no further voter is to be expected, and each
+/// one that is dropped is meant to go. `wanted` are the live members that should have a replica.
+fn may_shrink(
+    cluster: &ClusterRecord,
+    decided: Option<&ShardReplicas>,
+    old_voters: &BTreeSet<u64>,
+    new_voters: &BTreeSet<u64>,
+    wanted: &BTreeSet<u64>,
+) -> bool {
+    // All chosen members must vote. One that is dead may come back. For one that is gone, the planner has yet to say
+    // whether another comes.
+    let all_chosen_vote =
+        decided.is_none_or(|decided| decided.nodes.iter().all(|id| new_voters.contains(id)));
+    let all_wanted_vote = wanted.iter().all(|id| new_voters.contains(id));
+    if !all_wanted_vote || !all_chosen_vote || new_voters.is_empty() {
+        return false;
+    }
+
+    // The new shard of a split may begin with both a member that lost its disk and its successor of the same name.
     let name = |id: &u64| {
         cluster
             .members
@@ -215,110 +284,119 @@ fn next_step(
             .find(|member| member.node_id == *id)
             .map(|member| &member.name)
     };
-    let successor_votes = |id: &u64| voters.iter().any(|other| name(other) == name(id));
-    let only_wanted = members
-        .voters
-        .difference(&voters)
-        .all(|id| leaving(id) || successor_votes(id));
-    let enough = voters.len() >= members.voters.len() || (nobody_comes && only_wanted);
-    sometimes!(
-        enough && !members.voters.is_subset(&voters) && !voters.is_subset(&members.voters),
-        "membership: voter replaced"
-    );
-    (voters != members.voters && enough).then_some(Step::Voters(voters))
+    let successor_votes = |id: &u64| new_voters.iter().any(|other| name(other) == name(id));
+
+    old_voters
+        .difference(new_voters)
+        .all(|id| is_excluded(decided, *id) || is_leaving(cluster, *id) || successor_votes(id))
 }
 
-/// Reports that the group has exactly the members that were decided.
+/// Reports to the metadata group that a decision was carried out, if the group has exactly the decided members.
 async fn report_placed<R: Runtime>(
     node: &Node<R>,
     decided: Option<&ShardReplicas>,
     members: &Members,
 ) {
-    let Some(decided) = decided.filter(|decided| !decided.placed && !members.changing) else {
+    let Some(decided) = decided else {
         return;
     };
-    let wanted: BTreeSet<u64> = decided.nodes.iter().copied().collect();
-    let all: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
-    if all == wanted {
-        let report = ShardReplicas {
-            placed: true,
-            ..decided.clone()
-        };
-        sometimes!(decided.version > 1, "replica move: completed");
-        // If it fails, the next look tries again.
-        let _told = replica_planner::put_replicas(node, report).await;
+    if decided.placed || members.changing {
+        return;
     }
+
+    let wanted: BTreeSet<u64> = decided.nodes.iter().copied().collect();
+    let actual: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
+    if actual != wanted {
+        return;
+    }
+
+    let report = ShardReplicas {
+        placed: true,
+        ..decided.clone()
+    };
+    sometimes!(decided.version > 1, "replica move: completed");
+    // If it fails, the next round tries again.
+    let _reported = replica_planner::put_replicas(node, report).await;
 }
 
-/// A founder votes from the beginning, but is a member only once it has registered. If it lost its disk before that,
-/// nothing would say that the node which has its name now replaces it.
+/// Records founders that lost their disk before they registered, as dead members.
+///
+/// A founder votes from the beginning, but is a member only once it has registered. Without an entry, nothing would say
+/// that the node which has its name now replaces it.
 async fn record_lost_founders<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
-    let founders = node
-        .clustering()
-        .into_iter()
-        .flat_map(|clustering| &clustering.founders);
-    let unknown = founders.filter(|founder| {
-        cluster
+    let Some(clustering) = node.clustering() else {
+        return;
+    };
+
+    for founder in &clustering.founders {
+        let has_registered = cluster
             .members
             .iter()
-            .all(|member| member.node_id != founder.node_id)
-    });
-    let lost = unknown.map(|founder| MemberRecord {
-        alive: false,
-        ..founder.clone()
-    });
-    for member in lost
-        .filter(|founder| is_replaced(cluster, founder))
-        .collect::<Vec<_>>()
-    {
+            .any(|member| member.node_id == founder.node_id);
+        if has_registered {
+            continue;
+        }
+
+        let dead_founder = MemberRecord {
+            alive: false,
+            ..founder.clone()
+        };
+        if !is_replaced(cluster, &dead_founder) {
+            continue;
+        }
+
         sometimes!("membership: founder replaced that never registered");
-        let put = PutMember {
-            member: Some(member),
+        let command = put_member_command(PutMember {
+            member: Some(dead_founder),
             ..PutMember::default()
-        };
-        let command = Command {
-            op: Some(Op::PutMember(put)),
-            ..Command::default()
-        };
-        // If it fails, the next look tries again.
+        });
+        // If it fails, the next round tries again.
         let _put = propose::propose(node, METADATA_GROUP, command).await;
     }
 }
 
-/// The members as the metadata group sees them, if that differs. It lets a member go last: without its entries the member
+/// A copy of the record in which members that may still have a replica of a shard do not count as leaving. `None` if
+/// there is no such member.
+///
+/// The metadata group is reconciled with this copy, so it lets a member go last. Without that group's entries the member
 /// might never learn that it is to leave, and keep the shards that it leads.
 fn postpone_departures<R: Runtime>(
     node: &Node<R>,
     cluster: &ClusterRecord,
 ) -> Option<ClusterRecord> {
-    let stays = |member: &MemberRecord| {
-        member.leaving && !member.removed && is_in_group(node, member.node_id, 1)
+    const FIRST_SHARD: u32 = 1;
+    let must_stay = |member: &MemberRecord| {
+        member.leaving && !member.removed && may_have_replica(node, member.node_id, FIRST_SHARD)
     };
-    cluster.members.iter().any(stays).then(|| {
-        let members = cluster.members.iter().map(|it| MemberRecord {
-            leaving: it.leaving && !stays(it),
-            ..it.clone()
-        });
-        ClusterRecord {
-            members: members.collect(),
-            ..cluster.clone()
-        }
+    if !cluster.members.iter().any(must_stay) {
+        return None;
+    }
+
+    let members = cluster.members.iter().map(|member| MemberRecord {
+        leaving: member.leaving && !must_stay(member),
+        ..member.clone()
+    });
+    Some(ClusterRecord {
+        members: members.collect(),
+        ..cluster.clone()
     })
 }
 
-/// Whether any group from number `first` on may still have a replica on a node.
-fn is_in_group<R: Runtime>(node: &Node<R>, id: u64, first: u32) -> bool {
-    let record = node.state().replica_assignments.now();
-    let is_in_decision = record
+/// Whether the node `id` may still have a replica of any group from number `first_group` on. While any replica is
+/// being moved, every node may.
+fn may_have_replica<R: Runtime>(node: &Node<R>, id: u64, first_group: u32) -> bool {
+    let assignments = node.state().replica_assignments.now();
+    let may_be_in_decided_group = assignments
         .shards
         .iter()
-        .any(|known| known.nodes.contains(&id) || !known.placed);
+        .any(|decided| decided.nodes.contains(&id) || !decided.placed);
 
     // The new shard of a split counts from the moment of its decision, since it begins with the voters of that moment.
-    let last = node.state().slots.placement().shards();
-    let mut undecided = (first..=last).filter(|number| replicas_of(&record, *number).is_none());
+    let last_group = node.state().slots.placement().shards();
+    let mut undecided =
+        (first_group..=last_group).filter(|number| replicas_of(&assignments, *number).is_none());
 
-    is_in_decision || undecided.any(|number| may_be_in_undecided_group(node, id, number))
+    may_be_in_decided_group || undecided.any(|number| may_be_in_undecided_group(node, id, number))
 }
 
 /// Whether a node may have a replica of a group about which nothing was decided. Only this node's own replica can tell.
@@ -334,35 +412,32 @@ fn may_be_in_undecided_group<R: Runtime>(node: &Node<R>, id: u64, number: u32) -
     !knows_members || is_member(id)
 }
 
-/// Marks a replaced member as removed when no group has it any more.
+/// Marks each member that is leaving or was replaced as removed, once no group has it any more.
 async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
-    for member in cluster
-        .members
-        .iter()
-        .filter(|member| !member.removed && is_replaced(cluster, member))
-    {
-        if !is_in_group(node, member.node_id, METADATA_GROUP) {
-            if member.leaving {
-                member_keys::revoke(node, cluster, member).await;
-            }
-            sometimes!(member.leaving, "membership: member removed on request");
-            sometimes!(!member.leaving, "membership: replaced member forgotten");
-            let put = PutMember {
-                member: Some(MemberRecord {
-                    removed: true,
-                    alive: false,
-                    ..member.clone()
-                }),
-                expected_incarnation: member.incarnation,
-                ..PutMember::default()
-            };
-            let command = Command {
-                op: Some(Op::PutMember(put)),
-                ..Command::default()
-            };
-            // If it fails, the next look tries again.
-            let _put = propose::propose(node, METADATA_GROUP, command).await;
+    for member in &cluster.members {
+        let awaits_removal = !member.removed && is_replaced(cluster, member);
+        if !awaits_removal || may_have_replica(node, member.node_id, METADATA_GROUP) {
+            continue;
         }
+
+        // A member that only lost its disk keeps its keys, since its successor may use the same certificate.
+        if member.leaving {
+            member_keys::revoke(node, cluster, member).await;
+        }
+
+        sometimes!(member.leaving, "membership: member removed on request");
+        sometimes!(!member.leaving, "membership: replaced member forgotten");
+        let command = put_member_command(PutMember {
+            member: Some(MemberRecord {
+                removed: true,
+                alive: false,
+                ..member.clone()
+            }),
+            expected_incarnation: member.incarnation,
+            ..PutMember::default()
+        });
+        // If it fails, the next round tries again.
+        let _put = propose::propose(node, METADATA_GROUP, command).await;
     }
 }
 

@@ -6,70 +6,86 @@ use mainstay_runtime::Runtime;
 
 use crate::node::Node;
 
-/// Workflows of one shard that a status names.
+/// How many workflows of one shard a node's status lists at most.
 const LISTED_MAX: usize = 100;
-/// Workflows that `cluster check` names.
+/// How many workflows `cluster check` names at most.
 const NAMED_MAX: usize = 10;
 
-/// How many workflows of a group are set aside, and the first of them. Nothing if this node does not lead the group.
-pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> (u64, Vec<SetAsideWorkflow>) {
-    let (mut count, mut listed) = (0, Vec::new());
-    let Some(shard) = node.shard(group).ok().filter(|_| node.state().leads(group)) else {
-        return (count, listed);
+/// The workflows of one shard that are set aside.
+#[derive(Default)]
+pub(crate) struct SetAside {
+    pub(crate) count: u64,
+    /// The first [`LISTED_MAX`] of them.
+    pub(crate) listed: Vec<SetAsideWorkflow>,
+}
+
+/// Reads which workflows of a group are set aside. The result is empty if this node does not lead the group.
+pub(crate) fn of_group<R: Runtime>(node: &Node<R>, group: u32) -> SetAside {
+    let mut set_aside = SetAside::default();
+    let Ok(shard) = node.shard(group) else {
+        return set_aside;
     };
+    if !node.state().leads(group) {
+        return set_aside;
+    }
+
     let serving = node.state().serving(group);
-    // The store reports damage by itself.
+    // The store reports damage by itself. The visitor returns true to go on with the scan.
     let _read = shard.set_aside(&mut |record| {
-        if !serving.serves(Slot::of(&record.namespace_id, &record.workflow_id).get()) {
+        // During a split, a shard also has rows of slots that another shard serves.
+        let slot = Slot::of(&record.namespace_id, &record.workflow_id);
+        if !serving.serves(slot.get()) {
             return true;
         }
-        count += 1;
-        if listed.len() < LISTED_MAX {
-            let name = node
+
+        set_aside.count += 1;
+        if set_aside.listed.len() < LISTED_MAX {
+            let namespace_name = node
                 .state()
                 .registry
                 .by_id(&record.namespace_id)
                 .map(|namespace| namespace.name.clone());
-            let (namespace, since_ns) = (name.unwrap_or(record.namespace_id), record.since_ns);
-            listed.push(SetAsideWorkflow {
-                namespace,
+            set_aside.listed.push(SetAsideWorkflow {
+                namespace: namespace_name.unwrap_or(record.namespace_id),
                 workflow_id: record.workflow_id,
                 reason: record.reason,
-                since_ns,
+                since_ns: record.since_ns,
             });
         }
         true
     });
-    (count, listed)
+    set_aside
 }
 
-/// The lines of `cluster check`. Ids and reasons are quoted, since they are users' text.
+/// The lines of `cluster check`: one for each of the first [`NAMED_MAX`] workflows, and one that counts the rest.
 pub(crate) fn problems<'a>(groups: impl Iterator<Item = &'a GroupStatus> + Clone) -> Vec<String> {
-    let line = |SetAsideWorkflow {
-                    namespace,
-                    workflow_id,
-                    reason,
-                    ..
-                }: &SetAsideWorkflow| {
-        format!(
-            "workflow {workflow_id:?} in namespace {namespace:?} keeps failing in the server and is set aside ({reason:?}); \
-             terminate or delete it, or after a fix: mainstay workflow resume"
-        )
-    };
     let mut lines: Vec<String> = groups
         .clone()
         .flat_map(|group| &group.set_aside)
         .take(NAMED_MAX)
-        .map(line)
+        .map(problem)
         .collect();
-    let more = groups
-        .map(|group| group.set_aside_count)
-        .sum::<u64>()
-        .saturating_sub(lines.len() as u64);
+
+    let total: u64 = groups.map(|group| group.set_aside_count).sum();
+    let more = total.saturating_sub(lines.len() as u64);
     if more > 0 {
         lines.push(format!(
             "{more} more workflows are set aside; after a fix: mainstay workflow resume --all"
         ));
     }
     lines
+}
+
+/// The line of `cluster check` for one workflow. Ids and reasons are quoted, since they are users' text.
+fn problem(workflow: &SetAsideWorkflow) -> String {
+    let SetAsideWorkflow {
+        namespace,
+        workflow_id,
+        reason,
+        ..
+    } = workflow;
+    format!(
+        "workflow {workflow_id:?} in namespace {namespace:?} keeps failing in the server and is set aside ({reason:?}); \
+         terminate or delete it, or after a fix: mainstay workflow resume"
+    )
 }

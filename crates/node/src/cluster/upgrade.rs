@@ -8,7 +8,7 @@
 //! A member that does not answer holds the level back, until it is back or removed. So no node that could still be started with an older
 //! release is ever sent an entry that it would apply differently.
 //!
-//! Each step can be repeated, and any node can take it: who finds the cluster half locked goes on from there.
+//! Each step can be repeated, and any node can take it: a node that finds the cluster half locked goes on from there.
 
 use std::time::Duration;
 
@@ -29,26 +29,35 @@ use crate::routing::{leader_calls, propose};
 /// How long every node runs a release before its level rises by itself: time to look, and to go back.
 pub const LEVEL_RISES_AFTER: Duration = Duration::from_hours(24);
 
-/// How often the leader of the metadata group looks whether it is time, and each node notes how long it has run.
-const LOOK_EVERY: Knob<Duration> = Knob::new(
+/// How often the leader of the metadata group checks whether the level can rise, and each node persists how long it has run.
+const POLL_INTERVAL: Knob<Duration> = Knob::new(
     "cluster upgrade: look every",
     Duration::from_secs(300),
     &[Duration::from_secs(5)],
 );
-const ANSWERS_WITHIN: Knob<Duration> =
+/// How long a member may take to persist a change of its level.
+const CHANGE_TIMEOUT: Knob<Duration> =
     Knob::near("cluster upgrade: answers within", Duration::from_secs(5));
+/// How often [`apply_inherited`] checks its progress.
+const INHERITED_POLL_INTERVAL: Knob<Duration> = Knob::near(
+    "cluster upgrade: wait in apply inherited",
+    Duration::from_millis(100),
+);
 
-/// Raises the level by itself when it is time.
+/// Persists how long this node has run its release and, as the metadata group's leader, raises the level when it is
+/// time. Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    while node.every(LOOK_EVERY.get()).await {
+    while node.every(POLL_INTERVAL.get()).await {
         let record = node.level().record().clone();
         R::disk(move || record.remember()).await;
+
         if node.is_stopped()
             || !node.state().leads(METADATA_GROUP)
             || node.level().now() >= node.level().newest()
         {
             continue;
         }
+
         let status = status::status_of_all(&node).await;
         if let Ok(level) = next_level(&status, Some(LEVEL_RISES_AFTER))
             && let Err(error) = raise(&node, &status, level).await
@@ -58,31 +67,35 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Does what an operator wants of the level, and answers the one in force.
+/// Carries out an operator's request to raise the level now, to hold it, or to end a hold. Returns the level that is in
+/// force on this node afterwards.
 pub(crate) async fn change<R: Runtime>(
     node: &Node<R>,
     action: UpgradeAction,
 ) -> Result<u32, Error> {
     let status = status::status_of_all(node).await;
-    let postpone_upgrade = |held| postpone_everywhere(node, &status, held);
+    let set_held = |is_held| set_held_everywhere(node, &status, is_held);
+
     match action {
         UpgradeAction::Finalize => {
             let level = next_level(&status, None).map_err(Error::FailedPrecondition)?;
             raise(node, &status, level).await?;
-            postpone_upgrade(false).await?;
+            set_held(false).await?;
         }
-        UpgradeAction::Hold => postpone_upgrade(true).await?,
-        UpgradeAction::Resume => postpone_upgrade(false).await?,
+        UpgradeAction::Hold => set_held(true).await?,
+        UpgradeAction::Resume => set_held(false).await?,
         UpgradeAction::Unspecified => return Err(Error::invalid("action is not set.")),
     }
     Ok(node.level().now())
 }
 
-/// The newest level that every node knows, if it is above the one in force and nothing stands in its way; else what does. `runs_for`: how
-/// long each node must have run its release, unless an operator is in a hurry.
+/// The level to which the cluster can rise now: the newest that every node knows. The error says what is in the way.
+///
+/// `min_run_time` is how long each node must have run its release. With `None`, an operator wants the level at once,
+/// and neither that time nor a hold counts.
 fn next_level(
     status: &GetClusterStatusResponse,
-    runs_for: Option<Duration>,
+    min_run_time: Option<Duration>,
 ) -> Result<u32, String> {
     let name = |node: &NodeStatus| {
         node.member
@@ -90,22 +103,25 @@ fn next_level(
             .map(|member| member.name.clone())
             .unwrap_or_default()
     };
+
     if let Some(silent) = status.nodes.iter().find(|node| !node.answers) {
         let name = name(silent);
         return Err(format!(
             "node {name} does not answer, so it is not known what it runs; start it, or if it is permanently gone: mainstay cluster remove {name}"
         ));
     }
-    let knows = |node: &NodeStatus| node.knows_level.max(features::FIRST);
+
+    // A release that knows only the first level reports 0.
+    let known_level = |node: &NodeStatus| node.knows_level.max(features::FIRST);
     let next = status
         .nodes
         .iter()
-        .map(knows)
+        .map(known_level)
         .min()
         .unwrap_or(features::FIRST);
     if next <= status.level.max(features::FIRST) {
-        let newest = status.nodes.iter().map(knows).max().unwrap_or(next);
-        let behind = status.nodes.iter().find(|node| knows(node) < newest);
+        let newest = status.nodes.iter().map(known_level).max().unwrap_or(next);
+        let behind = status.nodes.iter().find(|node| known_level(node) < newest);
         return Err(match behind {
             Some(node) => format!(
                 "node {} runs release {}, which does not know feature level {newest}; restart it with the new release first",
@@ -117,59 +133,54 @@ fn next_level(
             ),
         });
     }
-    let Some(runs_for) = runs_for else {
+
+    let Some(min_run_time) = min_run_time else {
         return Ok(next);
     };
-    if let Some(held) = status.nodes.iter().find(|node| node.holds_level) {
-        return Err(format!("the level is held at node {}", name(held)));
+    if let Some(holder) = status.nodes.iter().find(|node| node.holds_level) {
+        return Err(format!("the level is held at node {}", name(holder)));
     }
-    match status
-        .nodes
-        .iter()
-        .find(|node| Duration::from_secs(node.release_ran_s) < runs_for)
-    {
-        Some(young) => Err(format!(
+
+    let is_too_recent = |node: &&NodeStatus| Duration::from_secs(node.release_ran_s) < min_run_time;
+    if let Some(recent) = status.nodes.iter().find(is_too_recent) {
+        return Err(format!(
             "node {} has not run its release for long enough",
-            name(young)
-        )),
-        None => Ok(next),
+            name(recent)
+        ));
     }
+    Ok(next)
 }
 
-/// Locks out older releases everywhere, then logs the level.
+/// Raises the level: every member locks out older releases, and then the level is logged in the metadata group.
 async fn raise<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
     level: u32,
 ) -> Result<(), Error> {
-    // A founder gets entries before it has registered as a member, and told which release it runs.
-    let is_unknown = |id: &u64| {
-        status
-            .nodes
-            .iter()
-            .flat_map(|one| &one.member)
-            .all(|member| member.node_id != *id)
-    };
-    if !node.is_single_node()
-        && node
-            .group(METADATA_GROUP)?
-            .members()
-            .voters
-            .iter()
-            .any(is_unknown)
-    {
-        let reason = "a founder of the cluster has not registered yet, so it is not known what it runs; start it, and try again";
-        return Err(Error::Unavailable(reason.into()));
+    let members = || status.nodes.iter().flat_map(|node| &node.member);
+
+    // A founder gets entries before it has registered as a member, and so before its release is known.
+    if !node.is_single_node() {
+        let voters = node.group(METADATA_GROUP)?.members().voters;
+        let has_registered = |id: &u64| members().any(|member| member.node_id == *id);
+        if !voters.iter().all(has_registered) {
+            let reason = "a founder of the cluster has not registered yet, so it is not known what it runs; start it, and try again";
+            return Err(Error::Unavailable(reason.into()));
+        }
     }
-    for one in &status.nodes {
-        let Some(member) = &one.member else { continue };
-        tell(node, member.node_id, Change::Lock(level)).await.map_err(|error| {
-            Error::Unavailable(format!(
+
+    for node_status in &status.nodes {
+        let Some(member) = &node_status.member else {
+            continue;
+        };
+        if let Err(error) = change_on_member(node, member.node_id, Change::Lock(level)).await {
+            return Err(Error::Unavailable(format!(
                 "node {} has not locked out older releases: {error}; feature level {} stays in force, try again",
                 member.name, status.level
-            ))
-        })?;
+            )));
+        }
     }
+
     let command = Command {
         op: Some(Op::RaiseLevel(RaiseLevel { level })),
         ..Command::default()
@@ -179,78 +190,85 @@ async fn raise<R: Runtime>(
     Ok(())
 }
 
-async fn postpone_everywhere<R: Runtime>(
+/// Sets or ends the hold of the level on one member after the other. It stops at the first that fails.
+async fn set_held_everywhere<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
-    held: bool,
+    is_held: bool,
 ) -> Result<(), Error> {
-    // Old releases hold the level back anyway, and do not know the call.
-    for one in status
-        .nodes
-        .iter()
-        .filter(|one| one.knows_level > features::FIRST || !one.answers)
-    {
-        let Some(member) = &one.member else { continue };
-        tell(node, member.node_id, Change::Hold(held))
+    for node_status in &status.nodes {
+        // Releases that know only the first level hold it back anyway, and do not know the call.
+        let runs_old_release = node_status.answers && node_status.knows_level <= features::FIRST;
+        if runs_old_release {
+            continue;
+        }
+
+        let Some(member) = &node_status.member else {
+            continue;
+        };
+        change_on_member(node, member.node_id, Change::Hold(is_held))
             .await
             .map_err(|error| Error::Unavailable(format!("node {}: {error}", member.name)))?;
     }
     Ok(())
 }
 
-async fn tell<R: Runtime>(node: &Node<R>, member: u64, change: Change) -> Result<(), Error> {
-    if member == node.id() {
+/// Has one member, which may be this node, persist a lock or a hold of its level.
+async fn change_on_member<R: Runtime>(
+    node: &Node<R>,
+    member_id: u64,
+    change: Change,
+) -> Result<(), Error> {
+    if member_id == node.id() {
         return obey(node, change).await;
     }
+
     let call = call::Call::ChangeLevel(ChangeLevel {
         change: Some(change),
     });
-    let asked = leader_calls::call_node::<_, ()>(
+    let reply = leader_calls::call_node::<_, ()>(
         node,
-        member,
+        member_id,
         ("ChangeFeatureLevel", Role::History),
         call,
-        ANSWERS_WITHIN.get(),
+        CHANGE_TIMEOUT.get(),
     )
     .await;
-    asked
+    reply
         .map_err(|error| Error::Unavailable(error.to_string()))?
         .result()
 }
 
-/// Does what a member asks of this node.
+/// Persists a lock or a hold of the level in this node's data directory, at the request of any member.
 pub(crate) async fn obey<R: Runtime>(node: &Node<R>, change: Change) -> Result<(), Error> {
     let level = node.config().level.clone();
-    let done = R::disk(move || match change {
+    let persisted = R::disk(move || match change {
         Change::Lock(to) => level.lock(to),
-        Change::Hold(held) => level.record().postpone_upgrade(held),
+        Change::Hold(is_held) => level.record().postpone_upgrade(is_held),
     });
-    done.await.map_err(Error::FailedPrecondition)
+    persisted.await.map_err(Error::FailedPrecondition)
 }
 
-/// Waits until this release has applied what another one left in the logs, and has that noted for the next start.
+/// Waits until this release has applied the entries that another release left in the logs, and notes that for the next
+/// start.
 pub(crate) async fn apply_inherited<R: Runtime>(node: Node<R>) {
     let record = node.level().record();
-    let ends: Vec<_> = node.groups().map(|group| group.metrics().last).collect();
-    // A new leader may cut the end off.
-    let is_applied = |(number, end): (u32, &Option<u64>)| {
+    let inherited_ends: Vec<_> = node.groups().map(|group| group.metrics().last).collect();
+
+    let is_applied = |(number, inherited_end): (u32, &Option<u64>)| {
         let Ok(metrics) = node.group(number).map(mainstay_consensus::Group::metrics) else {
             return true;
         };
-        !node.has_replica(number) || metrics.applied >= metrics.last.min(*end)
+        // A new leader may have truncated the log before the inherited end.
+        !node.has_replica(number) || metrics.applied >= metrics.last.min(*inherited_end)
     };
+
     while record.is_inherited() && !node.is_stopped() {
-        if (0..).zip(&ends).all(is_applied) {
-            return record.end_inheritance();
+        if (0..).zip(&inherited_ends).all(is_applied) {
+            record.end_inheritance();
+            return;
         }
-        node.sleep(
-            Knob::near(
-                "cluster upgrade: wait in apply inherited",
-                Duration::from_millis(100),
-            )
-            .get(),
-        )
-        .await;
+        node.sleep(INHERITED_POLL_INTERVAL.get()).await;
     }
 }
 

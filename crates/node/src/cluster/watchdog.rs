@@ -1,9 +1,12 @@
-//! Failure detection for partial failures, and self-fencing.
+//! Detects partial failures of this node, and makes it withdraw.
 //!
-//! Raft replaces a leader that is silent. One whose disk hangs, whose port is closed, whose connections flap or that is far away still sends
-//! heartbeats, and would keep its shards. Only that node can tell, so it withdraws: it stops acting as a leader or a
-//! candidate, and the cluster treats it as down. It does so only while the others are better off, so slow disks or long
-//! links everywhere change nothing.
+//! Raft replaces a leader that is silent. One whose disk hangs, whose port is closed, whose connections flap or that is
+//! far away still sends heartbeats, and would keep its shards. Only that node can tell, so it *withdraws*: it stops
+//! acting as a leader or a candidate, and the cluster treats it as down. It does so only while the others are better
+//! off, so slow disks or long links everywhere change nothing.
+//!
+//! To compare, each node *probes* all others for their [`Vitals`]. In each *round*, [`Watchdog::check`] measures this
+//! node's [`Symptoms`], decides, and publishes the [`Findings`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -29,10 +32,12 @@ use crate::{groups, lock};
 /// The service number at which nodes ask each other for their [`Vitals`].
 const SERVICE: u16 = 5;
 
-const LOOK_EVERY: Knob<Duration> =
+/// The time between two rounds of the watchdog.
+const CHECK_INTERVAL: Knob<Duration> =
     Knob::near("cluster watchdog: look every", Duration::from_millis(250));
-const ASK_EVERY: Knob<Duration> = Knob::near("cluster watchdog: ask every", Duration::from_secs(1));
-const ASK_WITHIN: Knob<Duration> =
+const PROBE_INTERVAL: Knob<Duration> =
+    Knob::near("cluster watchdog: ask every", Duration::from_secs(1));
+const PROBE_TIMEOUT: Knob<Duration> =
     Knob::near("cluster watchdog: ask within", Duration::from_secs(1));
 
 /// A sync that takes longer is overdue: elections wait no longer for one either.
@@ -51,20 +56,20 @@ const SYNC_STUCK: Knob<Duration> =
 /// Another node's disk has recovered if its slowest sync has not grown in so many answers.
 const RECOVERED_AFTER: u32 = 3;
 /// Nodes that reach each other give a sign of life within this time. An unreachable node withdraws after twice as long.
-const CALLED_WITHIN: Knob<Duration> = Knob::near(
+const CONTACT_TIMEOUT: Knob<Duration> = Knob::near(
     "cluster watchdog: called within",
     Duration::from_millis(900),
 );
-/// A node withdraws above the first round trip, and comes back below the second.
+/// Two limits for the round trip to the nearest node: a node withdraws above the first, and comes back below the second.
 const DISTANT: Knob<(Duration, Duration)> = Knob::new(
     "cluster watchdog: distant",
     (Duration::from_millis(150), Duration::from_millis(100)),
     &[(Duration::from_millis(135), Duration::from_millis(110))],
 );
-/// The shortest of so many round trips counts: load lengthens some, and distance all.
+/// The shortest of so many round trips counts: load lengthens some of them, and distance lengthens all.
 const ROUND_TRIPS: usize = 3;
-/// A node withdraws at so many resets with each other node in [`RESETS_REMEMBERED`], and comes back at none. A restart
-/// of the other causes two.
+/// A node withdraws when its connection with each other node was reset so often in [`RESETS_REMEMBERED`], and comes
+/// back when one was not reset at all. A restart of the other node causes two resets.
 const RESETS_MAX: u64 = 5;
 const RESETS_REMEMBERED: Knob<Duration> = Knob::near(
     "cluster watchdog: resets remembered",
@@ -74,7 +79,7 @@ const RESETS_REMEMBERED: Knob<Duration> = Knob::near(
 const STALLED_AFTER: Knob<Duration> =
     Knob::near("cluster watchdog: stalled after", Duration::from_secs(5));
 
-/// What a node tells the others of itself.
+/// What a node reports of its own health, as the answer to a probe.
 #[derive(Clone, PartialEq, Message)]
 struct Vitals {
     #[prost(bool, tag = "1")]
@@ -88,7 +93,7 @@ struct Vitals {
     /// The groups that it leads and that make progress.
     #[prost(uint32, repeated, tag = "4")]
     leads: Vec<u32>,
-    /// How many connections were reset lately with the node with which the fewest were.
+    /// The recent resets of its connections, counted for each other node: the lowest of these counts.
     #[prost(uint64, tag = "5")]
     fewest_resets: u64,
     /// The groups whose replicas have applied nothing for [`SLOW_AFTER`]. Releases up to 0.2.0 name none.
@@ -99,23 +104,26 @@ struct Vitals {
     can_be_elected: bool,
 }
 
-/// Another node, as far as it has answered the last questions.
+/// What the recent probes have shown of another node.
 #[derive(Default)]
 struct Other {
-    /// None if its release does not tell them.
+    /// `None` if its release does not report them.
     vitals: Option<Vitals>,
+    /// The durations of the last [`ROUND_TRIPS`] probes, newest first.
     round_trips: VecDeque<Duration>,
-    /// [`Peers::resets`] after the last question.
+    /// [`Peers::resets`] after the last probe.
     resets: u64,
     /// Answers since [`Vitals::slowest_sync_us`] last grew.
     steady_answers: u32,
 }
 
 impl Other {
+    /// Records the answer to a probe.
     fn answered(&mut self, vitals: Option<Vitals>) {
         let slowest =
             |vitals: &Option<Vitals>| vitals.as_ref().map(|vitals| vitals.slowest_sync_us);
         let is_steady = vitals.is_some() && slowest(&vitals) <= slowest(&self.vitals);
+
         self.steady_answers = if is_steady {
             self.steady_answers.saturating_add(1)
         } else {
@@ -124,139 +132,186 @@ impl Other {
         self.vitals = vitals;
     }
 
-    /// A node of an earlier release may lead anything.
+    /// Whether this node says that it leads the group with progress. A node of an earlier release reports nothing, so
+    /// it may lead any group.
     fn may_lead(&self, group: u32) -> bool {
         self.vitals
             .as_ref()
             .is_none_or(|vitals| vitals.leads.contains(&group))
     }
 
-    /// Its vitals, for a node whose own sync has taken `current_sync` so far.
+    /// The other node's vitals, for comparison with a node whose running sync has taken `current_sync` so far.
+    ///
+    /// Beside a disk that is stuck right now, a disk that has recovered counts as perfect, however long it had hung.
     fn vitals_beside(&self, current_sync: Duration) -> Option<Vitals> {
-        let vitals = self.vitals.clone()?;
-        let is_better = current_sync > SYNC_STUCK.get() && self.steady_answers >= RECOVERED_AFTER;
-        Some(if is_better {
-            Vitals {
-                slowest_sync_us: 0,
-                ..vitals
-            }
-        } else {
-            vitals
-        })
+        let mut vitals = self.vitals.clone()?;
+
+        let is_own_disk_stuck = current_sync > SYNC_STUCK.get();
+        let has_recovered = self.steady_answers >= RECOVERED_AFTER;
+        if is_own_disk_stuck && has_recovered {
+            vitals.slowest_sync_us = 0;
+        }
+        Some(vitals)
     }
 }
 
+/// The vitals that nodes exchange. As a [`Handler`], it answers the probes of other nodes.
 #[derive(Default)]
 struct Exchange {
-    own: Mutex<Vitals>,
+    /// This node's vitals, as of the watchdog's last round.
+    local: Mutex<Vitals>,
+    /// The nodes that answer probes, by id.
     others: Mutex<BTreeMap<u64, Other>>,
+}
+
+impl Exchange {
+    /// What the probes have shown so far. See [`Other::vitals_beside`] for `current_sync`.
+    fn survey(&self, current_sync: Duration) -> Survey {
+        let others = lock(&self.others);
+
+        let nearest = others
+            .values()
+            .filter(|other| other.round_trips.len() == ROUND_TRIPS)
+            .flat_map(|other| other.round_trips.iter().copied())
+            .min();
+        let vitals = others
+            .iter()
+            .filter_map(|(id, other)| Some((*id, other.vitals_beside(current_sync)?)))
+            .collect();
+        Survey { nearest, vitals }
+    }
 }
 
 impl Handler for Exchange {
     fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
-        let vitals = lock(&self.own).encode_to_vec();
+        let vitals = lock(&self.local).encode_to_vec();
         Box::pin(async { Ok(vitals.into()) })
     }
 }
 
-/// Until [`run`] takes over, this node says that it is withdrawn. It answers pings while it opens its groups, which may
-/// take long, and the others would leave it its task queues otherwise.
+/// A snapshot of what is known of the other nodes.
+struct Survey {
+    /// The shortest round trip to any node that has answered [`ROUND_TRIPS`] probes.
+    nearest: Option<Duration>,
+    /// By node id.
+    vitals: BTreeMap<u64, Vitals>,
+}
+
+/// Makes a starting node report itself as withdrawn, until [`run`] takes over. It answers pings while it opens its
+/// groups, which may take long, and the others would leave it its task queues otherwise.
 ///
-/// It acts so too, until its last group is open. One that is open earlier could be led by a node that answers no call yet.
+/// It also acts as withdrawn until its last group is open. Otherwise a group that opens early could be led by a node
+/// that answers no call yet.
 pub(crate) fn report_starting<R: Runtime>(peers: &Peers<R>) {
     peers.set_withdrawn(true);
 
-    let own = Mutex::new(Vitals {
+    let vitals = Vitals {
         is_withdrawn: true,
         ..Vitals::default()
-    });
-    peers.register(
-        SERVICE,
-        Arc::new(Exchange {
-            own,
-            ..Exchange::default()
-        }),
-    );
+    };
+    let exchange = Exchange {
+        local: Mutex::new(vitals),
+        ..Exchange::default()
+    };
+    peers.register(SERVICE, Arc::new(exchange));
 }
 
-/// Watches this node until it stops.
+/// Probes the other nodes and checks this one, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let exchange = Arc::<Exchange>::default();
-    let asking = async {
+
+    let probing = async {
         let Some(peers) = node.peers() else { return };
         peers.register(SERVICE, exchange.clone());
+
         while !node.is_stopped() {
-            let asked = peers
+            let probes = peers
                 .nodes()
                 .into_iter()
-                .map(|id| ask(peers, id, &exchange));
-            join(join_all(asked), pause(&node)).await;
+                .map(|id| probe(peers, id, &exchange));
+            join(join_all(probes), pause_between_probes(&node)).await;
         }
     };
-    let looking = async {
+
+    let checking = async {
         let mut watchdog = Watchdog::<R>::default();
         while !node.is_stopped() {
-            // A single node has nobody to leave its work to, and only reports.
-            R::sleep(if node.is_single_node() {
-                ASK_EVERY.get()
+            // A single node cannot leave its work to another one. It only reports, which is less urgent.
+            let interval = if node.is_single_node() {
+                PROBE_INTERVAL.get()
             } else {
-                LOOK_EVERY.get()
-            })
-            .await;
-            watchdog.look(&node, &exchange);
+                CHECK_INTERVAL.get()
+            };
+            R::sleep(interval).await;
+            watchdog.check(&node, &exchange);
         }
     };
-    join(asking, looking).await;
+
+    join(probing, checking).await;
 }
 
-/// Shorter while a sync is under way for long: if all disks have stalled at once, that must be known in time.
-async fn pause<R: Runtime>(node: &Node<R>) {
+/// Waits for [`PROBE_INTERVAL`], or less while a sync of the log is slow. If all disks have stalled at once, this node
+/// must learn that before it withdraws.
+async fn pause_between_probes<R: Runtime>(node: &Node<R>) {
     let began = R::Instant::now();
+
     loop {
-        R::sleep(2 * LOOK_EVERY.get()).await;
-        if began.elapsed() >= ASK_EVERY.get()
-            || node
-                .0
-                .opening
-                .log
-                .sync_under_way()
-                .is_some_and(|sync| sync > LOOK_EVERY.get())
-        {
+        R::sleep(2 * CHECK_INTERVAL.get()).await;
+        if began.elapsed() >= PROBE_INTERVAL.get() {
+            return;
+        }
+
+        let current_sync = node.0.opening.log.sync_under_way();
+        if current_sync.is_some_and(|sync| sync > CHECK_INTERVAL.get()) {
             return;
         }
     }
 }
 
-async fn ask<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
+/// Asks the node `id` for its vitals, and records them with the round trip. A node that does not answer is forgotten,
+/// unless its connection was just reset.
+async fn probe<R: Runtime>(peers: &Peers<R>, id: u64, exchange: &Exchange) {
     let began = R::Instant::now();
     let answer = peers
-        .call(id, SERVICE, Bytes::new(), ASK_WITHIN.get())
+        .call(id, SERVICE, Bytes::new(), PROBE_TIMEOUT.get())
         .await;
-    let (known, mut others) = (peers.nodes(), lock(&exchange.others));
+    // A refusal is an answer too: a release without this service sends one.
     let has_answered = matches!(answer, Ok(_) | Err(PeerError::Refused(_)));
+
+    let peer_ids = peers.nodes();
+    let mut others = lock(&exchange.others);
     let other = others.entry(id).or_default();
-    // Most questions are lost while connections flap, so the last answer holds.
-    let was_reset = std::mem::replace(&mut other.resets, peers.resets(id)) != other.resets;
+
+    // Most probes are lost while connections flap, so the last answer holds.
+    let resets = peers.resets(id);
+    let was_reset = resets != other.resets;
+    other.resets = resets;
     if was_reset && !has_answered && other.vitals.is_some() {
         return;
     }
+
     other.answered(answer.ok().and_then(|answer| Vitals::decode(answer).ok()));
     other.round_trips.push_front(began.elapsed());
     other.round_trips.truncate(ROUND_TRIPS);
-    others.retain(|other, _| known.contains(other) && (*other != id || has_answered));
+
+    others.retain(|other_id, _| {
+        let is_silent = *other_id == id && !has_answered;
+        peer_ids.contains(other_id) && !is_silent
+    });
 }
 
+/// What the watchdog remembers from one round to the next.
 struct Watchdog<R: Runtime> {
     /// When a sync was seen under way lately, and for how long it had been.
     syncs: VecDeque<(R::Instant, Duration)>,
-    /// [`Peers::resets`] of each node at the recent looks.
+    /// [`Peers::resets`] of each node in the recent rounds, oldest first.
     resets: VecDeque<(R::Instant, BTreeMap<u64, u64>)>,
     /// Since when other nodes answer this one, and none of them calls it.
     one_way_since: Option<R::Instant>,
-    /// For each group with work that waits: what it had applied, and since when.
+    /// For each group with work that waits: its applied index, and since when it has had that index.
     waiting: BTreeMap<u32, (Option<u64>, R::Instant)>,
     /// Since when each group has been one of [`Findings::leaderless`], or about to become one.
-    unled: BTreeMap<u32, R::Instant>,
+    leaderless_since: BTreeMap<u32, R::Instant>,
     applies: ApplyProgress<R>,
     /// The new shard of the split whose slots are frozen, and since when they are.
     freeze: Option<(u32, R::Instant)>,
@@ -269,185 +324,201 @@ impl<R: Runtime> Default for Watchdog<R> {
             resets: VecDeque::new(),
             one_way_since: None,
             waiting: BTreeMap::new(),
-            unled: BTreeMap::new(),
+            leaderless_since: BTreeMap::new(),
             applies: ApplyProgress::new(),
             freeze: None,
         }
     }
 }
 
+/// How long the syncs of this node's log take.
+#[derive(Clone, Copy)]
+struct SyncTimes {
+    /// How long the running sync has taken so far; zero if none runs.
+    current: Duration,
+    /// The longest that was seen in [`SYNC_REMEMBERED`].
+    slowest: Duration,
+}
+
 impl<R: Runtime> Watchdog<R> {
-    fn look(&mut self, node: &Node<R>, exchange: &Exchange) {
-        let (now, health) = (R::Instant::now(), &node.state().health);
-        self.syncs
-            .retain(|(at, _)| now - *at < SYNC_REMEMBERED.get());
-        let under_way = node.0.opening.log.sync_under_way();
-        self.syncs.extend(under_way.map(|sync| (now, sync)));
-        let current_sync = under_way.unwrap_or_default();
-        let slowest_sync = self
-            .syncs
-            .iter()
-            .map(|(_, sync)| *sync)
-            .max()
-            .unwrap_or_default();
+    /// Runs one round: measures this node, lets it withdraw or come back, and publishes the findings.
+    fn check(&mut self, node: &Node<R>, exchange: &Exchange) {
+        let syncs = self.measure_syncs(node);
         self.applies.update(node);
         let mut findings = Findings {
             stalled: self.stalled(node),
             hung_applies: self.applies.stuck_for(HUNG_AFTER.get()).collect(),
             frozen_shard: self.frozen_shard(node),
-            is_disk_stuck: current_sync > SYNC_STUCK.get(),
+            is_disk_stuck: syncs.current > SYNC_STUCK.get(),
             ..Findings::default()
         };
+
         if let Some(peers) = node.peers() {
-            let before = health.impairment();
-            let (nearest, vitals) = {
-                let others = lock(&exchange.others);
-                let measured = others
-                    .values()
-                    .filter(|other| other.round_trips.len() == ROUND_TRIPS);
-                let nearest = measured
-                    .flat_map(|other| other.round_trips.iter().copied())
-                    .min();
-                let vitals = others
-                    .iter()
-                    .filter_map(|(id, other)| Some((*id, other.vitals_beside(current_sync)?)));
-                (nearest, vitals.collect())
-            };
-            let (is_one_way, fewest_resets) = (self.is_one_way(peers), self.fewest_resets(peers));
-            let symptoms = Symptoms {
-                current_sync,
-                slowest_sync,
-                is_one_way,
-                nearest,
-                fewest_resets,
-                is_metadata_hung: findings.hung_applies.contains(&METADATA_GROUP),
-            };
-            let voters = || {
-                let held = (0..)
-                    .zip(node.groups())
-                    .filter(|(number, _)| node.has_replica(*number));
-                held.flat_map(|(_, group)| group.voter_sets()).collect()
-            };
-            findings.impairment = symptoms.impairment(before, &vitals, voters);
-            findings.withdrawn = vitals
-                .iter()
-                .filter(|(_, other)| other.is_withdrawn)
-                .map(|(id, _)| *id)
-                .collect();
-            findings.slow_applies_elsewhere = vitals
-                .iter()
-                .map(|(id, other)| (*id, other.slow_applies.clone()))
-                .collect();
-            let is_withdrawn = findings.impairment.is_some();
-            let is_silent = findings.impairment.is_some_and(Impairment::silences_raft);
-            let slowest_sync_us = slowest_sync.as_micros() as u64;
-            let nearest_us = nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64);
-            // A leader that is cut off refuses commands, so nothing waits to be applied.
-            let is_stuck = |group: &u32| {
-                findings.stalled.contains(group)
-                    || findings.frozen_shard == Some(*group)
-                    || leader_calls::is_cut_off(node, *group)
-            };
-            let is_led =
-                |group: &u32| !is_withdrawn && node.state().leads(*group) && !is_stuck(group);
-            let leads = (0..node.group_count()).filter(is_led).collect();
-            *lock(&exchange.own) = Vitals {
-                is_withdrawn,
-                slowest_sync_us,
-                nearest_us,
-                leads,
-                fewest_resets,
-                slow_applies: self.applies.stuck_for(SLOW_AFTER.get()).collect(),
-                can_be_elected: is_withdrawn && !is_silent,
-            };
-            findings.leaderless = self.leaderless(node, exchange);
-            let lost_shards = lost_shards(node, exchange);
-            node.state()
-                .dispatch
-                .set_lost_shards(lost_shards, node.now());
-            peers.set_withdrawn(is_silent);
-            log_change(before, findings.impairment);
+            self.compare_with_others(node, peers, exchange, syncs, &mut findings);
         }
+
+        let health = &node.state().health;
         health.set(findings);
+        // Calls that wait for such a group have no timer of their own.
         if leader_calls::is_any_cut_off(node) {
             health.cut_off.notify_waiters();
         }
     }
 
+    fn measure_syncs(&mut self, node: &Node<R>) -> SyncTimes {
+        let now = R::Instant::now();
+        self.syncs
+            .retain(|(seen_at, _)| now - *seen_at < SYNC_REMEMBERED.get());
+
+        let current = node.0.opening.log.sync_under_way();
+        if let Some(current) = current {
+            self.syncs.push_back((now, current));
+        }
+
+        let slowest = self.syncs.iter().map(|(_, sync)| *sync).max();
+        SyncTimes {
+            current: current.unwrap_or_default(),
+            slowest: slowest.unwrap_or_default(),
+        }
+    }
+
+    /// The part of a round that needs a cluster. It decides whether this node withdraws, completes `findings` with
+    /// what the other nodes report, and updates the vitals that this node reports to them.
+    fn compare_with_others(
+        &mut self,
+        node: &Node<R>,
+        peers: &Peers<R>,
+        exchange: &Exchange,
+        syncs: SyncTimes,
+        findings: &mut Findings,
+    ) {
+        let before = node.state().health.impairment();
+        let Survey { nearest, vitals } = exchange.survey(syncs.current);
+        let symptoms = Symptoms {
+            current_sync: syncs.current,
+            slowest_sync: syncs.slowest,
+            is_one_way: self.is_one_way(peers),
+            nearest,
+            fewest_resets: self.fewest_resets(peers),
+            is_metadata_hung: findings.hung_applies.contains(&METADATA_GROUP),
+        };
+        findings.impairment = symptoms.impairment(before, &vitals, || voter_sets(node));
+
+        findings.withdrawn = vitals
+            .iter()
+            .filter(|(_, other)| other.is_withdrawn)
+            .map(|(id, _)| *id)
+            .collect();
+        findings.slow_applies_elsewhere = vitals
+            .iter()
+            .map(|(id, other)| (*id, other.slow_applies.clone()))
+            .collect();
+
+        let is_withdrawn = findings.impairment.is_some();
+        let is_silent = findings.impairment.is_some_and(Impairment::silences_raft);
+        *lock(&exchange.local) = Vitals {
+            is_withdrawn,
+            slowest_sync_us: syncs.slowest.as_micros() as u64,
+            // Zero would mean that it is not known.
+            nearest_us: nearest.map_or(0, |nearest| nearest.as_micros().max(1) as u64),
+            leads: groups_led_with_progress(node, findings),
+            fewest_resets: symptoms.fewest_resets,
+            slow_applies: self.applies.stuck_for(SLOW_AFTER.get()).collect(),
+            can_be_elected: is_withdrawn && !is_silent,
+        };
+
+        findings.leaderless = self.leaderless(node, exchange);
+        let lost_shards = lost_shards(node, exchange);
+        node.state()
+            .dispatch
+            .set_lost_shards(lost_shards, node.now());
+
+        peers.set_withdrawn(is_silent);
+        log_change(before, findings.impairment);
+    }
+
+    /// Whether other nodes answer this node's calls, while none of them has called it for a while. Then its port is
+    /// probably closed.
     fn is_one_way(&mut self, peers: &Peers<R>) -> bool {
         let is_recent =
-            |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CALLED_WITHIN.get());
+            |at: Option<R::Instant>| at.is_some_and(|at| at.elapsed() < CONTACT_TIMEOUT.get());
         let contacts = peers.nodes().into_iter().map(|id| peers.contact(id));
         let reached: Vec<Contact<_>> = contacts
             .filter(|contact| is_recent(contact.answered))
             .collect();
-        let called = reached.iter().filter_map(|contact| contact.called).max();
-        if reached.is_empty() || is_recent(called) {
+
+        let last_incoming_call = reached.iter().filter_map(|contact| contact.called).max();
+        if reached.is_empty() || is_recent(last_incoming_call) {
             self.one_way_since = None;
             return false;
         }
+
         // After a start, a pause or a partition, one direction works a moment before the other.
-        self.one_way_since
-            .get_or_insert_with(R::Instant::now)
-            .elapsed()
-            > CALLED_WITHIN.get()
+        let one_way_since = self.one_way_since.get_or_insert_with(R::Instant::now);
+        one_way_since.elapsed() > CONTACT_TIMEOUT.get()
     }
 
-    /// See [`Vitals::fewest_resets`]. Nodes that are down do not count.
+    /// Counts the resets of the connection with each running node in [`RESETS_REMEMBERED`], and returns the lowest
+    /// count. It is high only if all connections flap, which points to this node as the cause.
     fn fewest_resets(&mut self, peers: &Peers<R>) -> u64 {
         self.resets
             .retain(|(at, _)| at.elapsed() < RESETS_REMEMBERED.get());
-        let now: BTreeMap<u64, u64> = peers
+        let totals: BTreeMap<u64, u64> = peers
             .nodes()
             .into_iter()
             .map(|id| (id, peers.resets(id)))
             .collect();
-        let before = |id: &u64| {
-            self.resets
-                .front()
-                .and_then(|(_, before)| before.get(id).copied())
-        };
-        let running = now.iter().filter(|(id, _)| {
+
+        let is_running = |id: u64| {
             peers
-                .last_heard(**id)
+                .last_heard(id)
                 .is_some_and(|at| at.elapsed() < ONE_WAY_AFTER.get())
-        });
-        let fewest = running
-            .map(|(id, now)| now.saturating_sub(before(id).unwrap_or(*now)))
+        };
+        let oldest_total = |id: &u64| {
+            let (_, oldest_totals) = self.resets.front()?;
+            oldest_totals.get(id).copied()
+        };
+        let fewest = totals
+            .iter()
+            .filter(|(id, _)| is_running(**id))
+            .map(|(id, total)| total.saturating_sub(oldest_total(id).unwrap_or(*total)))
             .min();
-        self.resets.push_back((R::Instant::now(), now));
+
+        self.resets.push_back((R::Instant::now(), totals));
         fewest.unwrap_or_default()
     }
 
+    /// The groups that no node claims to lead with progress, for longer than old vitals could explain. See
+    /// [`Findings::leaderless`].
     fn leaderless(&mut self, node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32> {
         let others = lock(&exchange.others);
-        let is_led = |group| match groups::has_usable_replica(node, group) {
-            // A leader that does not answer in time may only be busy.
-            true => groups::known_leader(node, group)
-                .and_then(|id| others.get(&id))
-                .is_none_or(|it| it.may_lead(group)),
-            false => others.values().any(|other| other.may_lead(group)),
+        let is_led = |group| {
+            if groups::has_usable_replica(node, group) {
+                // A leader that does not answer in time may only be busy.
+                groups::known_leader(node, group)
+                    .and_then(|id| others.get(&id))
+                    .is_none_or(|leader| leader.may_lead(group))
+            } else {
+                others.values().any(|other| other.may_lead(group))
+            }
         };
-        let unled = (0..node.group_count()).filter(|group| !is_led(*group));
-        self.unled = unled
+
+        self.leaderless_since = (0..node.group_count())
+            .filter(|group| !is_led(*group))
             .map(|group| {
-                (
-                    group,
-                    self.unled
-                        .get(&group)
-                        .copied()
-                        .unwrap_or_else(R::Instant::now),
-                )
+                let since = self.leaderless_since.get(&group).copied();
+                (group, since.unwrap_or_else(R::Instant::now))
             })
             .collect();
-        self.unled
+
+        self.leaderless_since
             .iter()
-            .filter(|(_, since)| since.elapsed() > 2 * ASK_EVERY.get())
+            .filter(|(_, since)| since.elapsed() > 2 * PROBE_INTERVAL.get())
             .map(|(group, _)| *group)
             .collect()
     }
 
-    /// See [`Findings::frozen_shard`].
+    /// The source shard of a split, if its slots have been frozen for longer than [`STALLED_AFTER`].
     fn frozen_shard(&mut self, node: &Node<R>) -> Option<u32> {
         let earlier = self.freeze.take();
         let placement = node.state().slots.placement();
@@ -464,6 +535,7 @@ impl<R: Runtime> Watchdog<R> {
         (since.elapsed() > STALLED_AFTER.get()).then_some(split.source)
     }
 
+    /// The groups whose replica here has work, and has applied nothing for [`STALLED_AFTER`].
     fn stalled(&mut self, node: &Node<R>) -> BTreeSet<u32> {
         for (number, group) in (0..).zip(node.groups()) {
             let metrics = group.metrics();
@@ -472,21 +544,51 @@ impl<R: Runtime> Watchdog<R> {
             let has_work = metrics.last > metrics.applied || is_refusing;
             if !has_work || !node.has_replica(number) {
                 self.waiting.remove(&number);
-            } else if self
+                continue;
+            }
+
+            let is_new_wait = self
                 .waiting
                 .get(&number)
-                .is_none_or(|(applied, _)| *applied != metrics.applied)
-            {
+                .is_none_or(|(applied, _)| *applied != metrics.applied);
+            if is_new_wait {
                 self.waiting
                     .insert(number, (metrics.applied, R::Instant::now()));
             }
         }
+
         self.waiting
             .iter()
             .filter(|(_, (_, since))| since.elapsed() > STALLED_AFTER.get())
             .map(|(group, _)| *group)
             .collect()
     }
+}
+
+/// The voters of each group that has a replica on this node. A joint configuration gives two sets.
+fn voter_sets<R: Runtime>(node: &Node<R>) -> Vec<BTreeSet<u64>> {
+    (0..)
+        .zip(node.groups())
+        .filter(|(number, _)| node.has_replica(*number))
+        .flat_map(|(_, group)| group.voter_sets())
+        .collect()
+}
+
+/// The groups that this node leads and that make progress. A node that has withdrawn claims none.
+fn groups_led_with_progress<R: Runtime>(node: &Node<R>, findings: &Findings) -> Vec<u32> {
+    if findings.impairment.is_some() {
+        return Vec::new();
+    }
+
+    // A leader that is cut off refuses commands, so nothing waits to be applied, and it does not count as stalled.
+    let is_stuck = |group: u32| {
+        findings.stalled.contains(&group)
+            || findings.frozen_shard == Some(group)
+            || leader_calls::is_cut_off(node, group)
+    };
+    (0..node.group_count())
+        .filter(|group| node.state().leads(*group) && !is_stuck(*group))
+        .collect()
 }
 
 /// The shards in which no task can start until nodes come back. An election does not make a shard one of them.
@@ -499,7 +601,7 @@ fn lost_shards<R: Runtime>(node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32>
     let has_leader = |shard: &u32| {
         let others = lock(&exchange.others);
         let is_led_elsewhere = others.values().any(|other| other.may_lead(*shard));
-        is_led_elsewhere || lock(&exchange.own).leads.contains(shard)
+        is_led_elsewhere || lock(&exchange.local).leads.contains(shard)
     };
 
     // The usual case, without a look at each group.
@@ -508,11 +610,13 @@ fn lost_shards<R: Runtime>(node: &Node<R>, exchange: &Exchange) -> BTreeSet<u32>
     if reaches_all && lock(&node.state().unusable).is_empty() {
         return BTreeSet::new();
     }
+
     (1..node.group_count())
         .filter(|shard| is_unavailable(shard) && !has_leader(shard))
         .collect()
 }
 
+/// Logs when this node withdraws or comes back. A change from one impairment to another is not logged.
 fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
     match (before, now) {
         (None, Some(impairment)) => {
@@ -550,97 +654,163 @@ fn log_change(before: Option<Impairment>, now: Option<Impairment>) {
 /// What a node has observed of itself.
 #[derive(Clone, Copy, Debug, Default)]
 struct Symptoms {
+    /// See [`SyncTimes::current`].
     current_sync: Duration,
+    /// See [`SyncTimes::slowest`].
     slowest_sync: Duration,
+    /// Whether it reaches other nodes, and none of them reaches it.
     is_one_way: bool,
+    /// The round trip to the nearest other node.
     nearest: Option<Duration>,
+    /// See [`Vitals::fewest_resets`].
     fewest_resets: u64,
+    /// Whether its replica of the metadata group applies nothing, although it could.
     is_metadata_hung: bool,
 }
 
 impl Symptoms {
-    /// Whether the cluster is better off without this node as a leader. `voters`: those of each of its groups, and
-    /// both sets of a joint configuration.
+    /// The reason why the cluster is better off without this node as a leader, if there is one.
+    ///
+    /// `before` is the result of the last round: a node that has withdrawn must get clearly better to come back.
+    /// `voter_sets` gives the voters of each of this node's groups, and is called only if a symptom is serious.
     fn impairment(
         self,
         before: Option<Impairment>,
         others: &BTreeMap<u64, Vitals>,
-        voters: impl Fn() -> Vec<BTreeSet<u64>>,
+        voter_sets: impl Fn() -> Vec<BTreeSet<u64>>,
     ) -> Option<Impairment> {
-        self.silencing_impairment(before, others, voters)
-            .or_else(|| self.hung_metadata(others))
-    }
-
-    /// A node with hung metadata hands its groups over and goes on voting, so the others need no majority without it.
-    /// One node that can take its work is enough.
-    fn hung_metadata(self, others: &BTreeMap<u64, Vitals>) -> Option<Impairment> {
-        let can_take_over =
-            |other: &Vitals| !other.is_withdrawn && !other.slow_applies.contains(&METADATA_GROUP);
-
-        (self.is_metadata_hung && others.values().any(can_take_over))
-            .then_some(Impairment::HungMetadata)
-    }
-
-    /// The impairments for which a node goes silent, so that the others must elect leaders among themselves.
-    fn silencing_impairment(
-        self,
-        before: Option<Impairment>,
-        others: &BTreeMap<u64, Vitals>,
-        voters: impl Fn() -> Vec<BTreeSet<u64>>,
-    ) -> Option<Impairment> {
-        let has_majority = |voters: &BTreeSet<u64>, is_better: &dyn Fn(&Vitals) -> bool| {
-            let fit = voters
-                .iter()
-                .filter_map(|id| others.get(id))
-                .filter(|other| !other.is_withdrawn || other.can_be_elected);
-            2 * fit.filter(|other| is_better(other)).count() > voters.len()
-        };
-        let is_faster = |other: &Vitals| {
-            let slowest = Duration::from_micros(other.slowest_sync_us);
-            FASTER * slowest < self.slowest_sync && slowest < SYNC_STUCK.get()
-        };
-        let is_spare_in = |voters: &BTreeSet<u64>| has_majority(voters, &is_faster);
-        // While the disk hangs, a group that has no majority without this node has none with it either. Afterwards it has.
-        let hangs = self.current_sync > SYNC_OVERDUE.get() && voters().iter().any(is_spare_in);
-        let has_hung =
-            before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE.get();
-        if hangs || (has_hung && voters().iter().all(is_spare_in)) {
+        // For these four the node goes silent, so that the others must elect leaders among themselves.
+        if self.has_hung_disk(before, others, &voter_sets) {
             return Some(Impairment::HungDisk);
         }
         if self.is_one_way {
             return Some(Impairment::Unreachable);
         }
+        if self.is_flapping(before, others, &voter_sets) {
+            return Some(Impairment::Flapping);
+        }
+        if self.is_distant(before, others, &voter_sets) {
+            return Some(Impairment::Distant);
+        }
+
+        if self.has_hung_metadata(others) {
+            return Some(Impairment::HungMetadata);
+        }
+        None
+    }
+
+    /// Whether this node should withdraw because it does not apply the metadata. It then hands its groups over and goes
+    /// on voting, so the others need no majority without it. One node that can take its work is enough.
+    fn has_hung_metadata(self, others: &BTreeMap<u64, Vitals>) -> bool {
+        let can_take_over =
+            |other: &Vitals| !other.is_withdrawn && !other.slow_applies.contains(&METADATA_GROUP);
+
+        self.is_metadata_hung && others.values().any(can_take_over)
+    }
+
+    /// Whether this node should withdraw, or stay withdrawn, because its disk hangs or has hung lately.
+    fn has_hung_disk(
+        self,
+        before: Option<Impairment>,
+        others: &BTreeMap<u64, Vitals>,
+        voter_sets: &dyn Fn() -> Vec<BTreeSet<u64>>,
+    ) -> bool {
+        let is_faster = |other: &Vitals| {
+            let slowest = Duration::from_micros(other.slowest_sync_us);
+            FASTER * slowest < self.slowest_sync && slowest < SYNC_STUCK.get()
+        };
+        let has_faster_majority =
+            |voters: &BTreeSet<u64>| has_better_majority(voters, others, &is_faster);
+
+        // While the disk hangs, a group that has no majority without this node has none with it either. So it is
+        // enough that one group gains.
+        let hangs = self.current_sync > SYNC_OVERDUE.get();
+        if hangs && voter_sets().iter().any(has_faster_majority) {
+            return true;
+        }
+
+        // Once the disk works again, such a group could use this node. So it stays away only if no group needs it.
+        let has_hung =
+            before == Some(Impairment::HungDisk) && self.slowest_sync > SYNC_OVERDUE.get();
+        has_hung && voter_sets().iter().all(has_faster_majority)
+    }
+
+    /// Whether this node should withdraw, or stay withdrawn, because all its connections are reset again and again.
+    fn is_flapping(
+        self,
+        before: Option<Impairment>,
+        others: &BTreeMap<u64, Vitals>,
+        voter_sets: &dyn Fn() -> Vec<BTreeSet<u64>>,
+    ) -> bool {
+        let threshold = if before == Some(Impairment::Flapping) {
+            1
+        } else {
+            RESETS_MAX
+        };
+        let is_steadier = |other: &Vitals| 2 * other.fewest_resets < self.fewest_resets;
+
+        self.fewest_resets >= threshold && self.is_dispensable(others, &voter_sets(), &is_steadier)
+    }
+
+    /// Whether this node should withdraw, or stay withdrawn, because it is far from all others while they are near
+    /// each other.
+    fn is_distant(
+        self,
+        before: Option<Impairment>,
+        others: &BTreeMap<u64, Vitals>,
+        voter_sets: &dyn Fn() -> Vec<BTreeSet<u64>>,
+    ) -> bool {
+        let (withdraw_above, return_below) = DISTANT.get();
+        let limit = if before == Some(Impairment::Distant) {
+            return_below
+        } else {
+            withdraw_above
+        };
+        let Some(nearest) = self.nearest else {
+            return false;
+        };
+
+        let is_nearer = |other: &Vitals| {
+            other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest
+        };
+        nearest > limit && self.is_dispensable(others, &voter_sets(), &is_nearer)
+    }
+
+    /// Whether every group of this node has a majority of other voters that are better off by `is_better`, and whose
+    /// disks work.
+    fn is_dispensable(
+        self,
+        others: &BTreeMap<u64, Vitals>,
+        voter_sets: &[BTreeSet<u64>],
+        is_better: &dyn Fn(&Vitals) -> bool,
+    ) -> bool {
         // A node whose disk hangs cannot withdraw while this one has, so it must not be the reason for this one to stay away.
         let has_hung_disk = |other: &Vitals| {
             Duration::from_micros(other.slowest_sync_us)
                 > SYNC_OVERDUE.get().max(FASTER * self.slowest_sync)
         };
-        let is_spare = |is_better: &dyn Fn(&Vitals) -> bool| {
-            let (voters, is_better) = (voters(), |other: &Vitals| {
-                is_better(other) && !has_hung_disk(other)
-            });
-            !voters.is_empty() && voters.iter().all(|voters| has_majority(voters, &is_better))
-        };
-        let flaps = self.fewest_resets
-            >= if before == Some(Impairment::Flapping) {
-                1
-            } else {
-                RESETS_MAX
-            };
-        if flaps && is_spare(&|other| 2 * other.fewest_resets < self.fewest_resets) {
-            return Some(Impairment::Flapping);
-        }
-        let limit = if before == Some(Impairment::Distant) {
-            DISTANT.get().1
-        } else {
-            DISTANT.get().0
-        };
-        let nearest = self.nearest.filter(|nearest| *nearest > limit)?;
-        let is_near = |other: &Vitals| {
-            other.nearest_us > 0 && 2 * Duration::from_micros(other.nearest_us) < nearest
-        };
-        is_spare(&is_near).then_some(Impairment::Distant)
+        let can_replace = |other: &Vitals| is_better(other) && !has_hung_disk(other);
+
+        !voter_sets.is_empty()
+            && voter_sets
+                .iter()
+                .all(|voters| has_better_majority(voters, others, &can_replace))
     }
+}
+
+/// Whether more than half of `voters` are other nodes that can be elected and are better off by `is_better`.
+fn has_better_majority(
+    voters: &BTreeSet<u64>,
+    others: &BTreeMap<u64, Vitals>,
+    is_better: &dyn Fn(&Vitals) -> bool,
+) -> bool {
+    let better_count = voters
+        .iter()
+        .filter_map(|id| others.get(id))
+        .filter(|other| !other.is_withdrawn || other.can_be_elected)
+        .filter(|other| is_better(other))
+        .count();
+    2 * better_count > voters.len()
 }
 
 #[cfg(test)]

@@ -12,129 +12,151 @@ use super::{Change, Trigger};
 use crate::cluster::replica_planner::decision;
 use crate::state::leader_plan::LEADER_COST;
 
-/// A node is busy from this part of its CPUs on, if that is so many times the mean.
+/// A node is busy if it uses at least this fraction of its CPUs, and at least [`ABOVE_MEAN`] times the mean of all nodes.
 const BUSY_FROM: Knob<f64> = Knob::new("autoscaler: a node is busy from", 0.6, &[0.1]);
 const ABOVE_MEAN: Knob<f64> = Knob::new("autoscaler: times the mean of a busy node", 1.25, &[1.05]);
-/// The predicted maximum must fall to this part.
+/// A move is worthwhile if afterwards both nodes are predicted to be below this fraction of the busy node's load.
 const WORTHWHILE: f64 = 0.95;
 
+/// A possible move, with its predicted effect.
+struct Prediction {
+    /// The shard's assignment after the move.
+    replicas: ShardReplicas,
+    /// Whether a replica moves, and not only the leadership.
+    is_of_replica: bool,
+    /// The fraction of its CPUs that the busier of the two nodes uses afterwards.
+    peak_cpu: f64,
+}
+
+/// The move that relieves the busiest node best, if that node is busy and any move is worthwhile.
 pub(super) fn best(seen: &Observation<'_>) -> Option<(Trigger, Change)> {
-    let from = seen
+    let busiest = seen
         .reports()
-        .max_by(|one, other| one.cpu_with(0.0).total_cmp(&other.cpu_with(0.0)))?;
-    let cpu = from.cpu_with(0.0);
-    let mean =
-        seen.reports().map(|node| node.cpu_with(0.0)).sum::<f64>() / seen.reports().count() as f64;
+        .max_by(|one, other| one.cpu().total_cmp(&other.cpu()))?;
+    let cpu = busiest.cpu();
+    let mean = seen.reports().map(|node| node.cpu()).sum::<f64>() / seen.reports().count() as f64;
     if cpu < BUSY_FROM.get() || cpu < ABOVE_MEAN.get() * mean {
         return None;
     }
-    let all = from.load.shards.iter().flat_map(|shard| {
+
+    let predictions = busiest.load.shards.iter().flat_map(|shard| {
         seen.reports()
-            .filter_map(move |to| predict(seen, shard, from, to))
+            .filter_map(move |to| predict(seen, shard, busiest, to))
     });
-    let is_of_replica =
-        |replicas: &ShardReplicas| replicas.load_move.is_some_and(|it| it.is_of_replica);
-    let (_, mut replicas) = all
-        .filter(|(maximum, _)| *maximum < WORTHWHILE * cpu)
+    // Any move of a leadership is preferred to one of a replica, which has to be copied.
+    let best = predictions
+        .filter(|prediction| prediction.peak_cpu < WORTHWHILE * cpu)
         .min_by(|one, other| {
-            is_of_replica(&one.1)
-                .cmp(&is_of_replica(&other.1))
-                .then(one.0.total_cmp(&other.0))
+            let by_kind = one.is_of_replica.cmp(&other.is_of_replica);
+            by_kind.then(one.peak_cpu.total_cmp(&other.peak_cpu))
         })?;
+
+    let mut replicas = best.replicas;
     replicas.reason += &format!(
         ", which used {:.0} % of its CPUs while the mean was {:.0} %",
         100.0 * cpu,
         100.0 * mean
     );
     Some((
-        Trigger::BusyNode(from.member.node_id),
+        Trigger::BusyNode(busiest.member.node_id),
         Change::Move(replicas),
     ))
 }
 
-/// A move, if it is allowed, with the busy part of the CPUs of the busier of the two nodes after it.
+/// Predicts the move of a shard's work between two nodes, if it is allowed. If `to` has a replica of the shard, the
+/// leadership moves; otherwise the replica does.
 fn predict(
     seen: &Observation<'_>,
     shard: &ShardLoad,
     from: Report<'_>,
     to: Report<'_>,
-) -> Option<(f64, ShardReplicas)> {
-    let ShardLoad {
-        group,
-        entries_per_second,
-        ..
-    } = *shard;
-    let known = seen
+) -> Option<Prediction> {
+    let group = shard.group;
+    let from_id = from.member.node_id;
+    let to_id = to.member.node_id;
+
+    // Without an assignment every node has a replica. If those are too many, the planner has yet to decide.
+    let assignment = seen
         .status
         .replicas
         .iter()
-        .find(|known| known.group == group);
-    let is_steady = |last: LoadMove| {
-        (last.entries_per_second / 2..=last.entries_per_second.saturating_mul(2))
-            .contains(&entries_per_second)
-    };
-    let (everybody, ids) = (
-        seen.reports().map(|node| node.member.node_id),
-        [from, to].map(|node| node.member.node_id),
-    );
-    let mut nodes = known.map_or_else(|| everybody.collect(), |known| known.nodes.clone());
-    let (is_of_replica, by_operator) = (
-        !nodes.contains(&ids[1]),
-        known.is_some_and(|known| known.by_operator),
-    );
-    let is_allowed = match is_of_replica {
-        true => !by_operator && to.has_room_for(shard.bytes),
-        false => {
-            from.leads(group)
-                && to
-                    .status
-                    .groups
-                    .iter()
-                    .any(|it| it.group == group && it.voter)
-        }
+        .find(|assignment| assignment.group == group);
+    let mut nodes = match assignment {
+        Some(assignment) => assignment.nodes.clone(),
+        None => seen.reports().map(|node| node.member.node_id).collect(),
     };
     let is_decided =
-        nodes.contains(&ids[0]) && nodes.len() <= seen.status.replicas_per_shard as usize;
-    if !is_allowed
-        || !is_decided
-        || shard.busy <= 0.0
-        || known
-            .and_then(|known| known.load_move)
-            .is_some_and(is_steady)
-    {
+        nodes.contains(&from_id) && nodes.len() <= seen.status.replicas_per_shard as usize;
+
+    let is_of_replica = !nodes.contains(&to_id);
+    let by_operator = assignment.is_some_and(|assignment| assignment.by_operator);
+    let is_allowed = if is_of_replica {
+        !by_operator && to.has_room_for(shard.bytes)
+    } else {
+        from.leads(group) && to.votes_in(group)
+    };
+
+    let is_idle = shard.busy <= 0.0;
+    let was_moved_at_this_rate = assignment
+        .and_then(|assignment| assignment.load_move)
+        .is_some_and(|last_move| is_rate_steady(last_move, shard));
+    if !is_allowed || !is_decided || is_idle || was_moved_at_this_rate {
         return None;
     }
-    // All that the node does is put down to its shards, so the receiver's load is rather overestimated.
-    let cost = |shard: &ShardLoad| {
-        shard.busy
-            * if from.leads(shard.group) {
-                LEADER_COST
-            } else {
-                1.0
-            }
-    };
-    let moved = cost(shard) - if is_of_replica { 0.0 } else { shard.busy };
-    let cores = from.load.busy_cores * moved / from.load.shards.iter().map(cost).sum::<f64>();
-    nodes
-        .iter_mut()
-        .filter(|id| is_of_replica && **id == ids[0])
-        .for_each(|id| *id = ids[1]);
+
+    let cores = moved_cores(from, shard, is_of_replica);
+    let peak_cpu = from.cpu_with(-cores).max(to.cpu_with(cores));
+
+    if is_of_replica {
+        // `decision` sorts the nodes.
+        nodes.retain(|id| *id != from_id);
+        nodes.push(to_id);
+    }
     let what = if is_of_replica {
         "a replica"
     } else {
         "the leadership"
     };
     let reason = format!("{} took {what} from {}", to.member.name, from.member.name);
-    let load_move = Some(LoadMove {
-        from: ids[0],
-        to: ids[1],
-        is_of_replica,
-        entries_per_second,
-    });
     let replicas = ShardReplicas {
-        load_move,
+        load_move: Some(LoadMove {
+            from: from_id,
+            to: to_id,
+            is_of_replica,
+            entries_per_second: shard.entries_per_second,
+        }),
         by_operator,
-        ..decision(group, known, nodes, reason)
+        ..decision(group, assignment, nodes, reason)
     };
-    Some((from.cpu_with(-cores).max(to.cpu_with(cores)), replicas))
+    Some(Prediction {
+        replicas,
+        is_of_replica,
+        peak_cpu,
+    })
+}
+
+/// Whether a shard's rate of entries is still between half and twice of what it was at its last move.
+fn is_rate_steady(last_move: LoadMove, shard: &ShardLoad) -> bool {
+    let earlier = last_move.entries_per_second;
+    (earlier / 2..=earlier.saturating_mul(2)).contains(&shard.entries_per_second)
+}
+
+/// Estimates how many cores of work leave the node `from` with its replica of a shard, or with the leadership alone.
+///
+/// All that the node does is put down to its shards, so the receiver's load is rather overestimated.
+fn moved_cores(from: Report<'_>, shard: &ShardLoad, is_of_replica: bool) -> f64 {
+    let cost = |shard: &ShardLoad| {
+        let factor = if from.leads(shard.group) {
+            LEADER_COST
+        } else {
+            1.0
+        };
+        shard.busy * factor
+    };
+
+    // A former leader goes on applying the shard's entries as a follower.
+    let remaining_cost = if is_of_replica { 0.0 } else { shard.busy };
+    let moved_cost = cost(shard) - remaining_cost;
+    let total_cost: f64 = from.load.shards.iter().map(cost).sum();
+    from.load.busy_cores * moved_cost / total_cost
 }

@@ -21,41 +21,59 @@ use crate::cluster::{replica_planner, splits, status};
 use crate::node::Node;
 use observation::Observation;
 
-/// Why something should change.
+/// The condition that calls for a change. The autoscaler tracks for how long each one has held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trigger {
     /// Too few shards for the members of this epoch.
     Nodes(u64),
+    /// This shard has more bytes than the limit.
     LargeShard(u32),
+    /// This shard applies entries most of the time, while its leader has idle CPUs.
     BusyShard(u32),
+    /// The node with this id uses far more of its CPUs than the mean.
     BusyNode(u64),
 }
 
+/// What the autoscaler asks the metadata group for.
 #[derive(Debug, PartialEq)]
 enum Change {
+    /// Splits a shard. Operators see the reason.
     Split { shard: u32, reason: String },
+    /// Moves a shard's leadership, or one of its replicas, by this new assignment.
     Move(ShardReplicas),
 }
 
 /// What a leader remembers between two samples. Times are since any fixed instant.
 #[derive(Default)]
 struct Autoscaler {
+    /// Since when each trigger has held in every sample.
     since: BTreeMap<Trigger, Duration>,
     /// The load after a change says little before this time.
     settles_at: Duration,
 }
 
 impl Autoscaler {
+    /// Takes one sample into account. Returns the first change whose trigger has held for long enough and that is
+    /// possible now.
     fn decide(&mut self, seen: &Observation<'_>, now: Duration) -> Option<Change> {
         let mut wanted = split_triggers::all(seen);
-        wanted.extend(load_moves::best(seen).filter(|_| now >= self.settles_at));
+        if let Some(load_move) = load_moves::best(seen)
+            && now >= self.settles_at
+        {
+            wanted.push(load_move);
+        }
+
+        // While the cluster changes, only the count of nodes means anything: a copy makes load, and leaves samples of
+        // shards that were wider.
         let is_stable = seen.is_stable();
-        // A copy makes load, and leaves samples of shards that were wider.
         wanted.retain(|(trigger, _)| is_stable || matches!(trigger, Trigger::Nodes(_)));
+
+        // A trigger that does not hold in this sample is forgotten.
         self.since = wanted
             .iter()
             .map(|(trigger, _)| (*trigger, self.since.get(trigger).copied().unwrap_or(now)))
             .collect();
+
         let is_due = |(trigger, change): &(Trigger, Change)| {
             let delay = if matches!(trigger, Trigger::Nodes(_)) {
                 seen.scaling.delay
@@ -73,6 +91,7 @@ impl Autoscaler {
             is_stable && is_possible && now - self.since[trigger] >= delay
         };
         let (trigger, change) = wanted.into_iter().find(is_due)?;
+
         sometimes!(
             matches!(trigger, Trigger::Nodes(_)),
             "autoscaler: split for more nodes"
@@ -89,6 +108,8 @@ impl Autoscaler {
             matches!(trigger, Trigger::BusyNode(_)),
             "autoscaler: work taken from a busy node"
         );
+
+        // The change alters sizes and loads, so their triggers begin to wait anew.
         self.since
             .retain(|trigger, _| matches!(trigger, Trigger::Nodes(_)));
         self.settles_at = now + seen.scaling.delay / 2;
@@ -96,52 +117,62 @@ impl Autoscaler {
     }
 }
 
-/// Runs until the node stops.
+/// Samples the cluster and asks for changes while this node leads the metadata group, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (begun, mut autoscaler) = (R::Instant::now(), Autoscaler::default());
+    let begun = R::Instant::now();
+    let mut autoscaler = Autoscaler::default();
+
     while node.every(node.config().scaling.get().sample_every()).await {
         let state = node.state();
-        if !state.leads(METADATA_GROUP)
-            || node.is_held()
-            || node.level().now() < features::AUTO_SCALING
-        {
+        let is_in_charge = state.leads(METADATA_GROUP)
+            && !node.is_held()
+            && node.level().now() >= features::AUTO_SCALING;
+        if !is_in_charge {
             autoscaler = Autoscaler::default();
             continue;
         }
-        let (status, placement) = (status::status_of_all(&node).await, state.slots.placement());
+
+        let status = status::status_of_all(&node).await;
+        let placement = state.slots.placement();
         let seen = Observation {
             status: &status,
             placement: &placement,
             scaling: node.config().scaling.get(),
         };
-        let (shard, reason, decided) = match autoscaler.decide(&seen, begun.elapsed()) {
-            Some(Change::Split { shard, reason }) => (
-                shard,
-                reason.clone(),
-                splits::decide_split(&node, shard, reason).await.map(drop),
-            ),
-            Some(Change::Move(to)) => (
-                to.group,
-                to.reason.clone(),
-                replica_planner::put_replicas(&node, to).await,
-            ),
-            None => continue,
-        };
-        match decided {
-            Ok(()) => tracing::info!(
-                component = "autoscaler",
-                "shard-id" = shard,
-                reason,
-                "decided"
-            ),
-            Err(error) => {
-                tracing::info!(component = "autoscaler", "shard-id" = shard, reason, %error, "postponed")
-            }
+        if let Some(change) = autoscaler.decide(&seen, begun.elapsed()) {
+            propose(&node, change).await;
         }
     }
 }
 
-/// Tells operators of a split that is needed and will not happen by itself.
+/// Proposes a change to the metadata group, and logs the outcome. If it fails, its trigger will call for it again.
+async fn propose<R: Runtime>(node: &Node<R>, change: Change) {
+    let (shard, reason) = match &change {
+        Change::Split { shard, reason } => (*shard, reason.clone()),
+        Change::Move(replicas) => (replicas.group, replicas.reason.clone()),
+    };
+    let outcome = match change {
+        Change::Split { shard, reason } => {
+            splits::decide_split(node, shard, reason).await.map(drop)
+        }
+        Change::Move(replicas) => replica_planner::put_replicas(node, replicas).await,
+    };
+
+    match outcome {
+        Ok(()) => tracing::info!(
+            component = "autoscaler",
+            "shard-id" = shard,
+            reason,
+            "decided"
+        ),
+        Err(error) => {
+            tracing::info!(component = "autoscaler", "shard-id" = shard, reason, %error, "postponed")
+        }
+    }
+}
+
+/// A remark for operators about a split that is needed and will not happen by itself. There is none if automatic splits
+/// are turned off.
 pub(super) fn remark<R: Runtime>(
     node: &Node<R>,
     status: &GetClusterStatusResponse,
@@ -151,16 +182,16 @@ pub(super) fn remark<R: Runtime>(
         placement: &node.state().slots.placement(),
         scaling: node.config().scaling.get(),
     };
-    split_triggers::all(&seen)
-        .into_iter()
-        .filter(|_| seen.allows_splits())
-        .find_map(|(_, change)| {
-            let Change::Split { shard, reason } = change else {
-                return None;
-            };
-            Some(format!(
-                "shard {shard} should be split ({reason}), but {}",
-                split_triggers::obstacle(&seen, shard)?
-            ))
-        })
+
+    for (_, change) in split_triggers::all(&seen) {
+        if seen.allows_splits()
+            && let Change::Split { shard, reason } = change
+            && let Some(obstacle) = split_triggers::obstacle(&seen, shard)
+        {
+            return Some(format!(
+                "shard {shard} should be split ({reason}), but {obstacle}"
+            ));
+        }
+    }
+    None
 }

@@ -6,6 +6,7 @@ use mainstay_shard::Placement;
 
 use crate::config::Scaling;
 
+/// One sample of the cluster, with the settings by which it is judged.
 pub(super) struct Observation<'a> {
     pub(super) status: &'a GetClusterStatusResponse,
     pub(super) placement: &'a Placement,
@@ -21,7 +22,12 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// The part of its CPUs that would be busy with so many cores of work more.
+    /// The fraction of the node's CPUs that is busy.
+    pub(super) fn cpu(&self) -> f64 {
+        self.cpu_with(0.0)
+    }
+
+    /// The fraction of the node's CPUs that would be busy with `cores` of additional work, which may be negative.
     pub(super) fn cpu_with(&self, cores: f64) -> f64 {
         (self.load.busy_cores + cores) / f64::from(self.load.cores.max(1))
     }
@@ -30,20 +36,30 @@ impl Report<'_> {
         self.status
             .groups
             .iter()
-            .any(|it| it.group == group && it.leads)
+            .any(|replica| replica.group == group && replica.leads)
     }
 
+    pub(super) fn votes_in(&self, group: u32) -> bool {
+        self.status
+            .groups
+            .iter()
+            .any(|replica| replica.group == group && replica.voter)
+    }
+
+    /// The load of the node's replica of a shard, if it has one.
     pub(super) fn replica(&self, group: u32) -> Option<&ShardLoad> {
-        self.load.shards.iter().find(|it| it.group == group)
+        self.load.shards.iter().find(|shard| shard.group == group)
     }
 
-    /// For the rows and for the log that carries them.
+    /// Whether the node's disk can take a copy of so many bytes. It needs twice that: for the rows, and for the log that
+    /// carries them.
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
         self.load.disk_room_bytes > bytes.saturating_mul(2)
     }
 }
 
 impl<'a> Observation<'a> {
+    /// The nodes that have reported their load. One that does not answer is left out.
     pub(super) fn reports(&self) -> impl Iterator<Item = Report<'a>> + Clone + use<'a> {
         let nodes = self.status.nodes.iter();
         nodes.filter_map(|status| {
@@ -55,30 +71,41 @@ impl<'a> Observation<'a> {
         })
     }
 
-    /// False while a node is down, drained, leaving or of another release, a replica moves or is rebuilt, a shard is split, or a
-    /// discard lacks its verdict.
+    /// Whether the cluster is at rest, so that it may be changed. It is not while a node is down, drained, leaving or
+    /// of another release, a replica moves or is rebuilt, a shard is split, or a discard lacks its verdict.
     pub(super) fn is_stable(&self) -> bool {
         let release = self.reports().next().map(|first| &first.member.version);
-        let is_sound = |Report {
-                            member,
-                            status,
-                            load,
-                        }: &Report<'_>| {
-            (member.alive && !member.drained && !member.leaving)
-                && Some(&member.version) == release
-                && status.groups.iter().all(|group| group.fenced.is_empty())
-                && load.shards.iter().all(|shard| !shard.awaits_verdict)
+        let is_sound = |node: &Report<'_>| {
+            let is_working = node.member.alive && !node.member.drained && !node.member.leaving;
+            let has_quarantined_replica = node
+                .status
+                .groups
+                .iter()
+                .any(|replica| !replica.fenced.is_empty());
+            let awaits_verdict = node.load.shards.iter().any(|shard| shard.awaits_verdict);
+            is_working
+                && Some(&node.member.version) == release
+                && !has_quarantined_replica
+                && !awaits_verdict
         };
-        self.reports().filter(is_sound).count() == self.status.nodes.len()
-            && self.placement.under_way().is_none()
-            && self.status.next_move.is_empty()
-            && self.status.replicas.iter().all(|known| known.placed)
+        let are_all_nodes_sound =
+            self.reports().filter(is_sound).count() == self.status.nodes.len();
+
+        let are_replicas_settled = self.status.next_move.is_empty()
+            && self
+                .status
+                .replicas
+                .iter()
+                .all(|assignment| assignment.placed);
+        are_all_nodes_sound && are_replicas_settled && self.placement.under_way().is_none()
     }
 
+    /// Whether automatic splits are turned on, here and on every node that has reported.
     pub(super) fn allows_splits(&self) -> bool {
         self.scaling.allows_splits && self.reports().all(|node| node.load.allows_splits)
     }
 
+    /// Whether admission control has rejected a call lately, on any node.
     pub(super) fn is_shedding(&self) -> bool {
         self.reports().any(|node| node.load.is_shedding)
     }

@@ -12,60 +12,69 @@ use super::observation::{Observation, Report};
 use super::{Change, Trigger};
 use crate::config::Scaling;
 
-/// The part of the time in which a busy shard applies entries.
+/// A shard is busy if it spends this fraction of the time applying entries.
 const BUSY_FROM: Knob<f64> = Knob::new("autoscaler: a shard is busy from", 0.6, &[0.2]);
-/// A node above this part of its CPUs has none left for another shard.
+/// A node that uses this fraction of its CPUs has none left for another shard.
 const CPU_MAX: f64 = 0.75;
-/// A split helps if it moves such a part. One workflow with more than half of the whole puts it outside.
+/// A split helps if the fraction of bytes or commands that it moves is in this range. One workflow that makes up more
+/// than half of the shard puts the fraction outside.
 const EVEN: Range<f64> = 0.25..0.75;
 /// After so many of a shard's splits in a row have aborted themselves, the next one is left to an operator.
 const ABORTS_MAX: usize = 3;
 
+/// All splits that a sample calls for. The one for the number of nodes comes first. Each shard is judged by its
+/// leader's report.
 pub(super) fn all(seen: &Observation<'_>) -> Vec<(Trigger, Change)> {
-    let led = seen.reports().flat_map(|node| {
-        node.load
-            .shards
-            .iter()
-            .filter(move |it| node.leads(it.group))
-            .map(move |it| (node, it))
-    });
-    for_nodes(seen)
-        .into_iter()
-        .chain(led.filter_map(|(leader, shard)| for_shard(seen, leader, shard)))
-        .collect()
+    let mut splits = Vec::from_iter(for_nodes(seen));
+
+    for node in seen.reports() {
+        for load in &node.load.shards {
+            if node.leads(load.group) {
+                splits.extend(for_shard(seen, node, load));
+            }
+        }
+    }
+    splits
 }
 
+/// A split of the shard with the most slots, if the cluster has too few shards for its live members.
 fn for_nodes(seen: &Observation<'_>) -> Option<(Trigger, Change)> {
-    let members = seen
+    let nodes = seen
         .status
         .nodes
         .iter()
-        .filter_map(|node| node.member.as_ref());
-    let (nodes, shards) = (
-        members
-            .filter(|member| member.alive && !member.leaving)
-            .count() as u32,
-        seen.placement.serving().len() as u32,
-    );
+        .filter_map(|node| node.member.as_ref())
+        .filter(|member| member.alive && !member.leaving)
+        .count() as u32;
+    let shards = seen.placement.serving().len() as u32;
     let wanted = Scaling::shards_for_nodes(nodes, seen.status.replicas_per_shard);
+    let has_too_few_shards = shards < wanted;
+    if !has_too_few_shards {
+        return None;
+    }
+
+    // Of equally wide shards, the one with the lowest number is split.
     let shard = (1..=seen.placement.shards())
         .max_by_key(|shard| (seen.placement.slots_of(*shard).len(), Reverse(*shard)))?;
     let reason = format!("{nodes} nodes need {wanted} shards, and had {shards}");
-    (shards < wanted).then_some((
+    Some((
         Trigger::Nodes(seen.status.epoch),
         Change::Split { shard, reason },
     ))
 }
 
+/// A split of one shard, if it is too large or too busy and a split would help.
 fn for_shard(
     seen: &Observation<'_>,
     leader: Report<'_>,
     load: &ShardLoad,
 ) -> Option<(Trigger, Change)> {
     let shard = load.group;
-    // The narrowest shard has no halves, and operators are told.
+    // A shard that is too narrow to split counts as even, so that operators are told of that obstacle.
     let is_even = |share| EVEN.contains(share) || seen.placement.half_of(shard).is_err();
-    if load.bytes > seen.scaling.shard_bytes_max && is_even(&load.moving_bytes_share) {
+
+    let is_large = load.bytes > seen.scaling.shard_bytes_max;
+    if is_large && is_even(&load.moving_bytes_share) {
         let reason = format!(
             "it had {} MiB, and the limit is {}",
             load.bytes >> 20,
@@ -73,23 +82,25 @@ fn for_shard(
         );
         return Some((Trigger::LargeShard(shard), Change::Split { shard, reason }));
     }
+
     // A slow disk makes every shard look busy. Beyond one for each core, more of them would not help.
     let busy_shards = leader
         .load
         .shards
         .iter()
-        .filter(|it| it.busy >= BUSY_FROM.get())
+        .filter(|other| other.busy >= BUSY_FROM.get())
         .count();
-    let has_idle_cpu = leader.cpu_with(0.0) < CPU_MAX && busy_shards < leader.load.cores as usize;
-    (load.busy >= BUSY_FROM.get() && has_idle_cpu && is_even(&load.moving_commands_share)).then(
-        || {
-            let reason = format!(
-                "applying kept it {:.0} % busy while its node had idle CPUs",
-                100.0 * load.busy
-            );
-            (Trigger::BusyShard(shard), Change::Split { shard, reason })
-        },
-    )
+    let has_idle_cpu = leader.cpu() < CPU_MAX && busy_shards < leader.load.cores as usize;
+
+    let is_busy = load.busy >= BUSY_FROM.get();
+    if is_busy && has_idle_cpu && is_even(&load.moving_commands_share) {
+        let reason = format!(
+            "applying kept it {:.0} % busy while its node had idle CPUs",
+            100.0 * load.busy
+        );
+        return Some((Trigger::BusyShard(shard), Change::Split { shard, reason }));
+    }
+    None
 }
 
 /// What keeps a shard from being split until an operator acts.
@@ -103,15 +114,18 @@ pub(super) fn obstacle(seen: &Observation<'_>, shard: u32) -> Option<String> {
     if let Some(aborts) = earlier_aborts(seen.placement.splits(), shard) {
         return Some(aborts);
     }
-    let is_full = |node: &Report<'_>| {
+    if let Err(reason) = seen.placement.half_of(shard) {
+        return Some(reason);
+    }
+
+    let lacks_room = |node: Report<'_>| {
         node.replica(shard)
-            .is_some_and(|it| !node.has_room_for(it.bytes))
+            .is_some_and(|replica| !node.has_room_for(replica.bytes))
     };
-    let full = seen
-        .reports()
-        .any(|node| is_full(&node))
-        .then(|| "a disk lacks room for twice its size".to_owned());
-    seen.placement.half_of(shard).err().or(full)
+    if seen.reports().any(lacks_room) {
+        return Some("a disk lacks room for twice its size".to_owned());
+    }
+    None
 }
 
 /// Why aborted splits keep a shard from being split automatically. Each of them leaves an empty shard behind.
