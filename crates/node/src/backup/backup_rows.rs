@@ -46,6 +46,7 @@ pub(crate) struct RemoteSource {
 
 /// The state of all groups at one restore point.
 pub(crate) struct Checkpoints<R: Runtime> {
+    /// The checkpoint of this node's store. It is read for every group that is not in `remote`.
     pub(crate) local: Box<dyn StateView>,
     pub(crate) remote: Vec<RemoteSource>,
     /// The id by which other nodes find their checkpoints for this backup.
@@ -66,28 +67,31 @@ impl<R: Runtime> Checkpoints<R> {
     }
 }
 
-/// Where rows of a group are still to be read from.
+/// The keys of a group whose rows are still to be read.
 struct Range {
     group: u32,
     from: Vec<u8>,
     to: Vec<u8>,
 }
 
-/// The rows that are still to be sent.
+/// Some encoded rows, and the key at which the rows after them begin.
+type Rows = (Bytes, Vec<u8>);
+
+/// The state of a backup's stream: the rows that are still to be sent.
 struct Cursor<R: Runtime> {
     node: Node<R>,
-    /// None once everything was sent.
+    /// `None` once everything was sent.
     checkpoints: Option<Checkpoints<R>>,
     ranges: VecDeque<Range>,
 }
 
-/// The restore point first, then all rows, then an empty part.
+/// The stream of a backup: the restore point first, then the rows of each group, then an empty part that marks the end.
 pub(crate) fn parts<R: Runtime>(
     node: Node<R>,
     checkpoints: Checkpoints<R>,
     point: BackupPoint,
 ) -> BackupParts {
-    let range = |group: &BackupGroup| {
+    let range_of = |group: &BackupGroup| {
         let (_, from, to, _) = node.shard(group.group).ok()?.range();
         Some(Range {
             group: group.group,
@@ -95,15 +99,14 @@ pub(crate) fn parts<R: Runtime>(
             to,
         })
     };
-    let ranges = point.groups.iter().filter_map(range).collect();
-    let rows = stream::try_unfold(
-        Cursor {
-            node,
-            checkpoints: Some(checkpoints),
-            ranges,
-        },
-        next_part,
-    );
+    let ranges = point.groups.iter().filter_map(range_of).collect();
+    let cursor = Cursor {
+        node,
+        checkpoints: Some(checkpoints),
+        ranges,
+    };
+    let rows = stream::try_unfold(cursor, next_part);
+
     let first = BackupPart {
         point: Some(point),
         ..BackupPart::default()
@@ -111,12 +114,14 @@ pub(crate) fn parts<R: Runtime>(
     Box::pin(stream::once(ready(Ok(first))).chain(rows))
 }
 
+/// Reads the next part of a backup. After the last rows it closes the checkpoints and gives the empty part, and then `None`.
 async fn next_part<R: Runtime>(
     mut cursor: Cursor<R>,
 ) -> Result<Option<(BackupPart, Cursor<R>)>, Error> {
     let Some(mut checkpoints) = cursor.checkpoints.take() else {
         return Ok(None);
     };
+
     while let Some(mut range) = cursor.ranges.pop_front() {
         // The checkpoint pins files that would be deleted otherwise.
         if full_disks::is_full(&cursor.node) {
@@ -127,57 +132,62 @@ async fn next_part<R: Runtime>(
                         .into(),
             });
         }
+
         let source = checkpoints
             .remote
             .iter()
             .find(|source| source.group == range.group)
             .map(|source| source.node);
-        let part = match source {
+        let next_rows = match source {
             Some(source) => read_remote(&cursor.node, source, checkpoints.backup, &range).await?,
             None => {
-                let (local, from, to) = (checkpoints.local, range.from.clone(), range.to.clone());
-                let (local, part) = R::disk(move || {
-                    let part = read_part(&*local, &from, &to);
-                    (local, part)
+                // The checkpoint moves to a blocking thread and back.
+                let local = checkpoints.local;
+                let from = range.from.clone();
+                let to = range.to.clone();
+                let (local, next_rows) = R::disk(move || {
+                    let next_rows = read_part(&*local, &from, &to);
+                    (local, next_rows)
                 })
                 .await;
                 checkpoints.local = local;
-                part.map_err(unreadable)?
+                next_rows.map_err(unreadable)?
             }
         };
+
         if checkpoints.renewed + RENEW_EVERY.get() < R::Instant::now() {
-            renew_remote(&cursor.node, &checkpoints, false).await?;
+            change_leases(&cursor.node, &checkpoints, LeaseChange::Renew).await?;
             checkpoints.renewed = R::Instant::now();
         }
-        if let Some((rows, next)) = part {
-            let group = range.group;
-            range.from = next;
+
+        // Without rows, this group is complete, and the next one follows.
+        if let Some((rows, next_key)) = next_rows {
+            let part = BackupPart {
+                point: None,
+                group: range.group,
+                rows,
+            };
+            range.from = next_key;
             cursor.ranges.push_front(range);
             cursor.checkpoints = Some(checkpoints);
-            return Ok(Some((
-                BackupPart {
-                    point: None,
-                    group,
-                    rows,
-                },
-                cursor,
-            )));
+            return Ok(Some((part, cursor)));
         }
     }
+
     // If a node cannot be reached, its lease expires.
-    let _ended = renew_remote(&cursor.node, &checkpoints, true).await;
-    // On a blocking thread, because this deletes files.
+    let _ended = change_leases(&cursor.node, &checkpoints, LeaseChange::End).await;
+    // The checkpoint is dropped on a blocking thread, because that deletes files.
     R::disk(move || drop(checkpoints.local)).await;
     Ok(Some((BackupPart::default(), cursor)))
 }
 
-/// Rows of a group that has no replica here, and the key at which those after them begin.
+/// Reads the first rows of a range from the checkpoint on the node `source`. `None` if the range has none left.
 async fn read_remote<R: Runtime>(
     node: &Node<R>,
     source: u64,
     backup: u64,
     range: &Range,
-) -> Result<Option<(Bytes, Vec<u8>)>, Error> {
+) -> Result<Option<Rows>, Error> {
     let request = ReadView {
         backup,
         group: range.group,
@@ -185,15 +195,26 @@ async fn read_remote<R: Runtime>(
     };
     let ViewRows { rows, next } =
         call_source(node, source, "ReadView", call::Call::ReadView(request)).await?;
-    Ok((!rows.is_empty()).then(|| (rows, next.into())))
+
+    if rows.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some((rows, next.into())))
 }
 
-/// Renews the leases of all remote checkpoints, or ends them.
-async fn renew_remote<R: Runtime>(
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaseChange {
+    Renew,
+    End,
+}
+
+/// Renews or ends the leases of the remote checkpoints, node by node. It stops at the first call that fails.
+async fn change_leases<R: Runtime>(
     node: &Node<R>,
     checkpoints: &Checkpoints<R>,
-    ends: bool,
+    change: LeaseChange,
 ) -> Result<(), Error> {
+    // A node has one checkpoint for all groups that are read from it.
     let mut nodes: Vec<u64> = checkpoints
         .remote
         .iter()
@@ -201,27 +222,30 @@ async fn renew_remote<R: Runtime>(
         .collect();
     nodes.sort_unstable();
     nodes.dedup();
+
     for source in nodes {
         let request = KeepView {
             backup: checkpoints.backup,
-            ends,
+            ends: change == LeaseChange::End,
         };
         call_source::<R, ()>(node, source, "KeepView", call::Call::KeepView(request)).await?;
     }
     Ok(())
 }
 
+/// Calls a node that has a checkpoint of this backup. `name` is the operation in metrics.
 async fn call_source<R: Runtime, T: Wire>(
     node: &Node<R>,
     source: u64,
     name: &'static str,
     call: call::Call,
 ) -> Result<T, Error> {
-    let lost = |error: PeerError| {
+    let unanswered = |error: PeerError| {
         Error::Unavailable(format!(
             "a node that took part in the backup no longer responds ({error}); try again"
         ))
     };
+
     leader_calls::call_node(
         node,
         source,
@@ -230,6 +254,6 @@ async fn call_source<R: Runtime, T: Wire>(
         CALL_TIMEOUT.get(),
     )
     .await
-    .map_err(lost)?
+    .map_err(unanswered)?
     .result()
 }

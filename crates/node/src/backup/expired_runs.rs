@@ -23,6 +23,7 @@ use crate::state::NodeState;
 use crate::state::archival::ArchivalBacklog;
 use crate::{groups, lock, unreadable};
 
+/// How many retention timers one entry fires at most.
 const DELETED_TOGETHER: Knob<usize> =
     Knob::new("archival: runs that an entry deletes", 128, &[1, 3]);
 
@@ -40,17 +41,17 @@ pub struct ExpiredRun {
 /// The next expired runs of a shard.
 #[derive(Debug, Default)]
 pub struct ExpiredRuns {
-    /// Those to archive.
+    /// The runs to archive.
     pub runs: Vec<ExpiredRun>,
     /// Their retention timers, and those of runs that users have deleted.
     pub timers: Vec<TimerRow>,
-    /// The last timer that was read, if there may be more.
+    /// The last timer that was read, if there may be more. The next page begins after it.
     pub last: Option<TimerRow>,
-    /// Why one of them cannot be read. It stays.
+    /// Why a run could not be read, if one could not. Its timer is left out, so the run is not deleted.
     pub unreadable: Option<String>,
 }
 
-/// The namespace of a retention timer that must wait for archival.
+/// If a timer is a retention timer that must wait for archival: its namespace. `None` for a timer that may simply fire.
 pub(crate) fn archiving_namespace(
     state: &NodeState,
     shard: &Shard,
@@ -59,6 +60,7 @@ pub(crate) fn archiving_namespace(
     if row.kind() != Kind::Retention {
         return Ok(None);
     }
+
     // A node that has just started may lead a shard which knows a later revision than its own metadata.
     let in_shard = shard
         .read(|store| store.namespace(&row.namespace_id))
@@ -66,69 +68,97 @@ pub(crate) fn archiving_namespace(
     let newest = in_shard
         .into_iter()
         .chain(state.registry.by_id(&row.namespace_id))
-        .max_by_key(|it| it.revision);
-    let archiving = newest.filter(|it| {
-        it.archival() == ArchivalState::Enabled && it.state() != NamespaceState::Deleted
-    });
-    let is_activity = || {
-        row.workflow_id.starts_with(EntityKind::Activity.prefix())
-            && matches!(run_of(shard, row), Ok(None))
+        .max_by_key(|namespace| namespace.revision);
+    let Some(namespace) = newest else {
+        return Ok(None);
     };
-    Ok(archiving.filter(|_| !is_activity()))
+    if namespace.archival() != ArchivalState::Enabled
+        || namespace.state() == NamespaceState::Deleted
+    {
+        return Ok(None);
+    }
+
+    // Standalone activities are not archived. The prefix alone does not tell one from a workflow, which has a run.
+    let is_activity = row.workflow_id.starts_with(EntityKind::Activity.prefix())
+        && matches!(run_of(shard, row), Ok(None));
+    if is_activity {
+        return Ok(None);
+    }
+    Ok(Some(namespace))
 }
 
-fn run_of(
-    shard: &Shard,
-    timer: &TimerRow,
-) -> Result<Option<(EntityKey, RunId, RunRecord)>, StorageError> {
+/// A run with the keys under which its shard has it.
+struct StoredRun {
+    entity: EntityKey,
+    id: RunId,
+    record: RunRecord,
+}
+
+/// Reads the run that a timer belongs to, if it exists.
+fn run_of(shard: &Shard, timer: &TimerRow) -> Result<Option<StoredRun>, StorageError> {
     let entity = EntityKey {
         namespace_id: timer.namespace_id.clone(),
         workflow_id: timer.workflow_id.clone(),
     };
-    let Ok(run) = timer.run_id.parse() else {
+    let Ok(id) = timer.run_id.parse() else {
         return Ok(None);
     };
-    Ok(shard.run(&entity, run)?.map(|record| (entity, run, record)))
+
+    let record = shard.run(&entity, id)?;
+    Ok(record.map(|record| StoredRun { entity, id, record }))
 }
 
-/// None if there is nothing to archive.
-fn read(
+/// Reads the run of a retention timer with its whole history. `None` if there is nothing to archive, because the run is
+/// gone or a user has deleted it.
+fn read_expired_run(
     shard: &Shard,
     namespace: Namespace,
     timer: &TimerRow,
 ) -> Result<Option<ExpiredRun>, StorageError> {
-    let Some((entity, run, record)) = run_of(shard, timer)?.filter(|(.., it)| !it.is_deleted)
-    else {
+    let Some(run) = run_of(shard, timer)? else {
         return Ok(None);
     };
+    if run.record.is_deleted {
+        return Ok(None);
+    }
+
     let mut history = RawHistory::default();
     shard.history(
-        &entity,
-        run,
+        &run.entity,
+        run.id,
         1,
-        record.next_event_id.max(1),
+        run.record.next_event_id.max(1),
         false,
         &mut |(_, batch)| {
             history.events.extend(batch.events);
             true
         },
     )?;
-    let (expected, got) = (record.next_event_id - 1, history.events.len() as i64);
-    match shard.list_row(&timer.namespace_id, &timer.run_id)? {
-        Some(row) if got == expected => Ok(Some(ExpiredRun {
+
+    let expected = run.record.next_event_id - 1;
+    let got = history.events.len() as i64;
+    let list_row = shard.list_row(&timer.namespace_id, &timer.run_id)?;
+    if let Some(row) = list_row
+        && got == expected
+    {
+        return Ok(Some(ExpiredRun {
             namespace,
             row,
             history,
-        })),
-        _ if run_of(shard, timer)?.is_none() => Ok(None),
-        _ => Err(StorageError::Corrupt(format!(
-            "expected a list row and {expected} events, got {got} events"
-        ))),
+        }));
     }
+
+    // These reads are no snapshot, so the run may have been erased between them.
+    if run_of(shard, timer)?.is_none() {
+        return Ok(None);
+    }
+    Err(StorageError::Corrupt(format!(
+        "expected a list row and {expected} events, got {got} events"
+    )))
 }
 
-/// As in the index.
-fn order(row: &TimerRow) -> (i64, &str, &str, &str) {
+/// The key by which timers are sorted, as in the shard's index of timers.
+fn sort_key(row: &TimerRow) -> (i64, &str, &str, &str) {
     (row.due_ns, &row.namespace_id, &row.workflow_id, &row.run_id)
 }
 
@@ -139,7 +169,7 @@ impl<R: Runtime> Node<R> {
         self.shard(METADATA_GROUP).ok()?.archival().ok()?
     }
 
-    /// The same with every change that was acknowledged.
+    /// Where histories are archived, with every change that was acknowledged.
     ///
     /// # Errors
     /// If the metadata group is unavailable.
@@ -148,7 +178,7 @@ impl<R: Runtime> Node<R> {
         self.shard(METADATA_GROUP)?.archival().map_err(unreadable)
     }
 
-    /// Sets or removes that location.
+    /// Sets or removes the location where histories are archived.
     ///
     /// # Errors
     /// If the metadata group is unavailable, or the feature level is too low.
@@ -158,6 +188,7 @@ impl<R: Runtime> Node<R> {
             ..Command::default()
         };
         propose::propose(self, METADATA_GROUP, command).await?;
+
         reads::catch_up(self, METADATA_GROUP).await?;
         metadata::await_live_nodes(self).await;
         Ok(())
@@ -171,13 +202,15 @@ impl<R: Runtime> Node<R> {
             .registry
             .all()
             .iter()
-            .any(|it| it.archival() == ArchivalState::Enabled);
+            .any(|namespace| namespace.archival() == ArchivalState::Enabled);
+
         (1..self.group_count())
             .filter(|group| is_enabled && !self.is_held() && state.leads(*group))
             .collect()
     }
 
-    /// Reads the runs that expired by `until_ns`, from the timer behind `after` on, until they have `bytes_max`. Blocks.
+    /// Reads a page of the runs that expired by `until_ns`. It begins after the timer `after`, and ends once it has
+    /// `bytes_max`. The page is empty unless this node led the shard throughout. Blocks.
     ///
     /// # Errors
     /// If the shard cannot be read here.
@@ -188,88 +221,100 @@ impl<R: Runtime> Node<R> {
         until_ns: i64,
         bytes_max: usize,
     ) -> Result<ExpiredRuns, Error> {
-        let (shard, serving) = (self.shard(group)?, self.state().serving(group));
-        let leadership = || groups::epoch_as_leader(self, group);
-        let (isolated, before) = (shard.isolated_entities().map_err(unreadable)?, leadership());
-        let (mut found, mut bytes) = (ExpiredRuns::default(), 0);
+        let shard = self.shard(group)?;
+        let serving = self.state().serving(group);
+        let set_aside = shard.isolated_entities().map_err(unreadable)?;
+        let epoch_before = groups::epoch_as_leader(self, group);
+
+        let mut page = ExpiredRuns::default();
+        let mut bytes = 0;
+        // The visitor returns whether the scan goes on.
         let visit = &mut |timer: TimerRow| {
             if timer.due_ns > until_ns {
                 return false;
             }
-            let is_wanted = after.map(order) < Some(order(&timer))
+
+            // The scan begins at the time of `after`, so it may meet timers of the previous page.
+            let is_wanted = after.map(sort_key) < Some(sort_key(&timer))
                 && serving.serves(slot_of_timer(&timer))
-                && isolated.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
-            let (true, Ok(Some(namespace))) =
-                (is_wanted, archiving_namespace(self.state(), shard, &timer))
-            else {
+                && set_aside.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
+            let Ok(Some(namespace)) = archiving_namespace(self.state(), shard, &timer) else {
                 return true;
             };
-            match read(shard, namespace, &timer) {
+            if !is_wanted {
+                return true;
+            }
+
+            match read_expired_run(shard, namespace, &timer) {
                 Ok(run) => {
                     let size = |run: &ExpiredRun| run.row.encoded_len() + run.history.encoded_len();
                     bytes += timer.encoded_len() + run.as_ref().map_or(0, size);
-                    found.last = (bytes >= bytes_max).then(|| timer.clone());
-                    found.runs.extend(run);
-                    found.timers.push(timer);
+                    if bytes >= bytes_max {
+                        page.last = Some(timer.clone());
+                    }
+                    page.runs.extend(run);
+                    page.timers.push(timer);
                 }
                 Err(error) => {
-                    found.unreadable = Some(format!(
+                    page.unreadable = Some(format!(
                         "run {} of workflow {:?} cannot be read ({error}); repair or delete it",
                         timer.run_id, timer.workflow_id
                     ));
                 }
             }
-            found.last.is_none()
+            page.last.is_none()
         };
         shard
             .timers_from(after.map_or(i64::MIN, |row| row.due_ns), visit)
             .map_err(unreadable)?;
+
         // A replica that is being replaced lacks rows, and its runs would count as deleted.
-        let is_sound =
-            before.is_some() && leadership() == before && !groups::is_quarantined(self, group);
-        Ok(if is_sound {
-            found
-        } else {
-            ExpiredRuns::default()
-        })
+        let has_led_throughout =
+            epoch_before.is_some() && groups::epoch_as_leader(self, group) == epoch_before;
+        if !has_led_throughout || groups::is_quarantined(self, group) {
+            return Ok(ExpiredRuns::default());
+        }
+        Ok(page)
     }
 
-    /// Fires retention timers whose runs are archived.
+    /// Fires retention timers, which deletes their runs. The caller must have archived those runs.
     ///
     /// # Errors
     /// If this node no longer leads the shard, or it is unavailable.
     pub async fn delete_expired(&self, group: u32, timers: Vec<TimerRow>) -> Result<(), Error> {
         let shard = self.shard(group)?;
+
         for chunk in timers.chunks(DELETED_TOGETHER.get()) {
-            let (mut rows, mut before) = (chunk.to_vec(), usize::MAX);
-            // An entry stops at its limit of written bytes.
-            while (1..before).contains(&rows.len()) {
-                let op = Some(Op::FireTimers(FireTimers {
-                    rows: rows.clone(),
+            // An entry stops at its limit of written bytes. So the rest is fired again, for as long as that makes progress.
+            let mut remaining = chunk.to_vec();
+            while !remaining.is_empty() {
+                let fire = FireTimers {
+                    rows: remaining.clone(),
                     ..FireTimers::default()
-                }));
-                propose::propose_here(
-                    self,
-                    group,
-                    Command {
-                        op,
-                        ..Command::default()
-                    },
-                    Proposal::default(),
-                )
-                .await?;
-                before = rows.len();
-                rows.retain(|row| matches!(run_of(shard, row), Ok(Some(_))));
+                };
+                let command = Command {
+                    op: Some(Op::FireTimers(fire)),
+                    ..Command::default()
+                };
+                propose::propose_here(self, group, command, Proposal::default()).await?;
+
+                let count_before = remaining.len();
+                remaining.retain(|row| matches!(run_of(shard, row), Ok(Some(_))));
+                if remaining.len() == count_before {
+                    break;
+                }
             }
         }
         Ok(())
     }
 
-    /// Records the backlog for the status and the metrics.
+    /// Records the backlog for the status and the metrics, and logs a problem when it first appears.
     pub fn note_archival(&self, backlog: ArchivalBacklog) {
         let notice = backlog.notice();
         let earlier = std::mem::replace(&mut *lock(&self.state().archival), backlog);
-        if let (None, Some(notice)) = (earlier.problem, notice) {
+        if earlier.problem.is_none()
+            && let Some(notice) = notice
+        {
             tracing::warn!(component = "archival", "{notice}");
         }
     }

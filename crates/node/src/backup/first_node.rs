@@ -23,7 +23,7 @@ pub struct FirstNode<'a> {
 }
 
 impl FirstNode<'_> {
-    /// Takes rows of a backup.
+    /// Converts rows of a backup for the new cluster, and writes them to the state.
     ///
     /// # Errors
     /// If they do not decode, or the store fails.
@@ -37,18 +37,25 @@ impl FirstNode<'_> {
         self.state.write(batch)
     }
 
-    /// Begins a group behind its rows, which have all been taken. `applied`: the last index of its log that they contain.
+    /// Begins a group's log after its rows, which must all have been taken. `applied` is the last index that they
+    /// contain. The metadata group also gets the record `restored`, which holds the cluster until it is released.
     ///
     /// # Errors
     /// If the group has begun already, or a store fails.
-    pub fn begin(&self, group: u32, applied: u64, of: &RestoredRecord) -> Result<(), StorageError> {
+    pub fn begin(
+        &self,
+        group: u32,
+        applied: u64,
+        restored: &RestoredRecord,
+    ) -> Result<(), StorageError> {
         let position = begin_with_rows(self.log, group, applied, self.node)?;
         let shard = Shard::new(group, Arc::clone(&self.state));
-        let (.., mark) = shard.range();
+
+        let (.., position_key) = shard.range();
         let mut batch = StateBatch::new();
-        batch.put(mark, position);
+        batch.put(position_key, position);
         if group == METADATA_GROUP {
-            let (key, value) = shard.restored_row(of.clone())?;
+            let (key, value) = shard.restored_row(restored.clone())?;
             batch.put(key, value);
         }
         self.state.write(batch)

@@ -22,8 +22,8 @@ use crate::unreadable;
 
 /// How many schedules skip their missed actions at once. Each has an entry of its own, since its record may have megabytes.
 const SKIP_BATCH: usize = 256;
-/// The metadata group's leader knows of the release before this node may.
-const HEARD_WITHIN: Knob<Duration> =
+/// How long a release waits until this node has applied it. The metadata group's leader may know of it earlier.
+const APPLY_TIMEOUT: Knob<Duration> =
     Knob::near("backup release: heard within", Duration::from_secs(2));
 
 /// Counts what is due in a group and, if requested, has schedules skip their missed actions.
@@ -47,85 +47,103 @@ impl LeaderCall for CountDue {
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<DueWork, Error> {
         // Frozen slots are in no shard's count, and their schedules could not skip.
-        let (placement, serving) = (
-            node.state().slots.placement(),
-            node.state().serving(attempt.group),
-        );
-        if placement
+        let placement = node.state().slots.placement();
+        let serving = node.state().serving(attempt.group);
+        let has_frozen_slots = placement
             .under_way()
-            .is_some_and(|split| !split.is_published() && serving.has_left_to(split.target))
-        {
+            .is_some_and(|split| !split.is_published() && serving.has_left_to(split.target));
+        if has_frozen_slots {
             return Err(Error::Unavailable(format!(
                 "shard {} is handing slots over in a split; try again",
                 attempt.group
             )));
         }
-        let (due, schedules) = due_now(node, attempt.group)?;
+
+        let overdue = overdue_in(node, attempt.group)?;
         if self.request.pass_over {
-            for rows in schedules.chunks(SKIP_BATCH) {
-                let skip = |row: &TimerRow| {
-                    let fire = FireTimers {
-                        rows: vec![row.clone()],
-                        missed_until_ns: node.now().as_nanos(),
-                    };
-                    let command = Command {
-                        op: Some(Op::FireTimers(fire)),
-                        ..Command::default()
-                    };
-                    propose::propose_here(node, attempt.group, command, Proposal::default())
-                };
-                try_join_all(rows.iter().map(skip)).await?;
+            let skip = |timer: &TimerRow| {
+                let command = skip_missed_command(timer, node.now().as_nanos());
+                propose::propose_here(node, attempt.group, command, Proposal::default())
+            };
+            for timers in overdue.schedule_timers.chunks(SKIP_BATCH) {
+                try_join_all(timers.iter().map(skip)).await?;
             }
         }
-        Ok(due)
+        Ok(overdue.counts)
     }
 }
 
-/// What is due in a group that this node leads, and the timers of schedules among it.
-fn due_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<(DueWork, Vec<TimerRow>), Error> {
-    let (mut due, mut schedules) = (DueWork::default(), Vec::new());
-    let (shard, serving, now_ns) = (
-        node.shard(group)?,
-        node.state().serving(group),
-        node.now().as_nanos(),
-    );
+/// The command that fires a schedule's timer, and makes the schedule skip the actions that it missed until `until_ns`.
+fn skip_missed_command(timer: &TimerRow, until_ns: i64) -> Command {
+    let fire = FireTimers {
+        rows: vec![timer.clone()],
+        missed_until_ns: until_ns,
+    };
+    Command {
+        op: Some(Op::FireTimers(fire)),
+        ..Command::default()
+    }
+}
+
+/// The timers of one shard that are due.
+#[derive(Default)]
+struct Overdue {
+    counts: DueWork,
+    /// Those of them that belong to schedules.
+    schedule_timers: Vec<TimerRow>,
+}
+
+/// Scans the timers that are due in a group that this node leads.
+fn overdue_in<R: Runtime>(node: &Node<R>, group: u32) -> Result<Overdue, Error> {
+    let shard = node.shard(group)?;
+    let serving = node.state().serving(group);
+    let now_ns = node.now().as_nanos();
+
+    let mut overdue = Overdue::default();
+    // The visitor returns whether the scan goes on.
     let visit = &mut |row: TimerRow| {
         if row.due_ns > now_ns {
             return false;
         }
+
         if serving.serves(slot_of_timer(&row)) {
             match row.kind() {
-                Kind::Retention | Kind::Batch | Kind::StandaloneRetention => due.closed += 1,
-                Kind::Schedule => {
-                    due.schedules += 1;
-                    schedules.push(row);
+                Kind::Retention | Kind::Batch | Kind::StandaloneRetention => {
+                    overdue.counts.closed += 1
                 }
-                _ => due.timers += 1,
+                Kind::Schedule => {
+                    overdue.counts.schedules += 1;
+                    overdue.schedule_timers.push(row);
+                }
+                _ => overdue.counts.timers += 1,
             }
         }
         true
     };
     shard.timers_from(i64::MIN, visit).map_err(unreadable)?;
-    Ok((due, schedules))
+    Ok(overdue)
 }
 
-async fn due_everywhere<R: Runtime>(node: &Node<R>, pass_over: bool) -> Result<DueWork, Error> {
-    let mut all = DueWork::default();
+/// Sends the request to the leader of each shard in turn, and adds up what is due.
+async fn count_due_everywhere<R: Runtime>(
+    node: &Node<R>,
+    request: peer::CountDue,
+) -> Result<DueWork, Error> {
+    let mut total = DueWork::default();
     for group in 1..node.group_count() {
-        let request = peer::CountDue { pass_over };
         let DueWork {
             timers,
             schedules,
             closed,
         } = leader_calls::at_leader(node, CountDue { group, request }, Duration::ZERO).await?;
-        all.timers += timers;
-        all.schedules += schedules;
-        all.closed += closed;
+        total.timers += timers;
+        total.schedules += schedules;
+        total.closed += closed;
     }
-    Ok(all)
+    Ok(total)
 }
 
-/// Releases the cluster, or reports what would happen. Idempotent.
+/// Releases a restored cluster, or lifts the fence of a fenced one. A dry run only reports what would happen. Idempotent.
 pub(crate) async fn release<R: Runtime>(
     node: &Node<R>,
     request: &ReleaseClusterRequest,
@@ -138,16 +156,19 @@ pub(crate) async fn release<R: Runtime>(
             .map(|record| (*record).clone())
     };
     reads::catch_up(node, METADATA_GROUP).await?;
-    let known = node.fence();
-    if known.epoch != 0 {
+
+    let current_fence = node.fence();
+    let is_fenced = current_fence.epoch != 0;
+    if is_fenced {
         if !request.dry_run {
-            fence::lift(node, known, request).await?;
+            fence::lift(node, current_fence, request).await?;
         }
         return Ok(ReleaseClusterResponse {
             restored: restored(),
             due: None,
         });
     }
+
     let Some(record) = restored() else {
         let message = "this cluster was not restored from a backup: there is nothing to release";
         return Err(Error::FailedPrecondition(message.into()));
@@ -158,13 +179,15 @@ pub(crate) async fn release<R: Runtime>(
             due: None,
         });
     }
-    let due = due_everywhere(node, false).await?;
+
+    let due = count_due_everywhere(node, peer::CountDue { pass_over: false }).await?;
     if request.dry_run {
         return Ok(ReleaseClusterResponse {
             restored: Some(record),
             due: Some(due),
         });
     }
+
     match request.missed() {
         MissedActions::Unspecified if due.schedules > 0 => {
             return Err(Error::FailedPrecondition(format!(
@@ -174,17 +197,20 @@ pub(crate) async fn release<R: Runtime>(
             )));
         }
         MissedActions::Skip => {
-            due_everywhere(node, true).await?;
+            count_due_everywhere(node, peer::CountDue { pass_over: true }).await?;
         }
         MissedActions::Run | MissedActions::Unspecified => {}
     }
+
     let command = Command {
         op: Some(Op::ReleaseCluster(Empty {})),
         ..Command::default()
     };
     metadata::commit(node, command).await?;
-    let _heard = node
-        .within(R::Instant::now() + HEARD_WITHIN.get(), node.released())
+
+    // The answer should show the record as released.
+    let _applied = node
+        .within(R::Instant::now() + APPLY_TIMEOUT.get(), node.released())
         .await;
     Ok(ReleaseClusterResponse {
         restored: restored(),

@@ -24,13 +24,14 @@ pub(crate) async fn prepare<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     R::disk(move || state.flush()).await.map_err(unreadable)
 }
 
-/// A checkpoint of the store.
+/// Takes a checkpoint of this node's store, with the rows of all its groups.
 pub(crate) async fn take<R: Runtime>(node: &Node<R>) -> Result<Box<dyn StateView>, Error> {
     let store = Arc::clone(&node.0.stores.state);
     R::disk(move || store.export()).await.map_err(unreadable)
 }
 
-/// The last entry of a group that a checkpoint contains, and the time of that entry.
+/// Returns the index of the last entry of a group that a checkpoint contains, and the shard's time in nanoseconds, which
+/// is that of its last applied entry. Fails if the checkpoint's rows of the group are unfit for a backup.
 pub(crate) fn position_in<R: Runtime>(
     node: &Node<R>,
     checkpoint: &dyn StateView,
@@ -49,11 +50,11 @@ pub(crate) fn position_in<R: Runtime>(
 
     let shard = node.shard(group)?;
     groups::ensure_confirmed(node, group, checkpoint)?;
-    let (.., mark) = shard.range();
-    Ok((
-        groups::applied_position(checkpoint.get(&mark)).map_err(unreadable)?,
-        shard.now().map_err(unreadable)?,
-    ))
+
+    let (.., position_key) = shard.range();
+    let applied = groups::applied_position(checkpoint.get(&position_key)).map_err(unreadable)?;
+    let now_ns = shard.now().map_err(unreadable)?;
+    Ok((applied, now_ns))
 }
 
 /// Takes a checkpoint at a group's leader, or only prepares for it.
@@ -78,8 +79,10 @@ impl LeaderCall for CheckpointCall {
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<ViewLent, Error> {
         if self.request.prepare {
-            return prepare(node).await.map(|()| ViewLent::default());
+            prepare(node).await?;
+            return Ok(ViewLent::default());
         }
+
         let checkpoint = get_or_take(node, self.request.backup).await?;
         let (applied, now_ns) = position_in(node, &*checkpoint, self.group)?;
         Ok(ViewLent {
@@ -90,13 +93,15 @@ impl LeaderCall for CheckpointCall {
     }
 }
 
-/// The checkpoint for a backup, which the first call creates.
+/// Returns this node's checkpoint for a backup and renews its lease. The first call takes the checkpoint, and calls for
+/// other groups share it.
 async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn StateView>, Error> {
     let checkpoints = &node.state().remote_checkpoints;
     let _one_at_a_time = checkpoints.creating.lock().await;
     if let Some(checkpoint) = checkpoints.renew(backup, node.now()) {
         return Ok(checkpoint);
     }
+
     let checkpoint: Arc<dyn StateView> = Arc::from(take(node).await?);
     checkpoints.insert(backup, Arc::clone(&checkpoint), node.now());
     R::spawn_supervised(
@@ -108,24 +113,24 @@ async fn get_or_take<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn 
 
 /// Closes a checkpoint when its lease expires, or the node stops.
 async fn close_on_expiry<R: Runtime>(node: Node<R>, backup: u64) {
-    while let Some(left) = node
-        .state()
-        .remote_checkpoints
-        .time_left(backup, node.now())
-        .filter(|_| !node.is_stopped())
+    let checkpoints = &node.state().remote_checkpoints;
+
+    // The lease may be renewed during a sleep.
+    while let Some(time_left) = checkpoints.time_left(backup, node.now())
+        && !node.is_stopped()
     {
-        node.sleep(Duration::from_nanos(left.as_nanos().unsigned_abs()))
+        node.sleep(Duration::from_nanos(time_left.as_nanos().unsigned_abs()))
             .await;
     }
-    close::<R>(node.state().remote_checkpoints.remove(backup)).await;
+    close::<R>(checkpoints.remove(backup)).await;
 }
 
-/// On a blocking thread, because this deletes files.
+/// Drops a checkpoint on a blocking thread, because that deletes files.
 async fn close<R: Runtime>(checkpoint: Option<Arc<dyn StateView>>) {
     R::disk(move || drop(checkpoint)).await;
 }
 
-/// Reads the next rows of a group.
+/// Reads the next rows of a group from a backup's checkpoint, and renews its lease. At the group's end the answer is empty.
 pub(crate) async fn read<R: Runtime>(
     node: &Node<R>,
     request: &peer::ReadView,
@@ -137,15 +142,17 @@ pub(crate) async fn read<R: Runtime>(
     } else {
         request.from.to_vec()
     };
+
     let part = R::disk(move || read_part(&*checkpoint, &from, &to))
         .await
         .map_err(unreadable)?;
-    Ok(
-        part.map_or_else(ViewRows::default, |(rows, next)| ViewRows {
-            rows,
-            next: next.into(),
-        }),
-    )
+    let Some((rows, next)) = part else {
+        return Ok(ViewRows::default());
+    };
+    Ok(ViewRows {
+        rows,
+        next: next.into(),
+    })
 }
 
 /// Renews the lease of a checkpoint, or closes it.
@@ -160,6 +167,7 @@ pub(crate) async fn renew_or_close<R: Runtime>(
     leased(node, request.backup).map(drop)
 }
 
+/// Returns a backup's checkpoint and renews its lease. Fails if the lease has expired, or this node has restarted.
 fn leased<R: Runtime>(node: &Node<R>, backup: u64) -> Result<Arc<dyn StateView>, Error> {
     let lost =
         || Error::Aborted("a node that took part in the backup has restarted; try again".into());

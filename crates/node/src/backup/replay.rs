@@ -13,8 +13,9 @@ use mainstay_storage::{RowCache, StateBatch, StateStore, StorageError, WriteBack
 
 use crate::resources::APPLY_BATCH_BYTES;
 
-/// How the position of a replay begins. That of a full copy's rows is Raft's.
-const POSITION: &[u8] = b"replayed:";
+/// A replay stores a shard's position as this prefix and the last applied index. The rows of a full copy come with a
+/// position in Raft's format, which lacks the prefix.
+const POSITION_PREFIX: &[u8] = b"replayed:";
 const RECENT_BYTES: Knob<usize> = Knob::new(
     "replay: bytes of a generation of the row cache",
     2 << 20,
@@ -32,7 +33,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// On these rows.
+    /// A replay that writes to this store.
     #[must_use]
     pub fn new(state: Arc<dyn StateStore>) -> Self {
         Self {
@@ -58,14 +59,15 @@ impl Replay {
         Shard::new(group, Arc::clone(&self.state)).with_failpoint(self.failpoint.clone())
     }
 
-    /// Takes rows of a full copy as they are.
+    /// Writes rows of a full copy as they are.
     ///
     /// # Errors
     /// If the store fails.
     pub fn take(&self, rows: Vec<(Vec<u8>, Bytes)>) -> Result<(), StorageError> {
         let mut batch = StateBatch::new();
-        rows.into_iter()
-            .for_each(|(key, value)| batch.put(key, value));
+        for (key, value) in rows {
+            batch.put(key, value);
+        }
         self.state.write(batch)
     }
 
@@ -104,34 +106,43 @@ impl Replay {
         discarded: BTreeSet<u64>,
     ) -> Result<(), StorageError> {
         let shard = self.shard(group).discarding(discarded);
-        commands.iter().try_for_each(
-            |command| match apply(&shard, std::slice::from_ref(command)) {
-                Err(StorageError::Corrupt(_)) if !confirmed_by(&command.1).is_empty() => Ok(()),
-                applied => applied,
-            },
-        )
+
+        for command in commands {
+            let (_, payload) = command;
+            let has_verdict = || !confirmed_by(payload).is_empty();
+            match apply(&shard, std::slice::from_ref(command)) {
+                Err(StorageError::Corrupt(_)) if has_verdict() => {}
+                result => result?,
+            }
+        }
+        Ok(())
     }
 }
 
-fn apply(shard: &Shard, all: &[(u64, Bytes)]) -> Result<(), StorageError> {
-    let position = shard
-        .applied()?
-        .and_then(|it| it.strip_prefix(POSITION)?.try_into().ok())
-        .map(u64::from_be_bytes);
-    let mut commands = &all[all.partition_point(|(index, _)| Some(*index) <= position)..];
-    sometimes!(
-        commands.len() < all.len(),
-        "replay: resumed inside a log part"
-    );
-    while !commands.is_empty() {
+/// Applies the commands after the shard's position, in batches of limited size. `commands` are sorted by their indexes.
+fn apply(shard: &Shard, commands: &[(u64, Bytes)]) -> Result<(), StorageError> {
+    let position = replayed_index(shard)?;
+    let applied_before = commands.partition_point(|(index, _)| Some(*index) <= position);
+    sometimes!(applied_before > 0, "replay: resumed inside a log part");
+
+    let mut remaining = &commands[applied_before..];
+    while !remaining.is_empty() {
         let position_after = |count: usize| {
-            [POSITION, &commands[count - 1].0.to_be_bytes()]
-                .concat()
-                .into()
+            let (last_index, _) = remaining[count - 1];
+            [POSITION_PREFIX, &last_index.to_be_bytes()].concat().into()
         };
-        commands = &commands[shard
-            .apply_first(commands, APPLY_BATCH_BYTES.get(), &position_after)?
-            .len()..];
+        let applied_count = shard
+            .apply_first(remaining, APPLY_BATCH_BYTES.get(), &position_after)?
+            .len();
+        remaining = &remaining[applied_count..];
     }
     Ok(())
+}
+
+/// The index of the last command that a replay has applied to a shard. `None` if it has applied none.
+fn replayed_index(shard: &Shard) -> Result<Option<u64>, StorageError> {
+    let index_bytes = shard
+        .applied()?
+        .and_then(|position| position.strip_prefix(POSITION_PREFIX)?.try_into().ok());
+    Ok(index_bytes.map(u64::from_be_bytes))
 }
