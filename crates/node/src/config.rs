@@ -26,7 +26,7 @@ use crate::resources::Resources;
 /// The default number of replicas of a shard. All of them vote.
 pub const REPLICAS: u32 = 3;
 
-/// What operators should know of a node, for as long as it is so. Whoever starts the node finds it out.
+/// What operators should know of a node, for as long as it is so. The process that runs the node keeps it up to date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remarks {
     /// What must be fixed.
@@ -52,17 +52,17 @@ pub struct NexusConfig {
 /// When shards are split, and moved for their load.
 #[derive(Clone, Copy, Debug)]
 pub struct Scaling {
-    /// One node without it turns automatic splits off for its cluster.
+    /// Whether shards are split automatically. If one node says no, that holds for the whole cluster.
     pub allows_splits: bool,
-    /// How long more nodes must stay before shards are split for them. A load must last for half of it.
+    /// How long added nodes must stay before shards are split for them. A high load or size must last for half of this time.
     pub delay: Duration,
-    /// A larger shard is split.
+    /// A shard with more bytes than this is split.
     pub shard_bytes_max: u64,
-    /// No shard is split automatically beyond so many.
+    /// Automatic splits stop at this number of shards.
     pub shards_max: u32,
     /// The CPUs that the node may use.
     pub cores: u32,
-    /// What applying an entry counts for, where CPUs are simulated.
+    /// For the simulator, which cannot measure CPUs: the CPU time that applying one entry counts for.
     pub entry_cost: Duration,
 }
 
@@ -80,13 +80,15 @@ impl Default for Scaling {
 }
 
 impl Scaling {
-    /// The shards that so many nodes need, so that each leads one. Balancing replicas needs two.
+    /// How many shards a cluster of this size needs, so that each node leads one. With more nodes than a shard has
+    /// replicas it needs two for each node, so that replicas can be balanced.
     #[must_use]
     pub fn shards_for_nodes(nodes: u32, replicas: u32) -> u32 {
         if nodes > replicas { 2 * nodes } else { nodes }
     }
 
-    /// The shards of a new cluster of nodes like this one. A shard applies serially, so a node gets a replica for each two cores.
+    /// How many shards a new cluster of nodes like this one gets. A shard applies serially, so a node gets a replica for
+    /// each two cores. The count is rounded up so that all nodes lead equally many.
     #[must_use]
     pub fn initial_shards(&self, nodes: u32, replicas: u32) -> u32 {
         let for_cores = (self.cores * nodes).div_ceil(2 * nodes.min(replicas));
@@ -126,7 +128,7 @@ pub struct Config {
     pub remarks: Arc<Mutex<Remarks>>,
     /// The status that the archiver on this node reports.
     pub archive: ArchiveNote,
-    /// The node is held until its archiver has looked whether a standby was promoted.
+    /// Whether the node is held until its archiver has checked that no standby was promoted.
     pub awaits_promotion_check: bool,
     /// How large the stores may become.
     pub budget: Budget,
@@ -148,7 +150,7 @@ pub struct Config {
     pub nexus: NexusConfig,
     /// How often the state is flushed while it changes. After that the log behind it is purged.
     pub flush_every: Duration,
-    /// Whether changed rows are gathered before the store gets them. Without that, a slow store makes each command slow.
+    /// Whether changed rows are buffered in a write-back cache before the store gets them. Without that, a slow store makes each command slow.
     pub writes_back: bool,
     /// How many entries of a group a purge leaves for peers that are a little behind.
     pub keep_entries: u64,
@@ -158,7 +160,7 @@ pub struct Config {
     pub discards: DiscardLog,
     /// Ends the process when the node finds that it was removed from its cluster. Without it that is a fatal error.
     pub on_removal: Option<fn() -> !>,
-    /// Memory and open files.
+    /// The node's shares of memory and of outbound connections.
     pub resources: Resources,
     /// Fault injection for tests.
     pub failpoint: Failpoint,

@@ -1,7 +1,7 @@
 //! What a node keeps for its operator after something has gone wrong: alarms, and checkpoints of its state.
 //!
 //! The cluster repairs a diverged replica by itself, within seconds. Clients may have been answered from its rows, though,
-//! and a bug can only be found in them. So the rows are checkpointed first, and an alarm lasts until somebody clears it.
+//! and a bug can only be found in them. So the rows are checkpointed first, and an alarm lasts until an operator clears it.
 //!
 //! Alarms are kept by each node and not by the metadata group. They need no quorum that way, and that group can diverge too.
 
@@ -18,7 +18,7 @@ use crate::lock;
 
 /// A node keeps at most so many checkpoints. The earliest stay, since later damage often follows from the first.
 const CHECKPOINTS_MAX: usize = 4;
-/// All checkpoints together take at most one part in so many of the room that the node has left.
+/// All checkpoints together take at most the disk space that the node has left, divided by this.
 const ROOM_SHARE: u64 = 2;
 
 /// Durable storage for a node's alarms and checkpoints. Its methods may block.
@@ -129,6 +129,8 @@ impl Evidence {
     /// It replaces one of the same kind and group, under a new id. So an operator cannot clear what they have not seen.
     pub(crate) fn raise(&self, kind: Kind, group: u32, text: String, now: Timestamp) {
         let raised_ns = now.as_nanos();
+
+        // The id is a hash of the node, the group, the kind and the time.
         let origin = self.node_id ^ (u64::from(group) << 8 | kind as u64);
         let seed = u128::from(origin) << 64 | u128::from(raised_ns.cast_unsigned());
         let id = format!("{:08x}", Prng::new(seed).next_u64() >> 32);
@@ -155,7 +157,7 @@ impl Evidence {
 
     /// Whether the store may lack a change of the alarms. Does not block.
     pub(crate) fn is_dirty(&self) -> bool {
-        // Whoever holds the lock is writing, and the caller asks again later.
+        // If the lock is held, another thread is writing to the disk. The caller asks again later.
         self.saved
             .try_lock()
             .is_ok_and(|saved| *saved != *lock(&self.alarms))
@@ -217,6 +219,7 @@ impl Evidence {
         describe(self.checkpoint(group, applied, state, CHECKPOINTS_MAX))
     }
 
+    /// Flushes the state and checkpoints it, unless the node has `count_max` checkpoints or too little room. Blocks.
     fn checkpoint(
         &self,
         group: u32,
@@ -252,7 +255,7 @@ fn describe(checkpoint: Result<Checkpoint, NoCheckpoint>) -> String {
     }
 }
 
-/// Whether one more checkpoint may be made of a state of this size. Each counts in full, since compaction ends the sharing of files.
+/// Checks that one more checkpoint may be made of a state of this size. Each counts in full, since compaction ends the sharing of files.
 fn check_bounds(
     existing: &[Checkpoint],
     count_max: usize,

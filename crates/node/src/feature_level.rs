@@ -14,22 +14,22 @@ pub trait ReleaseRecord: Debug + Send + Sync {
     /// Locks out releases that do not know a level. Durable when it returns.
     ///
     /// # Errors
-    /// A sentence: it could not be written.
+    /// If it could not be written: a sentence for operators.
     fn lock(&self, level: u32) -> Result<(), String>;
 
     /// For how long this release has run on the directory, without another one in between.
     fn ran(&self) -> Duration;
 
-    /// Keeps what [`Self::ran`] says for the next start. It may be lost: then the count begins anew.
+    /// Saves the time of [`Self::ran`] for the next start. The write may be lost, and then the count begins anew.
     fn remember(&self);
 
-    /// Whether an operator keeps the way back to the release before.
+    /// Whether an operator holds the level (`cluster upgrade --hold`), so that a rollback to the previous release stays possible.
     fn is_upgrade_postponed(&self) -> bool;
 
-    /// Sets that. Durable when it returns.
+    /// Sets or ends that hold. Durable when it returns.
     ///
     /// # Errors
-    /// A sentence: it could not be written.
+    /// If it could not be written: a sentence for operators.
     fn postpone_upgrade(&self, held: bool) -> Result<(), String>;
 
     /// Whether the logs may end with entries that another release has applied, and this one has not.
@@ -37,26 +37,29 @@ pub trait ReleaseRecord: Debug + Send + Sync {
         false
     }
 
-    /// This release has applied them.
+    /// Records that this release has applied the inherited entries.
     fn end_inheritance(&self) {}
 }
 
 /// What a node knows about feature levels.
 #[derive(Debug)]
 pub struct FeatureLevel {
+    /// The release of this binary.
     release: &'static str,
+    /// The newest level that this binary knows.
     newest: u32,
-    /// The level of a directory without state.
+    /// The level that counts as long as the metadata group's state names none.
     initial: AtomicU32,
     /// The level in force, as the metadata group's entries say; 0 as long as there are none. It never falls.
-    told: AtomicU32,
+    in_force: AtomicU32,
     /// The highest level that older releases are locked out for.
     locked: AtomicU32,
     record: Arc<dyn ReleaseRecord>,
 }
 
 impl FeatureLevel {
-    /// `release` and `newest`: what this binary is and knows. `initial`: the level of a data directory that holds no state yet; what holds one knows better.
+    /// `release` is that of this binary, and `newest` the newest level that it knows. `initial` is the level of a data
+    /// directory that holds no state yet; the metadata group's state overrides it.
     #[must_use]
     pub fn new(
         release: &'static str,
@@ -69,13 +72,13 @@ impl FeatureLevel {
             release,
             newest,
             initial: AtomicU32::new(initial),
-            told: AtomicU32::new(0),
+            in_force: AtomicU32::new(0),
             locked: AtomicU32::new(initial),
             record,
         }
     }
 
-    /// Of a node without a data directory, which knows the levels up to this one and is at it from the beginning.
+    /// The level of a node without a data directory, which knows the levels up to `newest` and begins at that one.
     #[must_use]
     pub fn knowing(newest: u32) -> Self {
         let record = Arc::new(Forgetful::default());
@@ -97,19 +100,20 @@ impl FeatureLevel {
     /// The level in force.
     #[must_use]
     pub fn now(&self) -> u32 {
-        match self.told.load(Ordering::Acquire) {
+        match self.in_force.load(Ordering::Acquire) {
             0 => self.initial.load(Ordering::Acquire),
-            told => told,
+            level => level,
         }
     }
 
-    /// A cluster was founded, or joined, at this level. Its state is not here yet.
+    /// Notes the level at which this node has founded or joined a cluster, before it has any of its state.
     pub(crate) fn begin_with(&self, level: u32) {
         self.initial.fetch_max(level, Ordering::AcqRel);
         self.locked.fetch_max(level, Ordering::AcqRel);
     }
 
-    /// What a node must know that joins from now on: a higher level may be about to rise.
+    /// The level that a node's release must know to join from now on. It is above the one in force while that is about
+    /// to rise.
     #[must_use]
     pub fn required(&self) -> u32 {
         self.locked.load(Ordering::Acquire).max(self.now())
@@ -118,36 +122,37 @@ impl FeatureLevel {
     /// Locks out releases that do not know a level. Blocks.
     ///
     /// # Errors
-    /// A sentence: the level is unknown here, or could not be written.
+    /// If the level is unknown here, or could not be written: a sentence for operators.
     pub(crate) fn lock(&self, level: u32) -> Result<(), String> {
         if level > self.newest {
             return Err(format!("this release does not know feature level {level}"));
         }
-        // First: nobody may join with less while it is written.
+
+        // Memory comes first, so that no node with an older release can join during the write.
         self.locked.fetch_max(level, Ordering::AcqRel);
         self.record.lock(level)
     }
 
-    /// What the disk remembers.
+    /// What the data directory remembers about releases.
     #[must_use]
     pub fn record(&self) -> &Arc<dyn ReleaseRecord> {
         &self.record
     }
 
-    /// The state of the metadata group says which level is in force.
+    /// Notes the level in force, as read from the metadata group's state. A level below an earlier one is ignored.
     pub(crate) fn learn(&self, level: u32) {
-        self.told.fetch_max(level, Ordering::AcqRel);
+        self.in_force.fetch_max(level, Ordering::AcqRel);
     }
 }
 
 impl Default for FeatureLevel {
-    /// Of a node without a data directory, at the newest level from the beginning.
+    /// The level of a node without a data directory, at the newest level from the beginning.
     fn default() -> Self {
         Self::knowing(features::NEWEST)
     }
 }
 
-/// For nodes without a data directory: nothing outlives the process.
+/// The record of a node without a data directory: nothing outlives the process.
 #[derive(Debug, Default)]
 struct Forgetful {
     held: AtomicBool,

@@ -8,30 +8,31 @@ use crate::node::Node;
 use crate::state::audit::MemoryAudit;
 
 impl<R: Runtime> Node<R> {
-    /// Reads all tasks and messages of the shards that this node leads.
+    /// Compares this node's memory with its rows, and lists what is still in use. It reads all tasks and messages of the
+    /// shards that this node leads.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn audit_memory(&self) -> Result<MemoryAudit, StorageError> {
-        let replicas = (0..)
+        let replicas: Vec<_> = (0..)
             .zip(self.groups())
-            .filter(|(number, _)| groups::has_usable_replica(self, *number));
-        let replicas: Vec<_> = replicas
+            .filter(|(number, _)| groups::has_usable_replica(self, *number))
             .map(|(number, group)| (number, &group.machine().shard))
             .collect();
         let mut audit = self.state().audit(&replicas, self.config().shards)?;
+
         let resources = self.resources();
         let shares = resources
             .memory_shares()
             .into_iter()
             .chain([("connections", &resources.outbound_connections)]);
-        // An update waits for a worker also when its caller has gone.
+        // An update waits for a worker also when its caller has gone, so its memory is no leak.
         let is_awaited = |part: &str| part == "updates" && !self.state().updates.is_empty();
-        audit.in_use.extend(
-            shares
-                .filter(|(part, quota)| quota.used() > 0 && !is_awaited(part))
-                .map(|(part, _)| part),
-        );
+        for (part, quota) in shares {
+            if quota.used() > 0 && !is_awaited(part) {
+                audit.in_use.insert(part);
+            }
+        }
         Ok(audit)
     }
 }

@@ -13,119 +13,130 @@ use crate::service::Namespace;
 
 #[derive(Default)]
 struct NamespaceIndex {
+    /// The namespaces as the metadata group has them.
     by_id: BTreeMap<String, Namespace>,
     id_by_name: BTreeMap<String, String>,
-    /// By namespace id, then by group.
+    /// The revision of each shard's copy of a namespace: by namespace id, then by group.
     revisions: BTreeMap<String, BTreeMap<u32, u64>>,
 }
 
 impl NamespaceIndex {
-    /// The name may be another namespace's by now: a snapshot brings a renamed one and its successor in any order.
+    /// Removes a namespace and its name. The shards' revisions stay.
     fn remove(&mut self, id: &str) {
-        if let Some(record) = self.by_id.remove(id)
-            && self
-                .id_by_name
-                .get(&record.name)
-                .is_some_and(|found| found == id)
-        {
+        let Some(record) = self.by_id.remove(id) else {
+            return;
+        };
+
+        // The name may be another namespace's by now: a snapshot brings a renamed one and its successor in any order.
+        let owner_of_name = self.id_by_name.get(&record.name);
+        if owner_of_name.is_some_and(|owner| owner == id) {
             self.id_by_name.remove(&record.name);
         }
+    }
+
+    fn revision_in(&self, group: u32, id: &str) -> Option<u64> {
+        self.revisions.get(id)?.get(&group).copied()
     }
 }
 
 /// Held by the one task that may put a namespace into a group's log.
 type Turn = AsyncMutex<()>;
 
-/// Namespaces in memory.
+/// This node's cache of namespaces.
+///
+/// The metadata group has the current record of each namespace. A shard has a copy, which may be an older revision or
+/// missing. Of those copies only the revisions are cached.
 #[derive(Default)]
 pub(crate) struct Registry {
-    known: Mutex<NamespaceIndex>,
+    index: Mutex<NamespaceIndex>,
     /// See [`Registry::await_turn_to_put`]. By group and namespace id, for as long as a task has or awaits the turn.
     puts: Mutex<BTreeMap<(u32, String), Weak<Turn>>>,
 }
 
 impl Registry {
-    /// A group's log has stored a namespace.
+    /// Notes that a group has applied an entry that stores a namespace.
     pub(crate) fn applied(&self, group: u32, record: NamespaceRecord) {
-        let mut known = lock(&self.known);
+        let mut index = lock(&self.index);
         if group != METADATA_GROUP {
-            known
-                .revisions
-                .entry(record.id)
-                .or_default()
-                .insert(group, record.revision);
+            let by_group = index.revisions.entry(record.id).or_default();
+            by_group.insert(group, record.revision);
             return;
         }
-        known.remove(&record.id);
-        known
+
+        // The namespace may have had another name until now.
+        index.remove(&record.id);
+        index
             .id_by_name
             .insert(record.name.clone(), record.id.clone());
-        known.by_id.insert(record.id.clone(), Arc::new(record));
+        index.by_id.insert(record.id.clone(), Arc::new(record));
     }
 
-    /// These are all namespaces in a group's rows. Others were deleted by entries that a snapshot has skipped.
+    /// Replaces what is cached of a group with `records`, which are all namespaces in its rows. Any others were deleted
+    /// by entries that a snapshot has skipped.
     pub(crate) fn loaded(&self, group: u32, records: Vec<NamespaceRecord>) {
-        let known: Vec<String> = {
-            let known = lock(&self.known);
+        let cached_ids: Vec<String> = {
+            let index = lock(&self.index);
             if group == METADATA_GROUP {
-                known.by_id.keys().cloned().collect()
+                index.by_id.keys().cloned().collect()
             } else {
-                known.revisions.keys().cloned().collect()
+                index.revisions.keys().cloned().collect()
             }
         };
+
         let stored: BTreeSet<&str> = records.iter().map(|record| record.id.as_str()).collect();
-        known
-            .iter()
-            .filter(|id| !stored.contains(id.as_str()))
-            .for_each(|id| self.removed(group, id));
-        records
-            .into_iter()
-            .for_each(|record| self.applied(group, record));
+        for id in &cached_ids {
+            if !stored.contains(id.as_str()) {
+                self.removed(group, id);
+            }
+        }
+
+        for record in records {
+            self.applied(group, record);
+        }
     }
 
-    /// A group's log has deleted a namespace.
+    /// Notes that a group has applied an entry that deletes a namespace.
     pub(crate) fn removed(&self, group: u32, id: &str) {
-        let mut known = lock(&self.known);
-        if group != METADATA_GROUP {
-            // A replica may apply this after the metadata group's has forgotten the namespace.
-            if let Some(groups) = known.revisions.get_mut(id) {
-                groups.remove(&group);
-                if groups.is_empty() {
-                    known.revisions.remove(id);
-                }
-            }
+        let mut index = lock(&self.index);
+        if group == METADATA_GROUP {
+            index.revisions.remove(id);
+            index.remove(id);
             return;
         }
-        known.revisions.remove(id);
-        known.remove(id);
+
+        // A shard's replica may apply this after the metadata group's has forgotten the namespace.
+        if let Some(by_group) = index.revisions.get_mut(id) {
+            by_group.remove(&group);
+            if by_group.is_empty() {
+                index.revisions.remove(id);
+            }
+        }
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<Namespace> {
-        let known = lock(&self.known);
-        known
-            .id_by_name
-            .get(name)
-            .and_then(|id| known.by_id.get(id))
-            .cloned()
+        let index = lock(&self.index);
+        let id = index.id_by_name.get(name)?;
+        index.by_id.get(id).cloned()
     }
 
     pub(crate) fn by_id(&self, id: &str) -> Option<Namespace> {
-        lock(&self.known).by_id.get(id).cloned()
+        lock(&self.index).by_id.get(id).cloned()
     }
 
+    /// The namespaces that can be found by name, in the order of their names.
     pub(crate) fn all(&self) -> Vec<Namespace> {
-        let known = lock(&self.known);
-        known
+        let index = lock(&self.index);
+        index
             .id_by_name
             .values()
-            .filter_map(|id| known.by_id.get(id))
+            .filter_map(|id| index.by_id.get(id))
             .cloned()
             .collect()
     }
 
     /// The ids of all namespaces, also of one whose name has passed to another.
     pub(crate) fn ids(&self) -> Vec<String> {
-        lock(&self.known).by_id.keys().cloned().collect()
+        lock(&self.index).by_id.keys().cloned().collect()
     }
 
     /// Waits until no other task of this node puts the namespace into the group's log. The turn lasts from the choice of a
@@ -145,31 +156,28 @@ impl Registry {
 
     /// The revision of a namespace that a shard's log has.
     pub(crate) fn revision_in(&self, group: u32, id: &str) -> Option<u64> {
-        lock(&self.known).revisions.get(id)?.get(&group).copied()
+        lock(&self.index).revision_in(group, id)
     }
 
-    /// Whether a group's log has a later revision of a namespace than this node knows.
+    /// Whether a shard's log has a later revision of a namespace than this node's metadata, or has a namespace that the
+    /// metadata lack.
     pub(crate) fn is_ahead(&self, group: u32, id: &str) -> bool {
-        let known = lock(&self.known);
-        known
-            .revisions
-            .get(id)
-            .and_then(|groups| groups.get(&group))
-            > known.by_id.get(id).map(|it| &it.revision)
+        let index = lock(&self.index);
+        let in_metadata = index.by_id.get(id).map(|namespace| namespace.revision);
+        index.revision_in(group, id) > in_metadata
     }
 
-    /// The namespace, if this group's log lacks its latest revision.
+    /// The namespace, if this group's log lacks its latest revision. Fails if the namespace is not known.
     pub(crate) fn missing(&self, group: u32, id: &str) -> Result<Option<Namespace>, Error> {
-        let known = lock(&self.known);
-        let namespace = known
-            .by_id
-            .get(id)
-            .ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
-        let has = known
-            .revisions
-            .get(id)
-            .and_then(|groups| groups.get(&group));
-        Ok((has != Some(&namespace.revision)).then(|| Arc::clone(namespace)))
+        let index = lock(&self.index);
+        let Some(namespace) = index.by_id.get(id) else {
+            return Err(Error::NamespaceNotFound(id.to_string()));
+        };
+
+        if index.revision_in(group, id) == Some(namespace.revision) {
+            return Ok(None);
+        }
+        Ok(Some(Arc::clone(namespace)))
     }
 }
 

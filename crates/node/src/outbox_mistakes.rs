@@ -19,13 +19,14 @@ impl<R: Runtime> Node<R> {
         is_wanted: fn(&EntityMessage) -> bool,
     ) -> Option<(u32, MessageId)> {
         let is_candidate = |message: EntityMessage| {
-            let own_namespace = self.state().registry.by_id(&message.source_namespace_id);
-            own_namespace.is_some_and(|own| own.name == namespace) && is_wanted(&message)
+            let source = self.state().registry.by_id(&message.source_namespace_id);
+            source.is_some_and(|source| source.name == namespace) && is_wanted(&message)
         };
 
         (1..self.group_count()).find_map(|group| {
             let shard = self.shard(group).ok()?;
             let mut locked = self.state().lock_group(group)?;
+            // A shard whose cache is not loaded is skipped.
             locked.loaded_generation()?;
 
             let id = locked.outbox().ids().into_iter().rfind(|id| {
@@ -51,6 +52,7 @@ impl<R: Runtime> Node<R> {
                 outcome: Some(Outcome::Done(Done {})),
             }),
         };
+
         let messages = vec![acknowledged];
         let command = Command {
             op: Some(Op::AcknowledgeMessages(AcknowledgeMessages { messages })),

@@ -25,14 +25,16 @@ impl<T: Message + Default> Wire for T {
     fn to_wire(self) -> Bytes {
         self.encode_to_vec().into()
     }
+
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         Self::decode(bytes)
     }
 }
 
+/// Implements [`Wire`] for types that convert to and from a message.
 macro_rules! by_way_of {
-    ($($own:ty => $message:ty,)*) => {$(
-        impl Wire for $own {
+    ($($local:ty => $message:ty,)*) => {$(
+        impl Wire for $local {
             fn to_wire(self) -> Bytes {
                 <$message>::from(self).encode_to_vec().into()
             }
@@ -54,16 +56,13 @@ pub(crate) struct Maybe<T>(pub(crate) Option<T>);
 
 impl Wire for Maybe<WorkflowTask> {
     fn to_wire(self) -> Bytes {
-        peer::MaybeWorkflowTask {
-            task: self.0.map(Into::into),
-        }
-        .encode_to_vec()
-        .into()
+        let task = self.0.map(Into::into);
+        peer::MaybeWorkflowTask { task }.encode_to_vec().into()
     }
+
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
-        Ok(Self(
-            peer::MaybeWorkflowTask::decode(bytes)?.task.map(Into::into),
-        ))
+        let message = peer::MaybeWorkflowTask::decode(bytes)?;
+        Ok(Self(message.task.map(Into::into)))
     }
 }
 
@@ -73,6 +72,7 @@ impl Wire for Maybe<ActivityTaskStarted> {
             .encode_to_vec()
             .into()
     }
+
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         Ok(Self(peer::MaybeActivityTask::decode(bytes)?.task))
     }
@@ -86,74 +86,70 @@ impl Wire for MultiAnswer {
         let mut message = peer::UpdatedWithStart::default();
         match self.0 {
             Ok((started, updated)) => {
-                (message.started, message.updated) = (Some(started), Some(updated))
+                message.started = Some(started);
+                message.updated = Some(updated);
             }
             Err(MultiError::Start(error)) => message.start_refused = Some(error.into()),
             Err(MultiError::Update(error)) => message.update_refused = Some(error.into()),
             Err(MultiError::UpdateOfStarted(error)) => {
-                (message.started, message.update_refused) =
-                    (Some(Default::default()), Some(error.into()));
+                // An empty `started` tells this case from the one above.
+                message.started = Some(Default::default());
+                message.update_refused = Some(error.into());
             }
             Err(MultiError::Whole(error)) => message.refused = Some(error.into()),
         }
         message.encode_to_vec().into()
     }
+
     fn of_wire(bytes: Bytes) -> Result<Self, prost::DecodeError> {
         let message = peer::UpdatedWithStart::decode(bytes)?;
-        Ok(Self(
-            match (
-                message.start_refused,
-                message.update_refused,
-                message.refused,
-            ) {
-                (Some(refusal), _, _) => Err(MultiError::Start(refusal.into())),
-                (_, Some(refusal), _) if message.started.is_some() => {
-                    Err(MultiError::UpdateOfStarted(refusal.into()))
-                }
-                (_, Some(refusal), _) => Err(MultiError::Update(refusal.into())),
-                (_, _, Some(refusal)) => Err(MultiError::Whole(refusal.into())),
-                _ => Ok((
-                    message.started.unwrap_or_default(),
-                    message.updated.unwrap_or_default(),
-                )),
-            },
-        ))
+
+        let result = if let Some(refusal) = message.start_refused {
+            Err(MultiError::Start(refusal.into()))
+        } else if let Some(refusal) = message.update_refused {
+            if message.started.is_some() {
+                Err(MultiError::UpdateOfStarted(refusal.into()))
+            } else {
+                Err(MultiError::Update(refusal.into()))
+            }
+        } else if let Some(refusal) = message.refused {
+            Err(MultiError::Whole(refusal.into()))
+        } else {
+            Ok((
+                message.started.unwrap_or_default(),
+                message.updated.unwrap_or_default(),
+            ))
+        };
+        Ok(Self(result))
     }
 }
 
 impl From<HistoryPosition> for peer::HistoryPosition {
-    fn from(at: HistoryPosition) -> Self {
-        let run_id = at.marked_run_id();
-        let HistoryPosition {
-            event_id,
-            until_event_id,
-            wait,
-            ..
-        } = at;
+    fn from(position: HistoryPosition) -> Self {
         Self {
-            run_id,
-            event_id,
-            until_event_id,
-            wait,
+            run_id: position.marked_run_id(),
+            event_id: position.event_id,
+            until_event_id: position.until_event_id,
+            wait: position.wait,
         }
     }
 }
 
 impl From<peer::HistoryPosition> for HistoryPosition {
-    fn from(at: peer::HistoryPosition) -> Self {
+    fn from(message: peer::HistoryPosition) -> Self {
         let peer::HistoryPosition {
             run_id,
             event_id,
             until_event_id,
             wait,
-        } = at;
-        Self {
+        } = message;
+        let position = Self {
             event_id,
             until_event_id,
             wait,
             ..Self::default()
-        }
-        .with_marked_run_id(run_id)
+        };
+        position.with_marked_run_id(run_id)
     }
 }
 
@@ -178,21 +174,21 @@ impl From<peer::WorkflowTask> for WorkflowTask {
 }
 
 impl From<WorkflowTaskCompletion> for peer::WorkflowTaskCompletion {
-    fn from(done: WorkflowTaskCompletion) -> Self {
+    fn from(completion: WorkflowTaskCompletion) -> Self {
         Self {
-            response: Some(done.response),
-            workflow_task: done.workflow_task.map(Into::into),
-            activity_tasks: done.activity_tasks,
+            response: Some(completion.response),
+            workflow_task: completion.workflow_task.map(Into::into),
+            activity_tasks: completion.activity_tasks,
         }
     }
 }
 
 impl From<peer::WorkflowTaskCompletion> for WorkflowTaskCompletion {
-    fn from(done: peer::WorkflowTaskCompletion) -> Self {
+    fn from(completion: peer::WorkflowTaskCompletion) -> Self {
         Self {
-            response: done.response.unwrap_or_default(),
-            workflow_task: done.workflow_task.map(Into::into),
-            activity_tasks: done.activity_tasks,
+            response: completion.response.unwrap_or_default(),
+            workflow_task: completion.workflow_task.map(Into::into),
+            activity_tasks: completion.activity_tasks,
         }
     }
 }
@@ -307,7 +303,8 @@ pub(crate) fn worker_of_queue(queue: &peer::Queue) -> Option<WorkerKey> {
     })
 }
 
-/// The answer of a node to a call.
+/// Encodes the result of a call for the node that made it. If the result is [`Error::Moved`], the answer names `leader`
+/// as the node to try next.
 pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> peer::Answer {
     let answer = match result {
         Ok(value) => peer::answer::Answer::Done(value.to_wire()),
@@ -319,7 +316,7 @@ pub(crate) fn answer<T: Wire>(result: Result<T, Error>, leader: Option<u64>) -> 
     }
 }
 
-/// The answer of a node that did not lead a call's group when the call arrived.
+/// The answer of a node that did not lead a call's group when the call arrived. It tells the caller that nothing was attempted.
 pub(crate) fn not_leader(leader: Option<u64>) -> peer::Answer {
     let moved = peer::Moved {
         is_not_attempted: true,
@@ -330,6 +327,7 @@ pub(crate) fn not_leader(leader: Option<u64>) -> peer::Answer {
     }
 }
 
+/// The answer for a call that may have been attempted here. A leader of 0 means that none is known.
 fn moved(leader: Option<u64>) -> peer::Moved {
     peer::Moved {
         leader: leader.unwrap_or_default(),
@@ -337,7 +335,8 @@ fn moved(leader: Option<u64>) -> peer::Moved {
     }
 }
 
-/// What a worker tells of its deployment. Before the cluster knows deployments, every worker counts as one without a version.
+/// Converts the deployment options of a worker's poll. Below the feature level that has versioned workflows, every
+/// worker counts as unversioned.
 pub(crate) fn deployed(
     level: u32,
     options: Option<&WorkerDeploymentOptions>,
@@ -350,7 +349,7 @@ pub(crate) fn deployed(
     })
 }
 
-/// The same as a message.
+/// Converts a worker's deployment back to the options of a poll: the inverse of [`deployed`].
 pub(crate) fn options_of(deployed: &WorkerDeployment) -> WorkerDeploymentOptions {
     let mode = if deployed.is_versioned {
         WorkerVersioningMode::Versioned

@@ -8,16 +8,18 @@ use mainstay_runtime::Quota;
 
 use crate::shed_results::ShedResults;
 
-/// What is assumed where nothing limits the process.
+/// The memory budget of a node, in bytes, if nothing limits its process.
 const DEFAULT_MEMORY: Knob<u64> =
     Knob::new("memory: budget of a node", 2 << 30, &[2 << 20, 16 << 20]);
-/// A batch ends with the entry at which it has looked up and written so many bytes of rows.
+/// A batch of applied entries ends with the entry at which it has looked up and written so many bytes of rows.
 pub(crate) const APPLY_BATCH_BYTES: Knob<usize> =
     Knob::new("apply: bytes of rows of a batch", 8 << 20, &[1, 4_096]);
 /// What a scan is assumed to hold: a page, and what its cursors have read ahead.
 pub(crate) const SCAN_BYTES: usize = 4 << 20;
+/// A cap on the share of outbound calls. Only the simulator sets one.
 const CALL_BYTES_MAX: Knob<usize> =
     Knob::new("nexus: bytes of outbound calls", usize::MAX, &[256 << 10]);
+/// A cap on the share of waiting updates. Only the simulator sets one.
 const UPDATE_BYTES_MAX: Knob<usize> =
     Knob::new("memory: bytes of waiting updates", usize::MAX, &[16 << 10]);
 /// The shares of archival and of snapshots are at least so large, however small the budget is.
@@ -26,9 +28,10 @@ const TRANSFER_SHARE_MIN: Knob<usize> = Knob::new(
     64 << 20,
     &[64 << 10],
 );
+/// A cap on outbound connections, below what the process allows. Only the simulator sets one.
 const CONNECTIONS_MAX: Knob<usize> = Knob::new("nexus: outbound connections", usize::MAX, &[16]);
 
-/// The shares of a node. Clones count together.
+/// The shares of a node's memory, each a [`Quota`] in bytes, and its quota of outbound connections. Clones count together.
 ///
 /// A share counts each payload once. The shares of the stages that copy it several times are the smallest.
 #[derive(Clone, Debug)]
@@ -63,7 +66,7 @@ pub struct Resources {
     pub(crate) outbound_connections: Quota,
 }
 
-/// In bytes. The first three are divided among the groups.
+/// The sizes of a node's caches, in bytes. The first three are divided among the groups.
 #[derive(Clone, Copy)]
 pub(crate) struct CacheShares {
     pub(crate) log: usize,
@@ -87,11 +90,18 @@ impl Resources {
         }
     }
 
-    /// `memory`: in bytes, if it is limited.
+    /// Divides a memory budget into shares. `memory` is in bytes, and `None` if nothing limits the process.
     #[must_use]
     pub fn new(memory: Option<u64>, outbound_connections: usize) -> Self {
         let memory = memory.unwrap_or(DEFAULT_MEMORY.get());
         let part = |divisor: u64| usize::try_from(memory / divisor).unwrap_or(usize::MAX);
+
+        // One run must be able to reach its own limit of updates in flight.
+        let update_bytes = part(16)
+            .max(2 * UPDATES_IN_FLIGHT_BYTES_MAX + (4 << 20))
+            .min(UPDATE_BYTES_MAX.get());
+
+        // The second argument of each quota limits a single tenant: it may hold what is free, divided by that number.
         Self {
             memory,
             requests: Quota::new(part(8), 1),
@@ -105,13 +115,7 @@ impl Resources {
             scans: Quota::new(part(16).max(4 * SCAN_BYTES), 1),
             outbound_calls: Quota::new(part(16).min(CALL_BYTES_MAX.get()), 3),
             nexus_requests: Quota::new(part(16), 3),
-            // One run must be able to reach its own limit.
-            updates: Quota::new(
-                part(16)
-                    .max(2 * UPDATES_IN_FLIGHT_BYTES_MAX + (4 << 20))
-                    .min(UPDATE_BYTES_MAX.get()),
-                1,
-            ),
+            updates: Quota::new(update_bytes, 1),
             outbound_connections: Quota::new(outbound_connections.min(CONNECTIONS_MAX.get()), 7),
         }
     }
@@ -119,11 +123,11 @@ impl Resources {
     /// Sizes the shares for another amount of memory, as [`Self::new`] would, and returns that amount. Caches keep their sizes.
     pub fn resize(&self, memory: Option<u64>) -> u64 {
         let resized = Self::new(memory, self.outbound_connections.capacity());
-        for ((_, share), (_, wanted)) in self
+        let pairs = self
             .memory_shares()
             .into_iter()
-            .zip(resized.memory_shares())
-        {
+            .zip(resized.memory_shares());
+        for ((_, share), (_, wanted)) in pairs {
             share.resize(wanted.capacity());
         }
         resized.memory
@@ -135,7 +139,7 @@ impl Resources {
             || self.shed_results.retry_within(namespace, now).is_some()
     }
 
-    /// The shares of what is evicted, and so makes nobody wait.
+    /// The sizes of the caches. Unlike a quota, a cache that is full evicts, and makes no call wait.
     pub(crate) fn caches(&self) -> CacheShares {
         let part = |divisor: u64| usize::try_from(self.memory / divisor).unwrap_or(usize::MAX);
         CacheShares {
@@ -147,7 +151,7 @@ impl Resources {
         }
     }
 
-    /// With the label that each has in metrics.
+    /// All quotas of memory, each with its label in metrics.
     pub(crate) fn memory_shares(&self) -> [(&'static str, &Quota); 11] {
         [
             ("requests", &self.requests),

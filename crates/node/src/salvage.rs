@@ -8,7 +8,8 @@ use mainstay_storage::{StateStore, StorageError};
 
 use crate::backup::surviving_logs::range_of;
 
-/// Copies every group that a cluster founded with so many shards can have. Returns those that were quarantined.
+/// Copies every group that a cluster can have if it was founded with this number of `shards`, and flushes the new store.
+/// Returns the numbers of the groups that were quarantined.
 ///
 /// # Errors
 /// As [`Salvage::copy_group`].
@@ -19,9 +20,13 @@ pub fn salvage_state(
 ) -> Result<Vec<u32>, StorageError> {
     let mut quarantined = Vec::new();
     for group in 0..=shards + SPLITS_MAX {
-        if from.copy_group(group, &range_of(&Shard::new(group, Arc::clone(to))))? {
+        let range = range_of(&Shard::new(group, Arc::clone(to)));
+        let is_quarantined = from.copy_group(group, &range)?;
+        if is_quarantined {
             quarantined.push(group);
         }
     }
-    to.flush().map(|()| quarantined)
+
+    to.flush()?;
+    Ok(quarantined)
 }

@@ -10,13 +10,15 @@ use std::sync::{Arc, Mutex};
 use mainstay_base::sync::lock;
 use mainstay_base::{Duration, Knob, Timestamp};
 
-/// SDKs retry RESOURCE_EXHAUSTED after a second, and double that up to ten seconds, with a jitter of a fifth.
-const RETRY_WITHIN: Knob<[Duration; 2]> = Knob::new(
+/// The shortest and the longest wait for a retry. SDKs retry RESOURCE_EXHAUSTED after a second, and double that up to
+/// ten seconds, with a jitter of a fifth.
+const RETRY_WAITS: Knob<[Duration; 2]> = Knob::new(
     "shed results: first and longest wait for a retry",
     [Duration::from_millis(1_500), Duration::from_secs(12)],
     &[[Duration::from_millis(1_250), Duration::from_secs(2)]],
 );
-/// The names come from a header, and need not exist.
+/// How many namespaces are tracked at most. Their names come from a header and need not exist, so both their number and
+/// their length are limited.
 const NAMES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 1_000;
 
@@ -25,32 +27,35 @@ const NAME_BYTES_MAX: usize = 1_000;
 pub struct ShedResults(Arc<Mutex<BTreeMap<String, Range<Timestamp>>>>);
 
 impl ShedResults {
-    /// A result was shed. `now` is the machine's clock.
+    /// Notes that a result of this namespace was shed. `now` is the machine's clock.
     pub fn record(&self, namespace: &str, now: Timestamp) {
-        let ([first, longest], mut all) = (RETRY_WITHIN.get(), lock(&self.0));
-        all.retain(|_, span| span.contains(&now));
-        let since = all.remove(namespace).map_or(now, |span| span.start);
-        // With a backoff that doubles, the next pause is about as long as all earlier ones.
-        let pause =
-            Duration::from_nanos(first.as_nanos() + (now - since).as_nanos() / 4 * 5).min(longest);
-        if all.len() < NAMES_MAX && namespace.len() <= NAME_BYTES_MAX {
-            all.insert(namespace.to_owned(), since..now + pause);
+        let [shortest_wait, longest_wait] = RETRY_WAITS.get();
+        let mut spans = lock(&self.0);
+
+        // A namespace whose expected retry has not come begins anew.
+        spans.retain(|_, span| span.contains(&now));
+        let first_shed = spans.remove(namespace).map_or(now, |span| span.start);
+
+        // With a backoff that doubles, the next wait is about as long as all earlier ones. A quarter is added for jitter.
+        let earlier_waits_ns = (now - first_shed).as_nanos();
+        let wait = Duration::from_nanos(shortest_wait.as_nanos() + earlier_waits_ns / 4 * 5)
+            .min(longest_wait);
+
+        if spans.len() < NAMES_MAX && namespace.len() <= NAME_BYTES_MAX {
+            spans.insert(namespace.to_owned(), first_shed..now + wait);
         }
     }
 
-    /// For how much longer a retry is expected.
+    /// For how much longer a retry of a result of this namespace is expected. `None` if none is.
     pub(crate) fn retry_within(
         &self,
         namespace: &str,
         now: Timestamp,
     ) -> Option<std::time::Duration> {
-        let end = lock(&self.0)
-            .get(namespace)
-            .filter(|span| span.contains(&now))?
-            .end;
-        Some(std::time::Duration::from_nanos(
-            (end - now).as_nanos().unsigned_abs(),
-        ))
+        let spans = lock(&self.0);
+        let span = spans.get(namespace).filter(|span| span.contains(&now))?;
+        let remaining_ns = (span.end - now).as_nanos().unsigned_abs();
+        Some(std::time::Duration::from_nanos(remaining_ns))
     }
 }
 

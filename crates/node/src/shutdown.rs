@@ -1,4 +1,4 @@
-//! The time limits of a graceful shutdown. A process drains its clients' calls, ends its archiver, and then stops its
+//! The timeouts of a graceful shutdown. A process drains its clients' calls, ends its archiver, and then stops its
 //! node. What does not end in time is left to the next start, which recovers from a crash anyway.
 
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::node::Node;
 pub const DRAIN_WITHIN: Knob<Duration> =
     Knob::near("shutdown: drain within", Duration::from_secs(2));
 /// How long the node may take to stop after them.
-const STOP_WITHIN: Knob<Duration> = Knob::near("shutdown: stop within", Duration::from_secs(2));
+const STOP_TIMEOUT: Knob<Duration> = Knob::near("shutdown: stop within", Duration::from_secs(2));
 
 impl<R: Runtime> Node<R> {
-    /// [`Node::stop`] with a time limit, for a process that is about to exit.
+    /// [`Node::stop`] with a timeout, for a process that is about to exit.
     pub async fn shut_down(&self) {
-        if R::timeout(STOP_WITHIN.get(), self.stop()).await.is_err() {
+        if R::timeout(STOP_TIMEOUT.get(), self.stop()).await.is_err() {
             tracing::warn!("the node did not stop in time; the next start recovers");
         }
     }

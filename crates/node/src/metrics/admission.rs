@@ -9,13 +9,14 @@ use super::HandleCache;
 use super::outcomes::label;
 use crate::namespace_registry::Registry;
 
+/// How many namespaces get labels of their own, for each of the two reasons of a rejection.
 const NAMESPACES: usize = 100;
 
 /// The metrics of all limiters.
 pub(crate) struct Admission {
     waited: Histogram,
     rejected: HandleCache<(String, &'static str), Counter>,
-    /// Since the last sample of the load.
+    /// Whether a call was rejected since the last sample of the load.
     pub(crate) has_rejected: AtomicBool,
 }
 
@@ -30,12 +31,12 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// A queued call was admitted.
+    /// Records how long a call was queued before it was admitted.
     pub(crate) fn admitted(&self, waited: Duration) {
         self.waited.record(waited.as_secs_f64());
     }
 
-    /// A call was rejected. `reason`: it timed out in the queue (`waited`), or the queue was full (`full`).
+    /// Counts a rejected call. `reason` says whether it timed out in the queue (`waited`), or the queue was full (`full`).
     pub(crate) fn rejected(&self, registry: &Registry, namespace_id: &str, reason: &'static str) {
         let rejected = self.rejected.get(&(namespace_id.to_owned(), reason), |key| {
             let namespace = label(registry, key.map(|(id, _)| id.as_str()));

@@ -1,4 +1,4 @@
-//! Handles by label values: made once, kept, and bounded in number.
+//! A bounded cache of metric handles, by their label values.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -8,57 +8,59 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// The label value for everything beyond the bound.
 pub const OTHER: &str = "__other__";
 
-/// Handles by key.
+/// Caches the metric handles of each key. It never evicts: once it is full, all further keys share one set of handles.
 pub struct HandleCache<K, V> {
-    known: RwLock<BTreeMap<K, Arc<V>>>,
+    handles: RwLock<BTreeMap<K, Arc<V>>>,
+    /// The handles that all keys beyond the capacity share.
     other: OnceLock<Arc<V>>,
-    most: usize,
+    capacity: usize,
 }
 
 impl<K: Ord, V> HandleCache<K, V> {
-    /// Keeps at most this many.
+    /// A cache in which so many keys get handles of their own.
     #[must_use]
-    pub fn new(most: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self {
-            known: RwLock::default(),
+            handles: RwLock::default(),
             other: OnceLock::new(),
-            most,
+            capacity,
         }
     }
 
-    /// The handles of a key. `make` creates those of a new key; it gets no key if there are too many.
+    /// The handles of a key. `make` creates those of a new key. If the cache is full, it is called once with `None`, to
+    /// create the shared handles.
     pub fn get<Q>(&self, key: &Q, make: impl FnOnce(Option<&Q>) -> V) -> Arc<V>
     where
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
     {
-        if let Some(found) = self
-            .known
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(key)
-        {
-            return Arc::clone(found);
+        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = handles.get(key) {
+            return Arc::clone(cached);
         }
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(found) = known.get(key) {
-            return Arc::clone(found);
+        drop(handles);
+
+        // Another thread may have added the key between the two locks.
+        let mut handles = self.handles.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = handles.get(key) {
+            return Arc::clone(cached);
         }
-        if known.len() >= self.most {
+        if handles.len() >= self.capacity {
             return Arc::clone(self.other.get_or_init(|| Arc::new(make(None))));
         }
-        let made = Arc::new(make(Some(key)));
-        known.insert(key.to_owned(), Arc::clone(&made));
-        made
+
+        let new = Arc::new(make(Some(key)));
+        handles.insert(key.to_owned(), Arc::clone(&new));
+        new
     }
 
-    /// All keys and their handles.
+    /// All keys that have handles of their own, with those handles.
     pub fn all(&self) -> Vec<(K, Arc<V>)>
     where
         K: Clone,
     {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        known
+        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        handles
             .iter()
             .map(|(key, value)| (key.clone(), Arc::clone(value)))
             .collect()
@@ -70,22 +72,23 @@ impl<K: Ord, V> HandleCache<K, V> {
 #[derive(Debug)]
 pub struct Room {
     taken: AtomicUsize,
-    most: usize,
+    capacity: usize,
 }
 
 impl Room {
-    /// Room for this many.
+    /// Room for the histograms of so many sets of label values.
     #[must_use]
-    pub const fn new(most: usize) -> Self {
+    pub const fn new(capacity: usize) -> Self {
         Self {
             taken: AtomicUsize::new(0),
-            most,
+            capacity,
         }
     }
 
-    /// The value if there is room for it, else [`OTHER`].
+    /// Takes a place, and returns the label value for the histograms: `value` if a place was left, else [`OTHER`]. Every
+    /// call takes one, so call it only once for a value.
     pub fn own<'a>(&self, value: &'a str) -> &'a str {
-        if self.taken.fetch_add(1, Ordering::Relaxed) < self.most {
+        if self.taken.fetch_add(1, Ordering::Relaxed) < self.capacity {
             value
         } else {
             OTHER

@@ -10,7 +10,7 @@ use super::{HandleCache, Role};
 /// A name that several older calls share in metrics. New calls get their own names.
 pub(crate) const SHARED_NAME: &str = "Other";
 
-/// Calls by operation.
+/// The metrics of calls to other nodes, by operation.
 pub(crate) struct Calls(HandleCache<&'static str, PeerCallMetrics>);
 
 impl Default for Calls {
@@ -19,7 +19,7 @@ impl Default for Calls {
     }
 }
 
-/// Calls of one operation to other nodes.
+/// The handles for the calls of one operation.
 pub(crate) struct PeerCallMetrics {
     requests: Counter,
     errors: Counter,
@@ -47,7 +47,7 @@ impl Calls {
 }
 
 impl PeerCallMetrics {
-    /// The call ended.
+    /// Records the latency of a call, and whether it failed.
     pub(crate) fn ended(&self, took: Duration, failed: bool) {
         self.latency.record(took.as_secs_f64());
         if failed {

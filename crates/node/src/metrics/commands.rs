@@ -11,9 +11,10 @@ use metrics::{Counter, Histogram, counter, histogram};
 
 use super::{ErrorKind, HandleCache, Operation, Role, kind_of};
 
+/// The namespace label of commands, which are not counted by namespace.
 const ALL: &str = "all";
 
-/// Commands by the name of their operation.
+/// The metrics of commands, by the name of their operation.
 pub(crate) struct Commands(HandleCache<&'static str, Command>);
 
 impl Default for Commands {
@@ -22,14 +23,14 @@ impl Default for Commands {
     }
 }
 
-/// A command that is proposed.
+/// The handles for the commands of one operation.
 struct Command {
     operation: Operation,
     store: Access,
 }
 
 impl Commands {
-    /// Counts a command that begins.
+    /// Counts a command that begins. Its end is recorded when the timer is dropped.
     pub(crate) fn begin<R: Runtime>(&self, op: Option<&Op>) -> CommandTimer<R> {
         let OpSpec {
             metric: name,
@@ -38,8 +39,9 @@ impl Commands {
         } = OpSpec::of(op);
         let command = self.0.get(&name, |_| Command {
             operation: Operation::new(name, Role::History, ALL, ALL),
-            store: Access::new("persistence", store, Role::History),
+            store: Access::new(PERSISTENCE, store, Role::History),
         });
+
         command.operation.begun();
         CommandTimer {
             command,
@@ -49,7 +51,7 @@ impl Commands {
     }
 }
 
-/// A command under way. One that is dropped before its end was given up by its caller.
+/// Times a command that is under way. If it is dropped without [`Self::end`], the command counts as canceled by its caller.
 pub(crate) struct CommandTimer<R: Runtime> {
     command: Arc<Command>,
     begun: R::Instant,
@@ -57,7 +59,7 @@ pub(crate) struct CommandTimer<R: Runtime> {
 }
 
 impl<R: Runtime> CommandTimer<R> {
-    /// The command was applied or refused.
+    /// Records that the command was applied, or failed with this error.
     pub(crate) fn end(mut self, error: Option<&Error>) {
         self.error = error.map(kind_of);
     }
@@ -67,11 +69,12 @@ impl<R: Runtime> Drop for CommandTimer<R> {
     fn drop(&mut self) {
         let took = R::Instant::now() - self.begun;
         self.command.operation.ended(took, self.error);
-        self.command.store.ended(
-            took,
-            self.error
-                .is_some_and(|kind| kind.counter == Some(super::errors::FAULT)),
-        );
+
+        // A refusal for which the caller is to blame is no error of the store.
+        let is_server_fault = self
+            .error
+            .is_some_and(|kind| kind.counter == Some(super::errors::FAULT));
+        self.command.store.ended(took, is_server_fault);
     }
 }
 
@@ -82,22 +85,32 @@ pub(crate) struct Access {
     errors: Counter,
 }
 
+/// The names of the metrics of one family.
+struct Family {
+    requests: &'static str,
+    latency: &'static str,
+    errors: &'static str,
+}
+
+const PERSISTENCE: Family = Family {
+    requests: "persistence_requests",
+    latency: "persistence_latency",
+    errors: "persistence_errors",
+};
+const VISIBILITY: Family = Family {
+    requests: "visibility_persistence_requests",
+    latency: "visibility_persistence_latency",
+    errors: "visibility_persistence_errors",
+};
+
 impl Access {
-    fn new(family: &'static str, operation: &'static str, role: Role) -> Self {
+    fn new(family: Family, operation: &'static str, role: Role) -> Self {
         let labels = [("operation", operation), ("service_name", role.name())];
-        let names = match family {
-            "persistence" => [
-                "persistence_requests",
-                "persistence_latency",
-                "persistence_errors",
-            ],
-            _ => [
-                "visibility_persistence_requests",
-                "visibility_persistence_latency",
-                "visibility_persistence_errors",
-            ],
-        };
-        let [requests, latency, errors] = names;
+        let Family {
+            requests,
+            latency,
+            errors,
+        } = family;
         Self {
             requests: counter!(requests, &labels),
             latency: histogram!(latency, &labels),
@@ -105,7 +118,7 @@ impl Access {
         }
     }
 
-    /// The access ended.
+    /// Counts an access that has ended, with its latency.
     pub(crate) fn ended(&self, took: Duration, failed: bool) {
         self.requests.increment(1);
         self.latency.record(took.as_secs_f64());
@@ -115,7 +128,7 @@ impl Access {
     }
 }
 
-/// Reads of the store.
+/// The metrics of each kind of read of the store.
 pub(crate) struct Reads {
     pub(crate) history: Access,
     pub(crate) execution: Access,
@@ -126,10 +139,10 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn new() -> Self {
         Self {
-            history: Access::new("persistence", "ReadHistoryBranch", Role::History),
-            execution: Access::new("persistence", "GetWorkflowExecution", Role::History),
-            list: Access::new("visibility", "ListWorkflowExecutions", Role::Frontend),
-            count: Access::new("visibility", "CountWorkflowExecutions", Role::Frontend),
+            history: Access::new(PERSISTENCE, "ReadHistoryBranch", Role::History),
+            execution: Access::new(PERSISTENCE, "GetWorkflowExecution", Role::History),
+            list: Access::new(VISIBILITY, "ListWorkflowExecutions", Role::Frontend),
+            count: Access::new(VISIBILITY, "CountWorkflowExecutions", Role::Frontend),
         }
     }
 }

@@ -26,7 +26,7 @@ const fn kind(name: &'static str, counter: Option<&'static str>) -> ErrorKind {
 }
 
 impl ErrorKind {
-    /// The caller's time was up.
+    /// The caller's deadline has passed.
     pub const DEADLINE: Self = kind(
         "context_DeadlineExceeded",
         Some("service_errors_context_timeout"),
@@ -38,7 +38,7 @@ impl ErrorKind {
         "serviceerror_PermissionDenied",
         Some("service_errors_unauthorized"),
     );
-    /// A namespace in a state that does not allow it.
+    /// The namespace's state does not allow the call.
     pub const NAMESPACE_STATE: Self = kind("serviceerror_NamespaceInvalidState", None);
     /// One of several operations was refused.
     pub const MULTI: Self = kind("serviceerror_MultiOperationExecution", None);

@@ -1,10 +1,13 @@
-//! What a node counts and times, by way of the `metrics` facade: without a recorder all of it does nothing, and nothing here is ever
-//! read back. The pure layers record nothing; what they did is counted off their outcomes where those surface.
+//! The metrics of a node, recorded through the `metrics` facade. Without a recorder all of it does nothing, and nothing
+//! here is ever read back. The pure crates record nothing: the node counts what they did from their results.
 //!
-//! Names and labels are Temporal's where the meaning is the same, so that dashboards made for it draw; a node plays the roles of
-//! Temporal's `history` and `matching` services. Ours begin with `mainstay_`. The list of all of them is the `ops` crate's.
-//! Handles are made once for each set of label values and kept, so that counting costs no formatting; how many sets there may be is
-//! bounded, and what comes later shares one, labelled [`OTHER`]; so are sets of histograms, which take most of a scrape ([`Room`]).
+//! Names and labels are Temporal's where the meaning is the same, so that dashboards made for it work; a node plays the
+//! roles of Temporal's `history` and `matching` services. Our own names begin with `mainstay_`. The crate `ops` has the
+//! list of all of them.
+//!
+//! Handles are made once for each set of label values and cached ([`HandleCache`]), so that counting costs no formatting.
+//! The number of sets is bounded, and all later ones share the label [`OTHER`]. Histograms take most of a scrape, so
+//! they have a lower bound of their own ([`Room`]).
 
 mod admission;
 mod cached;
@@ -62,18 +65,23 @@ impl Default for Meter {
     }
 }
 
-/// A span in nanoseconds. None if it is negative.
+/// Converts nanoseconds to a duration. `None` if they are negative.
 pub(crate) fn span(nanos: i64) -> Option<std::time::Duration> {
     u64::try_from(nanos)
         .ok()
         .map(std::time::Duration::from_nanos)
 }
 
-/// None if it begins at no real time, since one sample of decades would spoil every mean. A member's clock begins in 1970, and a worker's
-/// negative retry delay makes a timer due long ago.
+/// The time between two timestamps, as a sample for a histogram. `None` if it is negative.
+///
+/// It is also `None` if `from_ns` is no real time, since one sample of decades would spoil every mean. A member's clock
+/// begins in 1970, and a worker's negative retry delay makes a timer due long ago.
 pub(crate) fn latency(from_ns: i64, to_ns: i64) -> Option<std::time::Duration> {
     const YEAR_2001_NS: i64 = 1_000_000_000_000_000_000;
-    span(to_ns.saturating_sub(from_ns)).filter(|_| from_ns >= YEAR_2001_NS)
+    if from_ns < YEAR_2001_NS {
+        return None;
+    }
+    span(to_ns.saturating_sub(from_ns))
 }
 
 /// A command's name for a label: `ScheduleActivityTask`.
@@ -82,7 +90,7 @@ pub fn command_name(kind: CommandType) -> String {
     camel(kind.as_str_name().trim_start_matches("COMMAND_TYPE_"))
 }
 
-/// Changes of leaderships and of the cluster's members, entries that failed, and caches that were wrong.
+/// Counters for changes of leaderships and of the cluster's members, entries that failed, and caches that were wrong.
 pub(crate) struct Shards {
     pub(crate) gained: Counter,
     pub(crate) lost: Counter,

@@ -13,9 +13,10 @@ use super::{HandleCache, OTHER, Room};
 const SERIES: usize = 200;
 const SERIES_TIMED: usize = 20;
 
+/// The namespace, the destination, the kind of task (which gives the method), and the outcome.
 type Key = (String, String, Kind, &'static str);
 
-/// By kind of call.
+/// The metrics of outbound calls, for Nexus operations and for callbacks.
 pub(crate) struct Nexus {
     operations: HandleCache<Key, Series>,
     callbacks: HandleCache<Key, Series>,
@@ -38,7 +39,7 @@ impl Default for Nexus {
 }
 
 impl Nexus {
-    /// An attempt has ended.
+    /// Records one attempt of the outbound call for a task.
     pub(crate) fn called(
         &self,
         namespace: &str,
@@ -54,7 +55,8 @@ impl Nexus {
             Some(Outcome::TimedOut(_)) => "operation-timeout",
             Some(Outcome::Retryable(_)) | None => "retryable-error",
         };
-        let (all, [requests, latency]) = match row.kind() {
+
+        let (cache, [requests, latency]) = match row.kind() {
             Kind::Callback => (
                 &self.callbacks,
                 ["callback_outbound_requests", "callback_outbound_latency"],
@@ -64,26 +66,29 @@ impl Nexus {
                 ["nexus_outbound_requests", "nexus_outbound_latency"],
             ),
         };
-        let series = all.get(
-            &(
-                namespace.to_owned(),
-                redact::destination(&row.task_queue).to_owned(),
-                row.kind(),
-                outcome,
-            ),
-            |key| {
-                let timed = key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
-                Series {
-                    requests: counter!(requests, &labels(key)),
-                    latency: histogram!(latency, &labels(timed)),
-                }
-            },
+
+        let destination = redact::destination(&row.task_queue);
+        let key = (
+            namespace.to_owned(),
+            destination.to_owned(),
+            row.kind(),
+            outcome,
         );
+        let series = cache.get(&key, |key| {
+            let histogram_key =
+                key.filter(|(_, destination, ..)| self.timed.own(destination) != OTHER);
+            Series {
+                requests: counter!(requests, &labels(key)),
+                latency: histogram!(latency, &labels(histogram_key)),
+            }
+        });
+
         series.requests.increment(1);
         series.latency.record(took.as_secs_f64());
     }
 }
 
+/// The labels of a series. Without a key they are those of the shared series.
 fn labels(key: Option<&Key>) -> [(&'static str, String); 5] {
     let [namespace, destination, method, outcome] =
         key.map_or([OTHER; 4], |(namespace, destination, kind, outcome)| {
@@ -94,6 +99,7 @@ fn labels(key: Option<&Key>) -> [(&'static str, String); 5] {
             };
             [namespace, destination, method, outcome]
         });
+
     [
         ("namespace", namespace),
         ("destination", destination),

@@ -19,7 +19,7 @@ const NAMESPACES_TIMED: usize = 20;
 const WORKFLOW_TYPES: usize = 200;
 const WORKFLOW_TYPES_TIMED: usize = 50;
 
-/// By namespace, by workflow type, by command.
+/// The metrics of what entities did: by namespace, by workflow type, and by type of command.
 pub(crate) struct Outcomes {
     namespaces: HandleCache<String, InNamespace>,
     types: HandleCache<(String, String), OfType>,
@@ -40,12 +40,13 @@ impl Default for Outcomes {
     }
 }
 
-/// A namespace's name for a label.
+/// A namespace's name for a label. It is [`OTHER`] without an id, and for a namespace that is not known.
 pub(crate) fn label(registry: &Registry, namespace_id: Option<&str>) -> String {
-    let found = namespace_id.and_then(|id| registry.by_id(id));
-    found.map_or_else(|| OTHER.to_owned(), |namespace| namespace.name.clone())
+    let namespace = namespace_id.and_then(|id| registry.by_id(id));
+    namespace.map_or_else(|| OTHER.to_owned(), |namespace| namespace.name.clone())
 }
 
+/// The handles of one namespace.
 struct InNamespace {
     transitions: Histogram,
     history_count: Histogram,
@@ -60,20 +61,21 @@ struct InNamespace {
 }
 
 impl InNamespace {
-    /// `timed`: the name, if the namespace has histograms of its own.
-    fn new(namespace: &str, timed: &str) -> Self {
+    /// `histogram_label` is the namespace's name if it has histograms of its own, else [`OTHER`].
+    fn new(namespace: &str, histogram_label: &str) -> Self {
         let labels = [
-            ("namespace", timed.to_owned()),
+            ("namespace", histogram_label.to_owned()),
             ("service_name", "history".to_owned()),
         ];
         let delays = [
-            ("namespace", timed.to_owned()),
+            ("namespace", histogram_label.to_owned()),
             ("service_name", "worker".to_owned()),
         ];
         let schedules = [
             ("namespace", namespace.to_owned()),
             ("service_name", "worker".to_owned()),
         ];
+
         Self {
             transitions: histogram!("state_transition_count", &labels),
             history_count: histogram!("history_count", &labels),
@@ -89,7 +91,7 @@ impl InNamespace {
     }
 }
 
-/// Time-outs of one kind of task.
+/// The counters of the timeouts of one kind of task.
 struct Timeouts {
     schedule_to_start: Counter,
     start_to_close: Counter,
@@ -123,7 +125,7 @@ impl Timeouts {
     }
 }
 
-/// Closed runs of one type.
+/// The handles for the closed runs of one workflow type.
 struct OfType {
     completed: Counter,
     failed: Counter,
@@ -135,8 +137,8 @@ struct OfType {
 }
 
 impl OfType {
-    /// `timed`: the type, if it has a histogram of its own.
-    fn new(namespace: &str, workflow_type: &str, timed: &str) -> Self {
+    /// `histogram_label` is the type if it has a histogram of its own, else [`OTHER`].
+    fn new(namespace: &str, workflow_type: &str, histogram_label: &str) -> Self {
         let labels = |namespace: &str, workflow_type: &str| {
             [
                 ("operation", "CompletionStats".to_owned()),
@@ -145,8 +147,13 @@ impl OfType {
                 ("service_name", "history".to_owned()),
             ]
         };
-        let times = labels(if timed == OTHER { OTHER } else { namespace }, timed);
+        let histogram_labels = if histogram_label == OTHER {
+            labels(OTHER, OTHER)
+        } else {
+            labels(namespace, histogram_label)
+        };
         let labels = labels(namespace, workflow_type);
+
         Self {
             completed: counter!("workflow_success", &labels),
             failed: counter!("workflow_failed", &labels),
@@ -154,7 +161,7 @@ impl OfType {
             terminated: counter!("workflow_terminate", &labels),
             canceled: counter!("workflow_cancel", &labels),
             continued: counter!("workflow_continued_as_new", &labels),
-            latency: histogram!("workflow_schedule_to_close_latency", &times),
+            latency: histogram!("workflow_schedule_to_close_latency", &histogram_labels),
         }
     }
 }
@@ -167,26 +174,29 @@ impl Outcomes {
         })
     }
 
-    /// A run made a transition.
+    /// Counts a state transition of a run.
     pub(crate) fn transition(&self, registry: &Registry, namespace_id: &str) {
         self.namespace(registry, namespace_id)
             .transitions
             .record(1.0);
     }
 
-    /// A run closed.
+    /// Counts a run that has closed, with its duration and the size of its history.
     pub(crate) fn closed(&self, registry: &Registry, row: VisibilityRecord) {
         let namespace = self.namespace(registry, &row.namespace_id);
         namespace.history_count.record(row.history_length as f64);
         namespace.history_size.record(row.history_size_bytes as f64);
-        let took = row.close_ns.saturating_sub(row.start_ns).max(0) as f64 / 1e9;
-        let (status, key) = (row.status(), (row.namespace_id, row.workflow_type));
-        let closed = self.types.get(&key, |known| match known {
+
+        let seconds = row.close_ns.saturating_sub(row.start_ns).max(0) as f64 / 1e9;
+        let status = row.status();
+        let key = (row.namespace_id, row.workflow_type);
+        let closed = self.types.get(&key, |key| match key {
             Some((id, name)) => {
                 OfType::new(&label(registry, Some(id)), name, self.types_timed.own(name))
             }
             None => OfType::new(OTHER, OTHER, OTHER),
         });
+
         match status {
             Status::Completed => closed.completed.increment(1),
             Status::Failed => closed.failed.increment(1),
@@ -196,7 +206,7 @@ impl Outcomes {
             Status::ContinuedAsNew => closed.continued.increment(1),
             _ => {}
         }
-        closed.latency.record(took);
+        closed.latency.record(seconds);
     }
 
     /// Counts an event that no row shows.
@@ -233,13 +243,13 @@ impl Outcomes {
     /// Counts the commands of a completed workflow task.
     pub(crate) fn commands(&self, kinds: impl Iterator<Item = CommandType>) {
         for kind in kinds {
-            let counted = self.commands.get(&kind, |kind| {
+            let counter = self.commands.get(&kind, |kind| {
                 let name = crate::metrics::command_name(kind.copied().unwrap_or_default());
                 let service = ("service_name", "history".to_owned());
                 let operation = ("operation", "RespondWorkflowTaskCompleted".to_owned());
                 counter!("command", &[("commandType", name), operation, service])
             });
-            counted.increment(1);
+            counter.increment(1);
         }
     }
 }

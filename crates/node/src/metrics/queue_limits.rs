@@ -22,15 +22,19 @@ const QUEUES_MAX: usize = 2_000;
 pub(crate) struct QueueLimits(Mutex<BTreeSet<Names>>);
 
 impl QueueLimits {
+    /// Sets the gauges of these queues, and resets those of queues that were reported earlier and are missing now.
     pub(crate) fn report(&self, queues: &[(Names, QueueLimit, PermitUsage)]) {
         let current: BTreeSet<Names> = queues.iter().map(|(names, ..)| names.clone()).collect();
         let mut reported = lock(&self.0);
-        reported
-            .difference(&current)
-            .for_each(|gone| set(gone, &QueueLimit::default(), &PermitUsage::default()));
-        let (mut other_limit, mut other_usage) = (QueueLimit::default(), PermitUsage::default());
+        for gone in reported.difference(&current) {
+            set(gone, &QueueLimit::default(), &PermitUsage::default());
+        }
+
+        let mut other_limit = QueueLimit::default();
+        let mut other_usage = PermitUsage::default();
         for (names, limit, usage) in queues {
-            if reported.len() < QUEUES_MAX || reported.contains(names) {
+            let has_own_labels = reported.len() < QUEUES_MAX || reported.contains(names);
+            if has_own_labels {
                 reported.insert(names.clone());
                 set(names, limit, usage);
             } else {
@@ -40,6 +44,7 @@ impl QueueLimits {
                 other_usage.full_keys += usage.full_keys;
             }
         }
+
         if reported.len() == QUEUES_MAX {
             set(&(OTHER.into(), OTHER.into()), &other_limit, &other_usage);
         }

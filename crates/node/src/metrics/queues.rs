@@ -1,4 +1,4 @@
-//! Task queues: who waits for whom, and how long. The operations of Temporal's `matching` service.
+//! Metrics of task queues: how long tasks wait for polls, and how polls end. They are those of Temporal's `matching` service.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -18,10 +18,11 @@ const QUEUES_TIMED: usize = 20;
 /// Sticky queues share a label, since there is one for each worker.
 const STICKY: &str = "__sticky__";
 
-/// By task queue.
+/// The metrics of all task queues that this node matches.
 pub(crate) struct Queues {
     registry: Arc<Registry>,
     normal: HandleCache<QueueKey, Queue>,
+    /// By namespace id, and whether the queue is one of activities.
     sticky: HandleCache<(String, bool), Queue>,
     timed: Room,
 }
@@ -36,13 +37,13 @@ pub(crate) struct Queue {
     polled_at_once: Counter,
     timeouts: Counter,
     no_poller: Counter,
-    /// The label of its backlog. A node that lags gets a queue's tasks before it knows the name.
+    /// The namespace label of its backlog. A node that lags gets a queue's tasks before it knows the name.
     namespace: Mutex<String>,
 }
 
 impl Queue {
-    /// `timed`: the name, if the queue has histograms of its own.
-    fn new(namespace: String, name: &str, timed: &str, kind: QueueKind) -> Self {
+    /// `histogram_label` is the queue's name if it has histograms of its own, else [`OTHER`].
+    fn new(namespace: String, name: &str, histogram_label: &str, kind: QueueKind) -> Self {
         let (add, poll) = match kind {
             QueueKind::Workflow => ("AddWorkflowTask", "PollWorkflowTaskQueue"),
             QueueKind::Activity => ("AddActivityTask", "PollActivityTaskQueue"),
@@ -50,20 +51,19 @@ impl Queue {
         };
         let labels =
             |operation: &str, namespace: &str, name: &str| labels(operation, namespace, name, kind);
-        let (manager, poll) = (
-            labels("TaskQueueMgr", &namespace, name),
-            labels(poll, &namespace, name),
-        );
-        let times = labels(
-            "TaskQueueMgr",
-            if timed == OTHER { OTHER } else { &namespace },
-            timed,
-        );
+        let manager = labels("TaskQueueMgr", &namespace, name);
+        let poll = labels(poll, &namespace, name);
+        let histogram_labels = if histogram_label == OTHER {
+            labels("TaskQueueMgr", OTHER, OTHER)
+        } else {
+            labels("TaskQueueMgr", &namespace, histogram_label)
+        };
+
         Self {
             added: counter!("service_requests", "operation" => add, "service_name" => "matching", "namespace" => namespace.clone()),
-            sync: histogram!("syncmatch_latency", &times),
-            asynchronous: histogram!("asyncmatch_latency", &times),
-            dispatch: histogram!("task_dispatch_latency", &times),
+            sync: histogram!("syncmatch_latency", &histogram_labels),
+            asynchronous: histogram!("asyncmatch_latency", &histogram_labels),
+            dispatch: histogram!("task_dispatch_latency", &histogram_labels),
             polled: counter!("poll_success", &poll),
             polled_at_once: counter!("poll_success_sync", &poll),
             timeouts: counter!("poll_timeouts", &poll),
@@ -72,7 +72,7 @@ impl Queue {
         }
     }
 
-    /// A task was offered. `at_once`: a poll got it immediately. `has_pollers`: the queue had a poller lately.
+    /// Counts a task that was offered. `at_once`: a poll got it immediately. `has_pollers`: the queue had a poller lately.
     pub(crate) fn offered(&self, at_once: bool, has_pollers: bool) {
         self.added.increment(1);
         if !at_once && !has_pollers {
@@ -80,7 +80,7 @@ impl Queue {
         }
     }
 
-    /// A poll got a task of this age. `at_once`: the poll was there before the task.
+    /// Counts a poll that got a task of this age. `at_once`: the poll was there before the task.
     pub(crate) fn matched(&self, age: std::time::Duration, at_once: bool) {
         let seconds = age.as_secs_f64();
         self.dispatch.record(seconds);
@@ -93,13 +93,13 @@ impl Queue {
         }
     }
 
-    /// One entry created a task and started it for a reserved poll. So the poller waited, and the task did not.
+    /// Counts a task that one entry created and started for a reserved poll. So the poller waited, and the task did not.
     pub(crate) fn started_with_its_creation(&self) {
         self.offered(true, true);
         self.matched(std::time::Duration::ZERO, true);
     }
 
-    /// A poll ended without a task.
+    /// Counts a poll that ended without a task.
     pub(crate) fn timed_out(&self) {
         self.timeouts.increment(1);
     }
@@ -136,23 +136,17 @@ impl Queues {
         }
     }
 
-    /// A queue's handles.
+    /// A queue's handles. The sticky queues of a namespace share theirs.
     pub(crate) fn of(&self, key: &QueueKey, sticky: bool) -> Arc<Queue> {
         if sticky {
-            let shared = (key.namespace_id.clone(), key.kind == QueueKind::Activity);
-            let named = |id: Option<&str>| {
-                Queue::new(
-                    label(&self.registry, id),
-                    STICKY,
-                    self.timed.own(STICKY),
-                    key.kind,
-                )
-            };
-            return self
-                .sticky
-                .get(&shared, |shared| named(shared.map(|(id, _)| id.as_str())));
+            let shared_key = (key.namespace_id.clone(), key.kind == QueueKind::Activity);
+            return self.sticky.get(&shared_key, |shared_key| {
+                let namespace = label(&self.registry, shared_key.map(|(id, _)| id.as_str()));
+                Queue::new(namespace, STICKY, self.timed.own(STICKY), key.kind)
+            });
         }
-        self.normal.get(key, |known| match known {
+
+        self.normal.get(key, |own_key| match own_key {
             Some(key) => {
                 let namespace = label(&self.registry, Some(&key.namespace_id));
                 Queue::new(namespace, &key.name, self.timed.own(&key.name), key.kind)
@@ -163,36 +157,40 @@ impl Queues {
 
     /// Sets the backlog gauges from the count and age of each backlog. Queues without labels of their own add up in [`OTHER`].
     pub(crate) fn report(&self, mut backlogs: BTreeMap<QueueKey, (usize, Duration)>) {
-        // A namespace that is registered again has the labels of the deleted one.
+        const EMPTY: (usize, Duration) = (0, Duration::ZERO);
+
+        // Backlogs are added up by their labels, since a namespace that is registered again has those of the deleted one.
         let mut totals: BTreeMap<_, (usize, Duration)> = BTreeMap::new();
         let mut add = |namespace: &str, name: &str, kind, (count, age): (usize, Duration)| {
-            let total = totals
+            let (total_count, oldest_age) = totals
                 .entry(labels("TaskQueueMgr", namespace, name, kind))
                 .or_default();
-            *total = (total.0 + count, total.1.max(age));
+            *total_count += count;
+            *oldest_age = age.max(*oldest_age);
         };
-        let (own, empty) = (self.normal.all(), (0, Duration::ZERO));
-        for (key, queue) in &own {
+
+        let labelled_queues = self.normal.all();
+        for (key, queue) in &labelled_queues {
             let mut namespace = lock(&queue.namespace);
+            // The namespace's name may be known by now. Then the series with the stand-in must go back to 0.
             if *namespace == OTHER {
-                add(OTHER, &key.name, key.kind, empty);
+                add(OTHER, &key.name, key.kind, EMPTY);
                 *namespace = label(&self.registry, Some(&key.namespace_id));
             }
-            add(
-                &namespace,
-                &key.name,
-                key.kind,
-                backlogs.remove(key).unwrap_or(empty),
-            );
+
+            let backlog = backlogs.remove(key).unwrap_or(EMPTY);
+            add(&namespace, &key.name, key.kind, backlog);
         }
-        if own.len() >= QUEUES {
-            [QueueKind::Workflow, QueueKind::Activity]
-                .into_iter()
-                .for_each(|kind| add(OTHER, OTHER, kind, empty));
-            backlogs
-                .into_iter()
-                .for_each(|(key, backlog)| add(OTHER, OTHER, key.kind, backlog));
+
+        if labelled_queues.len() >= QUEUES {
+            // The shared series are set even without a backlog, so that they go back to 0.
+            add(OTHER, OTHER, QueueKind::Workflow, EMPTY);
+            add(OTHER, OTHER, QueueKind::Activity, EMPTY);
+            for (key, backlog) in backlogs {
+                add(OTHER, OTHER, key.kind, backlog);
+            }
         }
+
         for (labels, (count, age)) in totals {
             gauge!("approximate_backlog_count", &labels).set(count as f64);
             gauge!("approximate_backlog_age_seconds", &labels).set(age.as_nanos() as f64 / 1e9);

@@ -32,7 +32,7 @@ impl Role {
     }
 }
 
-/// An operation in one namespace, or in all.
+/// The metrics of one operation, in one namespace or in all.
 pub struct Operation {
     labels: [(&'static str, String); 3],
     requests: Counter,
@@ -42,10 +42,10 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// `namespace`: its name, or what stands for all. `timed`: the same name if the namespace has histograms of its
-    /// own.
+    /// `namespace` is the namespace's name, or a label that stands for all. `histogram_label` takes its place in the
+    /// histogram: it is the same name if the namespace has histograms of its own.
     #[must_use]
-    pub fn new(name: &str, role: Role, namespace: &str, timed: &str) -> Self {
+    pub fn new(name: &str, role: Role, namespace: &str, histogram_label: &str) -> Self {
         let service = role.name().to_owned();
         let labels = |namespace: &str| {
             [
@@ -54,44 +54,52 @@ impl Operation {
                 ("namespace", namespace.to_owned()),
             ]
         };
-        let (times, labels) = (labels(timed), labels(namespace));
+        let histogram_labels = labels(histogram_label);
+        let labels = labels(namespace);
+
         Self {
             requests: counter!("service_requests", &labels),
-            latency: histogram!("service_latency", &times),
+            latency: histogram!("service_latency", &histogram_labels),
             pending: gauge!("service_pending_requests", &labels),
             errors: HandleCache::new(KINDS),
             labels,
         }
     }
 
-    /// A call begins.
+    /// Counts a call that begins. It stays pending until [`Self::ended`].
     pub fn begun(&self) {
         self.requests.increment(1);
         self.pending.increment(1.0);
     }
 
-    /// A call ended.
+    /// Records the latency of a call that has ended, and its error if it failed.
     pub fn ended(&self, took: Duration, failed: Option<ErrorKind>) {
         self.pending.decrement(1.0);
         self.latency.record(took.as_secs_f64());
+
         if let Some(kind) = failed {
-            self.errors
-                .get(&kind, |kind| self.counters(kind))
-                .iter()
-                .for_each(|counter| counter.increment(1));
+            let counters = self.errors.get(&kind, |kind| self.error_counters(kind));
+            for counter in counters.iter() {
+                counter.increment(1);
+            }
         }
     }
 
-    fn counters(&self, kind: Option<&ErrorKind>) -> Vec<Counter> {
+    /// The counters that an error of this kind increments: the one by type, and the kind's own if it has one.
+    fn error_counters(&self, kind: Option<&ErrorKind>) -> Vec<Counter> {
         let Some(kind) = kind else { return Vec::new() };
-        let mut labels = self.labels.to_vec();
-        let mut typed = labels.clone();
-        typed.push(("error_type", kind.name.to_owned()));
-        let mut counters = vec![counter!("service_error_with_type", &typed)];
-        if let Some(cause) = kind.cause {
-            labels.push(("resource_exhausted_cause", cause.to_owned()));
+
+        let mut labels_with_type = self.labels.to_vec();
+        labels_with_type.push(("error_type", kind.name.to_owned()));
+        let mut counters = vec![counter!("service_error_with_type", &labels_with_type)];
+
+        if let Some(name) = kind.counter {
+            let mut labels = self.labels.to_vec();
+            if let Some(cause) = kind.cause {
+                labels.push(("resource_exhausted_cause", cause.to_owned()));
+            }
+            counters.push(counter!(name, &labels));
         }
-        counters.extend(kind.counter.map(|name| counter!(name, &labels)));
         counters
     }
 }

@@ -9,7 +9,7 @@ use metrics::{Counter, Histogram, counter, histogram};
 
 use super::HandleCache;
 
-/// Tasks by operation.
+/// The metrics of a leader's timers and messages, by operation.
 pub(crate) struct Tasks(HandleCache<&'static str, Task>);
 
 impl Default for Tasks {
@@ -18,14 +18,15 @@ impl Default for Tasks {
     }
 }
 
+/// The handles for the tasks of one operation.
 struct Task {
     requests: Counter,
     errors: Counter,
     attempts: Histogram,
-    /// Of the work itself.
+    /// How long the work itself took. `processing` gets the same samples.
     latency: Histogram,
     processing: Histogram,
-    /// From when the task was due to its end.
+    /// The time from when the task was due to its end.
     queue: Histogram,
 }
 
@@ -44,7 +45,7 @@ impl Task {
 }
 
 impl Tasks {
-    /// A task was done. `since_due`: how long it was due, if that is known.
+    /// Counts a task that is done. `since_due` is how long it has been due, if that is known.
     pub(crate) fn done(
         &self,
         operation: &'static str,
@@ -61,7 +62,7 @@ impl Tasks {
         }
     }
 
-    /// An attempt failed. Another one follows.
+    /// Counts an attempt that failed and will be retried.
     pub(crate) fn failed(&self, operation: &'static str) {
         let task = self.0.get(&operation, |_| Task::new(operation));
         task.requests.increment(1);
@@ -69,7 +70,7 @@ impl Tasks {
     }
 }
 
-/// The operation of a timer.
+/// The label `operation` for a timer, in the style of Temporal's timer tasks.
 pub(crate) fn timer_operation(kind: Kind) -> &'static str {
     match kind {
         Kind::RunTimeout => "TimerActiveTaskWorkflowRunTimeout",
@@ -88,7 +89,7 @@ pub(crate) fn timer_operation(kind: Kind) -> &'static str {
     }
 }
 
-/// The operation of a message.
+/// The label `operation` for a message between entities, in the style of Temporal's transfer tasks.
 pub(crate) fn message_operation(body: Option<&Body>) -> &'static str {
     match body {
         Some(

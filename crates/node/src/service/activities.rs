@@ -16,16 +16,17 @@ pub struct Sdk {
     pub version: String,
 }
 
-/// A part of [`super::Service`].
+/// The part of [`super::Service`] for standalone activities and concurrency limits.
 pub trait ActivityService {
-    /// Reads a standalone activity. The answer is empty if it has not come far enough after `timeout`.
+    /// Reads a standalone activity, waiting until it has come as far as `read` asks. The answer is empty if it has not
+    /// after `timeout`.
     fn read_activity(
         &self,
         read: ReadActivity,
         timeout: Duration,
     ) -> impl Future<Output = Result<ActivityRead, Error>> + Send;
 
-    /// The permits of a task queue, as its owner knows them.
+    /// How many concurrency permits of a task queue are in use, as its owner knows it.
     fn permit_usage(
         &self,
         namespace: Namespace,

@@ -8,9 +8,9 @@ use mainstay_engine::Error;
 
 use super::{HistoryPage, HistoryQuery, ListPage, Namespace};
 
-/// The histories that have moved to an object store.
+/// Access to the histories that archival has moved to an object store.
 pub trait ArchivalService: Debug + Send + Sync {
-    /// Their location, as far as this node knows.
+    /// The location of the archived histories, as far as this node knows.
     fn address(&self) -> Option<String>;
 
     /// Tests a location and stores it. Without an address, removes it. Returns the settings that it replaced.

@@ -43,7 +43,7 @@ pub type PreDecodeWait<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Se
 pub struct WorkflowTask {
     /// What the worker must send back.
     pub token: TaskToken,
-    /// History's first page, queries and the task's facts.
+    /// The first page of the history, the queries, and the task's attributes.
     pub response: api::PollWorkflowTaskQueueResponse,
     /// Where the history goes on, if it does not fit into the first page.
     pub rest: Option<HistoryPosition>,
@@ -69,7 +69,7 @@ pub struct HistoryPosition {
 const INSIDE_BATCH: &str = "+";
 
 impl HistoryPosition {
-    /// A page that begins at an event. `until_event_id`: the end that the first page saw, or 0.
+    /// The position of a page that begins at an event. `until_event_id` is the end that the first page saw, or 0.
     #[must_use]
     pub fn page(run: RunId, event_id: i64, until_event_id: i64) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl HistoryPosition {
         }
     }
 
-    /// A long poll that begins at an event.
+    /// The position of a long poll that begins at an event.
     #[must_use]
     pub fn long_poll(run: RunId, event_id: i64) -> Self {
         Self {
@@ -104,7 +104,7 @@ impl HistoryPosition {
         }
     }
 
-    /// The same position, with a run id that may have this suffix.
+    /// The same position with a run id from [`Self::marked_run_id`], which also sets `inside_batch`.
     #[must_use]
     pub fn with_marked_run_id(self, marked: String) -> Self {
         match marked.strip_suffix(INSIDE_BATCH) {
@@ -127,7 +127,8 @@ impl HistoryPosition {
 pub struct WaitLimit {
     /// Counted from now on.
     pub timeout: Duration,
-    /// Whether the caller's own time ends then. If so the caller gets an error, otherwise the current state.
+    /// Whether the timeout is the caller's deadline. If so, the caller gets an error when it expires; otherwise it gets
+    /// the current state.
     pub is_callers: bool,
 }
 
@@ -180,7 +181,7 @@ pub struct HistoryPage {
     pub next: Option<HistoryPosition>,
 }
 
-/// The filter that lists all jobs.
+/// The filter that lists all batch jobs.
 pub const EVERY_JOB: &str = "TemporalNamespaceDivision = 'TemporalBatcher'";
 
 /// One page of a list of workflows.
@@ -218,44 +219,59 @@ pub type BackupParts = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Se
 pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'static {
     /// A namespace by name.
     fn namespace(&self, name: &str) -> Option<Namespace>;
+
     /// The error for a namespace that this node does not know, given by name or id.
     fn no_namespace(&self, named: &str) -> Error;
+
     /// Catches up with the metadata group, so that this node knows every namespace that was acknowledged before.
     fn catch_up_on_namespaces(&self) -> impl Future<Output = Result<(), Error>> + Send;
+
     /// A namespace by id.
     fn namespace_by_id(&self, id: &str) -> Option<Namespace>;
-    /// All namespaces, by name.
+
+    /// All namespaces, in the order of their names.
     fn namespaces(&self) -> Vec<Namespace>;
+
     /// Creates a namespace (revision 0) or replaces it (the revision that was read). Returns it as stored.
     fn put_namespace(
         &self,
         record: NamespaceRecord,
     ) -> impl Future<Output = Result<Namespace, Error>> + Send;
+
     /// A UUID that belongs to the data directory.
     fn cluster_id(&self) -> String;
-    /// The feature level in force: the engine reads commands with it, so whoever checks them before does so, too.
+
+    /// The feature level in force. The engine interprets commands by it, so the frontend must validate them by it too.
     fn feature_level(&self) -> u32;
 
-    /// API keys and access settings.
+    /// The API keys and access settings, as this node has applied them.
     fn access(&self) -> Arc<Access>;
-    /// Resolves when they are newer than of this epoch.
+
+    /// Resolves once the epoch of [`Self::access`] is above this one.
     fn access_after(&self, epoch: u64) -> impl Future<Output = ()> + Send;
+
     /// Whether this node knows of every revocation that is more than a few seconds old.
     fn is_access_current(&self) -> bool;
-    /// A key was used just now.
+
+    /// Notes that the API key with this id was used just now.
     fn key_used(&self, id: &str);
+
     /// The number of live nodes that clients may call, this one included.
     fn living_nodes(&self) -> u32;
+
     /// Stores a row of access control, if its revision is the stored one. Returns when this node has applied it, and
     /// the others that can be reached.
     fn put_access(&self, put: PutAccess)
     -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
-    /// The same node, on behalf of an authenticated caller, whom the events of its commands name.
+
+    /// A handle of the same node that acts for an authenticated caller. The events of its commands name that principal.
     #[must_use]
     fn on_behalf_of(&self, principal: &Principal) -> Self;
+
     /// API keys and settings with every change that any node acknowledged before this call. Call this before rejecting
     /// an unknown key: it may be new.
     fn newest_access(&self) -> impl Future<Output = Result<Arc<Access>, Error>> + Send;
+
     /// Revokes a node's public key, given by its SHA-256, because the node was removed from the cluster.
     fn refuse_node(&self, fingerprint: [u8; 32]) -> impl Future<Output = Result<(), Error>> + Send;
 
@@ -265,24 +281,28 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         namespace: &Namespace,
         name: &str,
     ) -> impl Future<Output = Result<Option<Arc<DeploymentRecord>>, Error>> + Send;
+
     /// The worker deployments of a namespace, by name.
     fn deployments(&self, namespace: &Namespace) -> Vec<Arc<DeploymentRecord>>;
-    /// Changes a worker deployment. Returns when the nodes know it that can be reached. `guards_queues`: a version that is to get workflows
-    /// must have the task queues that are in use.
+
+    /// Changes a worker deployment. Returns when all reachable nodes know of the change. With `guards_queues`, a version
+    /// that is to get workflows must have all task queues that are in use.
     fn change_deployment(
         &self,
         namespace: Namespace,
         change: ChangeDeployment,
         guards_queues: bool,
     ) -> impl Future<Output = Result<DeploymentChanged, Error>> + Send;
-    /// The tasks of a queue that wait for workers of one version: the `stats` of the answer.
+
+    /// Describes a task queue. The `stats` of the answer count only the tasks that wait for workers of this version.
     fn version_backlog(
         &self,
         namespace: Namespace,
         version: &Version,
         request: api::DescribeTaskQueueRequest,
     ) -> impl Future<Output = Result<api::DescribeTaskQueueResponse, Error>> + Send;
-    /// A worker of a version polls a task queue. Returns when the version is known to have it.
+
+    /// Registers that a worker of this version polls a task queue. Returns once the queue is recorded for the version.
     fn register_worker(
         &self,
         namespace: &Namespace,
@@ -291,7 +311,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         queue_type: TaskQueueType,
     ) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// The same node, for a caller whose deadline is `timeout` from now. If admission control has no permit for its new
+    /// A handle of the same node for a caller whose deadline is `timeout` from now. If admission control has no permit for its new
     /// work, it rejects the call before that deadline.
     #[must_use]
     fn with_deadline(&self, timeout: Duration) -> Self;
@@ -300,6 +320,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// time until the caller's deadline. The call is rejected shortly before that.
     fn pre_decode_wait(&self, namespace: Namespace, timeout: Duration)
     -> Option<PreDecodeWait<'_>>;
+
     /// Replicates a command in the shard of its workflow and returns the result. Retries keep the command's id, so the
     /// command is applied once.
     fn execute(&self, command: Command) -> impl Future<Output = Result<Reply, Error>> + Send;
@@ -338,7 +359,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         invalid_inputs: Vec<InvalidInput>,
     ) -> impl Future<Output = Result<WorkflowTaskCompletion, Error>> + Send;
 
-    /// Takes a worker's answer to a query.
+    /// Passes a worker's answer to a query on to the caller that waits for it.
     fn answer_query(
         &self,
         namespace: Namespace,
@@ -398,7 +419,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// Waits up to `timeout` until a workflow's fast-forward is complete, or cannot be.
     fn await_fast_forward(
         &self,
-        asked: mainstay_api::peer::AwaitFastForward,
+        request: mainstay_api::peer::AwaitFastForward,
         timeout: Duration,
     ) -> impl Future<Output = Result<api::PollWorkflowExecutionTimeSkippingResponse, Error>> + Send;
 
@@ -429,7 +450,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         filter: String,
     ) -> impl Future<Output = Result<api::CountWorkflowExecutionsResponse, Error>> + Send;
 
-    /// Explains how a filter's workflows are listed, and how they are counted.
+    /// Explains a filter. The first text says how its workflows are listed, and the second how they are counted.
     fn explain(
         &self,
         namespace: Namespace,
@@ -477,7 +498,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     fn queue_owner(&self, namespace: &Namespace, name: &str, kind: TaskQueueType)
     -> Option<String>;
 
-    /// A worker shuts down: ends its polls and unloads its sticky queue.
+    /// Ends the polls of a worker that shuts down, and unloads its sticky queue.
     fn shutdown_worker(
         &self,
         namespace: Namespace,
@@ -491,7 +512,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         request: api::UpdateTaskQueueConfigRequest,
     ) -> impl Future<Output = Result<api::UpdateTaskQueueConfigResponse, Error>> + Send;
 
-    /// Takes heartbeats of workers.
+    /// Records heartbeats of workers.
     fn record_workers(
         &self,
         namespace: Namespace,
@@ -512,7 +533,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         request: api::ListWorkersRequest,
     ) -> impl Future<Output = Result<api::ListWorkersResponse, Error>> + Send;
 
-    /// Counts those workers.
+    /// Counts the workers that match a filter and reported lately.
     fn count_workers(
         &self,
         namespace: Namespace,
@@ -543,13 +564,13 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         request: mainstay_api::admin::MoveShardRequest,
     ) -> impl Future<Output = Result<mainstay_api::admin::MoveShardResponse, Error>> + Send;
 
-    /// Raises the feature level, or holds it back. Answers the one in force.
+    /// Raises the feature level, or holds it back. Returns the level in force.
     fn upgrade_cluster(
         &self,
         action: mainstay_api::admin::UpgradeAction,
     ) -> impl Future<Output = Result<u32, Error>> + Send;
 
-    /// Everything that the cluster holds, as of one restore point.
+    /// Takes a restore point, and streams everything that the cluster holds at it.
     fn back_up(&self) -> impl Future<Output = Result<BackupParts, Error>> + Send;
 
     /// Records that a backup was written completely.
@@ -565,7 +586,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
         archive: ArchiveRecord,
     ) -> impl Future<Output = Result<Option<ArchiveRecord>, Error>> + Send;
 
-    /// Begins a planned fence.
+    /// Begins a planned fence: the stop of this cluster for its standby.
     fn fence_cluster(&self, drain_ms: u64) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Releases a restored or fenced cluster, or reports what a release would do.
@@ -577,7 +598,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// The ids of the clusters that this one descends from by restores, newest first. Their tokens still count.
     fn restored_from(&self) -> Vec<String>;
 
-    /// The id of the cluster that this one took over from without a loss, so that all which it showed is still true.
+    /// The id of the cluster that this one took over from without a loss, so that everything which that cluster told its clients is still true.
     fn switched_over_from(&self) -> Option<String>;
 
     /// When this cluster began to work after a restore, in nanoseconds; 0 if it was never restored.
@@ -592,7 +613,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
     /// Whether this node can route and serve calls, whatever happens to a shard.
     fn is_ready(&self) -> bool;
 
-    /// Whether every shard has a leader that this node can reach.
+    /// Whether every group, the metadata group included, can be used from this node.
     fn are_shards_available(&self) -> bool;
 
     /// The cluster as this node sees it.
@@ -602,7 +623,7 @@ pub trait Service: ActivityService + NexusService + Clone + Send + Sync + 'stati
 }
 
 impl WaitLimit {
-    /// Server-side timeout: returns the current stage, not an error.
+    /// A timeout of the server: when it expires, the call returns the current stage and no error.
     #[must_use]
     pub fn of_server(timeout: Duration) -> Self {
         Self {
@@ -611,7 +632,7 @@ impl WaitLimit {
         }
     }
 
-    /// The caller's own time ends then.
+    /// The caller's own deadline: the call fails when it expires.
     #[must_use]
     pub fn of_caller(timeout: Duration) -> Self {
         Self {

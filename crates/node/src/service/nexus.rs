@@ -26,7 +26,7 @@ pub struct NexusTask {
     pub response: api::PollNexusTaskQueueResponse,
 }
 
-/// A part of [`super::Service`].
+/// The part of [`super::Service`] for Nexus.
 pub trait NexusService {
     /// The settings in force.
     fn nexus_settings(&self) -> Arc<Settings>;
@@ -49,7 +49,7 @@ pub trait NexusService {
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<NexusTask>, Error>> + Send;
 
-    /// Takes a worker's reply to a Nexus task.
+    /// Passes a worker's reply to a Nexus task on to the call that waits for it.
     fn answer_nexus_task(
         &self,
         token: TaskToken,
@@ -78,7 +78,8 @@ pub trait NexusService {
         completion: NexusCompletion,
     ) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Reads a standalone operation. The answer is empty if it has not come far enough after `timeout`.
+    /// Reads a standalone operation, waiting until it has come as far as `read` asks. The answer is empty if it has not
+    /// after `timeout`.
     fn read_nexus_operation(
         &self,
         read: ReadNexusOperation,

@@ -27,11 +27,8 @@ impl<R: Runtime> ActivityService for Node<R> {
         namespace: Namespace,
         task_queue: String,
     ) -> Result<PermitUsage, Error> {
-        queue_calls::permit_usage(
-            self,
-            &key_of(&namespace, &task_queue, TaskQueueType::Activity),
-        )
-        .await
+        let queue = key_of(&namespace, &task_queue, TaskQueueType::Activity);
+        queue_calls::permit_usage(self, &queue).await
     }
 
     async fn put_namespace_into_shards(&self, namespace: Namespace) -> Result<(), Error> {

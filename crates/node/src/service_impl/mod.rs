@@ -41,7 +41,7 @@ use crate::lists::request::ListRequest;
 use crate::lists::{self, gather};
 use crate::metadata::{access, deployments, namespaces};
 use crate::node::Node;
-use crate::peer_messages::{self, WorkerKey};
+use crate::peer_messages::{self, MultiAnswer, WorkerKey};
 use crate::queues::task_queues::{self, key_of};
 use crate::queues::{busy_queues, heartbeats, poll, sticky_polls};
 use crate::routing::{
@@ -61,6 +61,8 @@ impl<R: Runtime> Service for Node<R> {
         if self.state().has_met.load(Ordering::Acquire) {
             return Error::NamespaceNotFound(named.into());
         }
+
+        // The node's metadata may be out of date, and clients do not retry after "not found".
         Error::Unavailable(format!(
             "this node has not reached its cluster yet, and does not know whether there is a namespace {named}; try again"
         ))
@@ -110,9 +112,9 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     fn living_nodes(&self) -> u32 {
-        u32::try_from(mainstay_shard::live(&self.state().members.now()).count())
-            .unwrap_or(u32::MAX)
-            .max(1)
+        // A single node has no record of members, and counts as one.
+        let live = mainstay_shard::live(&self.state().members.now()).count();
+        u32::try_from(live).unwrap_or(u32::MAX).max(1)
     }
 
     async fn put_access(&self, put: PutAccess) -> Result<Arc<Access>, Error> {
@@ -173,11 +175,9 @@ impl<R: Runtime> Service for Node<R> {
         name: &str,
         kind: TaskQueueType,
     ) -> Option<String> {
-        let owner = self
-            .state()
-            .dispatch
-            .owners()
-            .of(&key_of(namespace, name, kind));
+        let queue = key_of(namespace, name, kind);
+        let owner = self.state().dispatch.owners().of(&queue);
+
         let cluster = self.state().members.now();
         cluster
             .members
@@ -237,6 +237,7 @@ impl<R: Runtime> Service for Node<R> {
         request: api::RespondWorkflowTaskCompletedRequest,
         invalid_inputs: Vec<InvalidInput>,
     ) -> Result<WorkflowTaskCompletion, Error> {
+        // The id is drawn here, so that every retry of the call has the same one.
         let command_id = propose::first_proposal(self, None).command_id;
         let call = peer::CompleteWorkflowTask {
             token: Some(token),
@@ -253,7 +254,7 @@ impl<R: Runtime> Service for Node<R> {
         token: TaskToken,
         mut request: api::RespondQueryTaskCompletedRequest,
     ) -> Result<(), Error> {
-        // A worker may leave it out, and the leader compares it with the query's.
+        // A worker may leave the namespace out, and the leader compares it with the query's.
         request.namespace.clone_from(&namespace.name);
         leader_calls::at_leader(self, AnswerQuery { token, request }, Duration::ZERO).await
     }
@@ -265,6 +266,7 @@ impl<R: Runtime> Service for Node<R> {
         timeout: Duration,
     ) -> Result<api::QueryWorkflowResponse, Error> {
         command_gate::admit_call(self, &namespace)?;
+
         let call = peer::Query {
             namespace_id: namespace.id.clone(),
             request: Some(request),
@@ -279,16 +281,13 @@ impl<R: Runtime> Service for Node<R> {
         wait_limit: WaitLimit,
     ) -> Result<api::UpdateWorkflowExecutionResponse, Error> {
         command_gate::admit_call(self, &namespace)?;
-        let WaitLimit {
-            timeout,
-            is_callers,
-        } = wait_limit;
+
         let call = peer::Update {
             namespace_id: namespace.id.clone(),
             request: Some(request),
-            is_callers,
+            is_callers: wait_limit.is_callers,
         };
-        leader_calls::at_leader(self, call, timeout).await
+        leader_calls::at_leader(self, call, wait_limit.timeout).await
     }
 
     async fn poll_update(
@@ -297,16 +296,12 @@ impl<R: Runtime> Service for Node<R> {
         request: api::PollWorkflowExecutionUpdateRequest,
         wait_limit: WaitLimit,
     ) -> Result<api::PollWorkflowExecutionUpdateResponse, Error> {
-        let WaitLimit {
-            timeout,
-            is_callers,
-        } = wait_limit;
         let call = peer::PollUpdate {
             namespace_id: namespace.id.clone(),
             request: Some(request),
-            is_callers,
+            is_callers: wait_limit.is_callers,
         };
-        leader_calls::at_leader(self, call, timeout).await
+        leader_calls::at_leader(self, call, wait_limit.timeout).await
     }
 
     async fn update_with_start(
@@ -317,19 +312,15 @@ impl<R: Runtime> Service for Node<R> {
         wait_limit: WaitLimit,
     ) -> Result<UpdatedWithStart, MultiError> {
         command_gate::admit_call(self, &namespace).map_err(MultiError::Whole)?;
-        let WaitLimit {
-            timeout,
-            is_callers,
-        } = wait_limit;
-        let (namespace_id, start, update) = (namespace.id.clone(), Some(start), Some(update));
+
         let call = peer::UpdateWithStart {
-            namespace_id,
-            start,
-            update,
-            is_callers,
+            namespace_id: namespace.id.clone(),
+            start: Some(start),
+            update: Some(update),
+            is_callers: wait_limit.is_callers,
         };
-        match leader_calls::at_leader(self, call, timeout).await {
-            Ok(answer) => answer.0,
+        match leader_calls::at_leader(self, call, wait_limit.timeout).await {
+            Ok(MultiAnswer(result)) => result,
             Err(error) => Err(MultiError::Whole(error)),
         }
     }
@@ -345,10 +336,10 @@ impl<R: Runtime> Service for Node<R> {
 
     async fn await_fast_forward(
         &self,
-        asked: mainstay_api::peer::AwaitFastForward,
+        request: peer::AwaitFastForward,
         timeout: Duration,
     ) -> Result<api::PollWorkflowExecutionTimeSkippingResponse, Error> {
-        leader_calls::at_leader(self, asked, timeout).await
+        leader_calls::at_leader(self, request, timeout).await
     }
 
     async fn describe(
@@ -394,11 +385,8 @@ impl<R: Runtime> Service for Node<R> {
         page_token: Vec<u8>,
     ) -> Result<RowsRead, Error> {
         let _permit = admission::acquire_for_list(self, &namespace.id).await?;
-        gather::gather_rows(
-            self,
-            ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token),
-        )
-        .await
+        let request = ListRequest::new(&namespace, kind.into(), filter).page(page_size, page_token);
+        gather::gather_rows(self, request).await
     }
 
     async fn count(
@@ -466,9 +454,8 @@ impl<R: Runtime> Service for Node<R> {
             from_ns: from.as_nanos(),
             to_ns: to.as_nanos(),
         };
-        Ok(leader_calls::at_leader(self, call, Duration::ZERO)
-            .await?
-            .times)
+        let response = leader_calls::at_leader(self, call, Duration::ZERO).await?;
+        Ok(response.times)
     }
 
     async fn describe_task_queue(
@@ -493,34 +480,38 @@ impl<R: Runtime> Service for Node<R> {
         namespace: Namespace,
         request: api::ShutdownWorkerRequest,
     ) -> Result<api::ShutdownWorkerResponse, Error> {
-        heartbeats::record(
-            self,
-            &namespace.id,
-            request.worker_heartbeat.into_iter().collect(),
-        )
-        .await;
+        let last_heartbeat = Vec::from_iter(request.worker_heartbeat);
+        heartbeats::record(self, &namespace.id, last_heartbeat).await;
+
+        // Only a worker that names its instance can be told from the other pollers.
         if !request.worker_instance_key.is_empty() {
             let worker = WorkerKey {
                 namespace_id: namespace.id.clone(),
                 instance_key: request.worker_instance_key,
             };
             queue_calls::end_polls_of(self, worker).await;
-            let nexus = (self.level().now() >= features::NEXUS).then_some(TaskQueueType::Nexus);
-            let kinds = [TaskQueueType::Workflow, TaskQueueType::Activity]
-                .into_iter()
-                .chain(nexus);
-            let types = &request.task_queue_types;
-            for kind in kinds.filter(|kind| types.is_empty() || types.contains(&(*kind as i32))) {
-                let queue = key_of(&namespace, &request.task_queue, kind);
-                queue_calls::forget_poller(self, queue, &request.identity).await;
+
+            let mut kinds = vec![TaskQueueType::Workflow, TaskQueueType::Activity];
+            if self.level().now() >= features::NEXUS {
+                kinds.push(TaskQueueType::Nexus);
+            }
+
+            // A request that names no types means all of them.
+            let polled_types = &request.task_queue_types;
+            for kind in kinds {
+                if polled_types.is_empty() || polled_types.contains(&(kind as i32)) {
+                    let queue = key_of(&namespace, &request.task_queue, kind);
+                    queue_calls::forget_poller(self, queue, &request.identity).await;
+                }
             }
         }
-        let queue = QueueKey {
+
+        let sticky_queue = QueueKey {
             namespace_id: namespace.id.clone(),
             name: request.sticky_task_queue,
             kind: QueueKind::Workflow,
         };
-        queue_calls::unload(self, queue).await;
+        queue_calls::unload(self, sticky_queue).await;
         Ok(api::ShutdownWorkerResponse::default())
     }
 
@@ -626,12 +617,13 @@ impl<R: Runtime> Service for Node<R> {
     }
 
     fn restored_from(&self) -> Vec<String> {
-        let record = self.state().restored.record();
-        record
-            .iter()
-            .flat_map(|it| [&it.cluster_id].into_iter().chain(&it.earlier_cluster_ids))
-            .cloned()
-            .collect()
+        let Some(record) = self.state().restored.record() else {
+            return Vec::new();
+        };
+
+        let mut cluster_ids = vec![record.cluster_id.clone()];
+        cluster_ids.extend_from_slice(&record.earlier_cluster_ids);
+        cluster_ids
     }
 
     fn switched_over_from(&self) -> Option<String> {
