@@ -12,12 +12,13 @@ use tonic::Status;
 use crate::auth::{MethodKind, Policy};
 use crate::status::status_of;
 
-/// The memory of one call.
+/// Accounts for the memory of one call. The request's reservation ends when this is dropped.
 pub(crate) struct CallMemory<'a> {
     resources: &'a Resources,
-    /// Of a method of WorkflowService.
+    /// The method's policy, if it is one of WorkflowService.
     policy: Option<&'a Policy>,
     namespace: Option<HeaderValue>,
+    /// The memory that is reserved for the request's buffer, if that is large.
     request: Option<Reservation>,
     clock: fn() -> Timestamp,
 }
@@ -38,6 +39,7 @@ impl<'a> CallMemory<'a> {
         }
     }
 
+    /// The namespace that the call's header names, or an empty string. The quotas are divided by it.
     fn tenant(&self) -> &str {
         self.namespace
             .as_ref()
@@ -45,11 +47,13 @@ impl<'a> CallMemory<'a> {
             .unwrap_or_default()
     }
 
+    /// Whether the call brings a worker's result or heartbeat. Those have a share of their own, and no rate limit.
     fn is_result(&self) -> bool {
         self.policy.is_some_and(|policy| !policy.is_limited)
     }
 
-    /// To be called before a buffer is allocated that replaces the last one.
+    /// Reserves memory for a request's buffer, or sheds the call. Call it before the buffer is allocated. The reservation
+    /// replaces the previous one.
     pub(crate) fn reserve_request(
         &mut self,
         bytes: usize,
@@ -58,6 +62,7 @@ impl<'a> CallMemory<'a> {
         if !Quota::counts(bytes) {
             return Ok(());
         }
+
         let Resources {
             requests,
             results,
@@ -68,9 +73,10 @@ impl<'a> CallMemory<'a> {
         self.request = match (self.is_result(), is_compressed) {
             (false, _) => requests.try_reserve(self.tenant(), bytes),
             (true, false) => results.try_reserve(self.tenant(), bytes),
-            // It will wait for the share of results, and would deadlock if it held a part of that.
+            // A compressed result will wait for the share of results when it is decompressed, and would deadlock if it held a part of that.
             (true, true) => requests.try_reserve(&format!("/results/{}", self.tenant()), bytes),
         };
+
         if self.request.is_some() {
             Ok(())
         } else if self.is_result() {
@@ -81,11 +87,14 @@ impl<'a> CallMemory<'a> {
         }
     }
 
-    /// The same before a message is decompressed. It has been read, so a result can wait.
+    /// Reserves memory for the decompressed form of a request. The request has been read by now, so a result waits for
+    /// memory and is not shed.
     pub(crate) async fn reserve_decompressed(&mut self, bytes: usize) -> Result<(), Status> {
         if !self.is_result() {
             return self.reserve_request(bytes, false);
         }
+
+        // A small message needs no reservation, and then the previous one stays.
         let reserved = self
             .resources
             .results
@@ -95,7 +104,8 @@ impl<'a> CallMemory<'a> {
         Ok(())
     }
 
-    /// Only the response of a read is shed. A task has waited for its memory before it was started.
+    /// Counts a large response until it is sent. Only the response of a read is shed; a task has waited for its memory
+    /// before it was started.
     pub(crate) fn count_response(&self, response: Bytes) -> Result<Bytes, Status> {
         let is_read = self
             .policy

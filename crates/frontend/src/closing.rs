@@ -1,4 +1,4 @@
-//! The signal that the server is going: accepting ends, long polls answer empty, connections say goodbye.
+//! The shutdown signal. When it begins, accepting ends, long polls answer empty, and connections shut down gracefully.
 
 use std::future::Future;
 use std::pin::pin;
@@ -15,7 +15,7 @@ pub(crate) fn stopping() -> Error {
     Error::Unavailable("server is shutting down".into())
 }
 
-/// Shared by everything that waits. Once begun it stays so.
+/// A signal that any number of tasks can wait for. Once it has begun, it stays so. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShutdownSignal(Arc<State>);
 
@@ -26,7 +26,7 @@ struct State {
 }
 
 impl ShutdownSignal {
-    /// Tells all that wait.
+    /// Begins the shutdown, and wakes all waiting tasks.
     pub(crate) fn begin(&self) {
         self.0.begun.store(true, Ordering::Release);
         self.0.notify.notify_waiters();
@@ -39,7 +39,7 @@ impl ShutdownSignal {
     /// Returns when the server begins to stop.
     pub(crate) async fn begun(&self) {
         let mut notified = pin!(self.0.notify.notified());
-        // Registered before the flag is read, so that no signal falls between.
+        // The wait is registered before the flag is read, so that no signal is missed.
         notified.as_mut().enable();
         if !self.has_begun() {
             notified.await;
@@ -55,16 +55,14 @@ impl ShutdownSignal {
         empty: impl FnOnce() -> T,
     ) -> Result<T, Error> {
         let is_late = self.has_begun();
-        self.unless(poll).await.unwrap_or_else(|| {
-            if is_late {
-                Err(stopping())
-            } else {
-                Ok(empty())
-            }
-        })
+        match self.unless(poll).await {
+            Some(result) => result,
+            None if is_late => Err(stopping()),
+            None => Ok(empty()),
+        }
     }
 
-    /// Runs a future to its end; none if the server begins to stop before that.
+    /// Runs a future to its end. Returns `None` if the shutdown begins before that.
     pub(crate) fn unless<T>(
         &self,
         work: impl Future<Output = T>,
@@ -73,7 +71,7 @@ impl ShutdownSignal {
     }
 }
 
-/// What the first future gives, or none if the second is ready before it. The first is always asked first.
+/// The output of `work`, or `None` if `end` is ready before it. `work` is always polled first.
 pub(crate) fn either<T>(
     work: impl Future<Output = T>,
     end: impl Future<Output = ()>,

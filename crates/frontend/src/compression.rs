@@ -9,15 +9,15 @@ use mainstay_base::Knob;
 use tonic::Response;
 
 /// Answers from this size on are compressed for clients that compress their requests.
-const WORTH_IT: Knob<usize> = Knob::new(
+const COMPRESSED_FROM_BYTES: Knob<usize> = Knob::new(
     "frontend: bytes of an answer that is compressed",
     16 << 10,
     &[256],
 );
 
-/// An answer that is sent as it is when it is small.
+/// Wraps a message as a response, which is exempt from compression if the message is small.
 pub(crate) fn answer(frame: Frame) -> Response<Frame> {
-    let is_small = frame.message().len() < WORTH_IT.get();
+    let is_small = frame.message().len() < COMPRESSED_FROM_BYTES.get();
     let mut answer = Response::new(frame);
     if is_small {
         answer.disable_compression();
@@ -41,6 +41,11 @@ mod tests {
             }))
         };
         assert_eq!(answer(100).extensions().get(), Some(&Override::Disable));
-        assert_eq!(answer(WORTH_IT.get()).extensions().get::<Override>(), None);
+        assert_eq!(
+            answer(COMPRESSED_FROM_BYTES.get())
+                .extensions()
+                .get::<Override>(),
+            None
+        );
     }
 }

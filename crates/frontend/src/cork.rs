@@ -30,7 +30,7 @@ pub(crate) struct CorkedStream<S>(Arc<Mutex<WriteBuffer<S>>>);
 struct WriteBuffer<S> {
     stream: S,
     buffer: Vec<u8>,
-    /// How much of the buffer the stream has.
+    /// How many bytes of the buffer the stream has taken.
     written: usize,
 }
 
@@ -51,25 +51,32 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
 
     /// Runs the connection that writes to this stream, until it ends or the stream fails. Cancel-safe.
     pub(crate) async fn drive(&self, mut connection: Pin<&mut impl Future>) {
-        let (mut policy, mut bytes_at_yield) = (YieldPolicy::default(), None);
+        let mut policy = YieldPolicy::default();
+        // The buffer's length when this task last yielded, until the next attempt to write.
+        let mut bytes_at_yield = None;
+
         poll_fn(|context| {
             let has_ended = connection.as_mut().poll(context).is_ready();
             let mut buffered = lock(&self.0);
+
             if !buffered.buffer.is_empty() {
+                // Yield once before the write, so that calls which are about to answer can share it.
                 if !has_ended && bytes_at_yield.is_none() && policy.should_yield() {
                     bytes_at_yield = Some(buffered.buffer.len());
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }
-                policy.record(
-                    bytes_at_yield
-                        .take()
-                        .is_some_and(|bytes| buffered.buffer.len() > bytes),
-                );
+
+                let has_yield_paid = bytes_at_yield
+                    .take()
+                    .is_some_and(|bytes| buffered.buffer.len() > bytes);
+                policy.record(has_yield_paid);
+
                 if let Poll::Ready(Err(_)) = buffered.poll_drain(context) {
                     return Poll::Ready(());
                 }
             }
+
             if has_ended {
                 Poll::Ready(())
             } else {
@@ -81,17 +88,19 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
+    /// Writes the whole buffer to the stream, flushes that, and empties the buffer.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
-            match ready!(
-                Pin::new(&mut self.stream).poll_write(context, &self.buffer[self.written..])
-            )? {
+            let unwritten = &self.buffer[self.written..];
+            match ready!(Pin::new(&mut self.stream).poll_write(context, unwritten))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
         }
+
         // TLS has a buffer of its own. Ours stays until that is empty, so that the flush is repeated.
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+
         self.written = 0;
         self.buffer.clear();
         if self.buffer.capacity() > KEPT_BYTES.get() {
@@ -129,10 +138,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
         if buffered.buffer.len() >= BUFFER_BYTES.get() {
             ready!(buffered.poll_drain(context))?;
         }
+
         let before = buffered.buffer.len();
-        slices
-            .iter()
-            .for_each(|slice| buffered.buffer.extend_from_slice(slice));
+        for slice in slices {
+            buffered.buffer.extend_from_slice(slice);
+        }
         Poll::Ready(Ok(buffered.buffer.len() - before))
     }
 
@@ -140,6 +150,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
         true
     }
 
+    /// Does nothing: [`CorkedStream::drive`] decides when the buffer is written.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -8,28 +8,25 @@ use crate::status::{CallResult, invalid, precondition};
 
 /// Polls with less time than this are refused.
 const POLL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// Kept back of the caller's time, so that an empty answer reaches it before its own clock ends the call.
+/// A long poll ends this much before the caller's deadline, so that an empty answer reaches the caller in time.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// What the caller gave; none for a caller that waits for ever.
+/// The caller's timeout for a call. `None` if it waits for ever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Budget(pub(crate) Option<Duration>);
 
 impl Budget {
     /// Reads the header; a malformed one counts as absent.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        Self(
-            headers
-                .get("grpc-timeout")
-                .and_then(|value| parse(value.to_str().ok()?)),
-        )
+        let header = headers.get("grpc-timeout");
+        Self(header.and_then(|value| parse(value.to_str().ok()?)))
     }
 
     /// How long a poll for a task may block.
     ///
     /// # Errors
-    /// If the caller waits too shortly for any poll, or does not say how long: a task may be given to a poll that nobody waits for any
-    /// more, and the server would not know.
+    /// If the caller's timeout is too short for any poll, or is not set. A task could then be given to a poll whose
+    /// caller has gone, and the server would not know.
     pub(crate) fn for_poll(self, longest: Duration) -> CallResult<Duration> {
         match self.0 {
             None => Err(invalid("Context timeout is not set.")),
@@ -40,27 +37,34 @@ impl Budget {
         }
     }
 
-    /// At most `longest`, and a margin less than the caller waits.
+    /// How long a long poll may block: at most `longest`, and [`MARGIN`] less than the caller's timeout. The margin is
+    /// at most half of that timeout.
     pub(crate) fn within(self, longest: Duration) -> Duration {
-        self.0.map_or(longest, |given| {
-            given.saturating_sub(MARGIN.min(given / 2)).min(longest)
-        })
+        let Some(timeout) = self.0 else {
+            return longest;
+        };
+        let margin = MARGIN.min(timeout / 2);
+        timeout.saturating_sub(margin).min(longest)
     }
 
-    /// The caller's time, or a default; a little less, so that the answer can say what was waited for.
+    /// The caller's timeout, or `default` if it has none. The timeout is shortened a little, so that the server's own
+    /// error, which says what was waited for, arrives in time.
     pub(crate) fn or(self, default: Duration) -> Duration {
-        self.0.map_or(default, |given| {
-            given.saturating_sub(Duration::from_millis(50).min(given / 10))
-        })
+        let Some(timeout) = self.0 else {
+            return default;
+        };
+        let margin = Duration::from_millis(50).min(timeout / 10);
+        timeout.saturating_sub(margin)
     }
 }
 
-/// At most eight digits and a unit.
+/// Parses the value of `grpc-timeout`: one to eight digits, and a letter for the unit.
 fn parse(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+
     let count: u64 = digits.parse().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(count.saturating_mul(3600)),

@@ -1,7 +1,7 @@
 //! One gRPC exchange, for any method: from the request's body to an encoded message, and from the answer to a response.
 //!
 //! A well-formed unary call needs no streams, and one buffer of the right size in each direction. tonic serves the others,
-//! since it has the words for what is wrong, and it compresses responses.
+//! since it has the error texts for malformed calls, and it compresses responses.
 
 use std::convert::Infallible;
 
@@ -40,20 +40,22 @@ pub(crate) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Answers with one message.
+    /// Reads the request, calls the handler, and answers with its one message.
     pub(crate) async fn unary(mut self, handler: Handler<'_, Frame>) -> Response<Body> {
-        let (mut tonic, compress) = (self.tonic(), self.compress);
+        let mut tonic = self.tonic();
+
         let reply =
             match message::receive(self.request, self.size_max, Some(&mut self.memory)).await {
-                ReceivedRequest::Whole(head, framed) if !compress => {
+                ReceivedRequest::Whole(head, framed) if !self.compress => {
                     let metadata = MetadataMap::from_headers(head.headers);
+                    let message = framed.slice(HEADER_BYTES..);
                     handler(tonic::Request::from_parts(
                         metadata,
                         head.extensions,
-                        framed.slice(HEADER_BYTES..),
+                        message,
                     ))
                 }
-                // Boxed, since it is rare and large.
+                // tonic takes malformed requests and compressed responses. Its future is boxed, since it is rare and large.
                 received => {
                     return tonic
                         .unary(Adapter(handler), received.into_request())
@@ -61,6 +63,7 @@ impl<'a> Exchange<'a> {
                         .await;
                 }
             };
+
         reply
             .await
             .and_then(|message| self.memory.count_response(message.into_bytes()?))
@@ -80,6 +83,7 @@ impl<'a> Exchange<'a> {
         .boxed()
     }
 
+    /// tonic's server for one call, with this exchange's limit and compression.
     fn tonic(&self) -> Grpc<BytesCodec> {
         let tonic = Grpc::new(BytesCodec)
             .accept_compressed(Gzip)
@@ -92,7 +96,7 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// The response with one uncompressed message.
+/// The response with one uncompressed message, which has its gRPC header already, and the status OK.
 pub(crate) fn success(framed: Bytes) -> Response<Body> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
@@ -100,9 +104,9 @@ pub(crate) fn success(framed: Bytes) -> Response<Body> {
         hyper::body::Frame::data(framed),
         hyper::body::Frame::trailers(trailers),
     ];
-    let mut response = Response::new(Body::new(StreamBody::new(stream::iter(
-        frames.map(Ok::<_, Infallible>),
-    ))));
+    let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
+
+    let mut response = Response::new(Body::new(body));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);

@@ -8,7 +8,7 @@ pub(crate) fn declared_length(body: &[u8]) -> Option<usize> {
     Some(u32::from_be_bytes(length) as usize)
 }
 
-/// The flag and the message, if a piece of a body is one message, no more and no less.
+/// The compression flag and the message, if a piece of a body is exactly one message.
 pub(crate) fn one_message(piece: &[u8]) -> Option<(u8, &[u8])> {
     let (&[flag, ..], message) = piece.split_first_chunk::<HEADER_BYTES>()?;
     (declared_length(piece) == Some(message.len())).then_some((flag, message))

@@ -24,14 +24,14 @@ use crate::workflow_service::Frontend;
 pub const ALL_SHARDS_SERVICE: &str = "mainstay.shards";
 
 /// Names that clients ask for; the empty one means the server as a whole.
-const KNOWN: [&str; 4] = [
+const NODE_SERVICES: [&str; 4] = [
     "",
     "temporal.api.workflowservice.v1.WorkflowService",
     "temporal.api.operatorservice.v1.OperatorService",
     "temporal.api.adminservice.v1.AdminService",
 ];
-/// How often a watcher's answer is looked at again.
-const LOOK_EVERY: Knob<Duration> =
+/// How often a watch checks whether the status has changed.
+const POLL_INTERVAL: Knob<Duration> =
     Knob::near("frontend health: look every", Duration::from_millis(500));
 
 /// What a health check is about.
@@ -42,11 +42,14 @@ enum Scope {
 }
 
 impl Scope {
+    /// The scope of the service that a client names. `None` if there is no such service.
     fn of(service: &str) -> Option<Self> {
         if service == ALL_SHARDS_SERVICE {
             Some(Self::AllShards)
+        } else if NODE_SERVICES.contains(&service) {
+            Some(Self::Node)
         } else {
-            KNOWN.contains(&service).then_some(Self::Node)
+            None
         }
     }
 }
@@ -62,43 +65,63 @@ impl<R: Runtime, S: Service> Health<R, S> {
         Self { frontend, closing }
     }
 
+    /// Answers `Check`. An unknown service is an error.
     pub(crate) fn check(&self, request: EncodedRequest) -> Result<Frame, Status> {
         let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
         let scope = Scope::of(&service).ok_or_else(|| Status::not_found("unknown service"))?;
         Ok(answer(status_now(&self.frontend, Some(scope))))
     }
 
+    /// Answers `Watch`. An unknown service is no error here, but a status.
     pub(crate) fn watch(&self, request: EncodedRequest) -> Result<BoxStream<Frame>, Status> {
         let HealthCheckRequest { service } = RpcMessage::from_bytes(request.into_inner())?;
         let scope = Scope::of(&service);
-        let (frontend, closing) = (Arc::clone(&self.frontend), self.closing.clone());
-        let next = Box::new(
-            move |last: Option<ServingStatus>| -> Pin<Box<dyn Future<Output = Next> + Send>> {
-                let (frontend, closing) = (Arc::clone(&frontend), closing.clone());
-                Box::pin(async move {
-                    let Some(last) = last else {
-                        return Next::Changed(status_now(&frontend, scope));
-                    };
-                    loop {
-                        if closing.unless(R::sleep(LOOK_EVERY.get())).await.is_none() {
-                            return Next::Closing;
-                        }
-                        let now = status_now(&frontend, scope);
-                        if now != last {
-                            return Next::Changed(now);
-                        }
-                    }
-                })
-            },
-        );
-        let state = next(None);
+        let frontend = Arc::clone(&self.frontend);
+        let closing = self.closing.clone();
+
+        let next_after: NextAfter = Box::new(move |last| {
+            Box::pin(next_status(
+                Arc::clone(&frontend),
+                closing.clone(),
+                scope,
+                last,
+            ))
+        });
+        let pending = Some(next_after(None));
         Ok(Box::pin(Watch {
-            next,
-            state: Some(state),
+            next_after,
+            pending,
         }))
     }
 }
 
+/// Waits until the status differs from the `last` one that was sent, or the server stops. The first status comes at once.
+async fn next_status<R: Runtime, S: Service>(
+    frontend: Arc<Frontend<R, S>>,
+    closing: ShutdownSignal,
+    scope: Option<Scope>,
+    last: Option<ServingStatus>,
+) -> Next {
+    let Some(last) = last else {
+        return Next::Changed(status_now(&frontend, scope));
+    };
+
+    loop {
+        if closing
+            .unless(R::sleep(POLL_INTERVAL.get()))
+            .await
+            .is_none()
+        {
+            return Next::Closing;
+        }
+        let status = status_now(&frontend, scope);
+        if status != last {
+            return Next::Changed(status);
+        }
+    }
+}
+
+/// The current status of a scope. `None` stands for an unknown service.
 fn status_now<R: Runtime, S: Service>(
     frontend: &Frontend<R, S>,
     scope: Option<Scope>,
@@ -123,35 +146,40 @@ fn answer(status: ServingStatus) -> Frame {
     })
 }
 
+/// What a watch sends next.
 enum Next {
     Changed(ServingStatus),
     /// The server stops.
     Closing,
 }
 
-type After =
-    Box<dyn Fn(Option<ServingStatus>) -> Pin<Box<dyn Future<Output = Next> + Send>> + Send>;
+type NextFuture = Pin<Box<dyn Future<Output = Next> + Send>>;
+/// Calls [`next_status`] with the status that was sent last.
+type NextAfter = Box<dyn Fn(Option<ServingStatus>) -> NextFuture + Send>;
 
-/// The state now, each change, and that the server stops.
+/// The stream of a watch: the current status, then each change, and a last "not serving" when the server stops.
 struct Watch {
-    next: After,
-    state: Option<Pin<Box<dyn Future<Output = Next> + Send>>>,
+    next_after: NextAfter,
+    /// `None` once the stream has ended.
+    pending: Option<NextFuture>,
 }
 
 impl Stream for Watch {
     type Item = Result<Frame, Status>;
+
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(state) = &mut self.state else {
+        let Some(pending) = &mut self.pending else {
             return Poll::Ready(None);
         };
-        match state.as_mut().poll(context) {
+
+        match pending.as_mut().poll(context) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Next::Changed(status)) => {
-                self.state = Some((self.next)(Some(status)));
+                self.pending = Some((self.next_after)(Some(status)));
                 Poll::Ready(Some(Ok(answer(status))))
             }
             Poll::Ready(Next::Closing) => {
-                self.state = None;
+                self.pending = None;
                 Poll::Ready(Some(Ok(answer(ServingStatus::NotServing))))
             }
         }

@@ -36,7 +36,7 @@ pub trait Interceptor: Debug + Send + Sync {
 /// A unary call.
 #[derive(Clone, Debug)]
 pub struct RawCall {
-    /// With its package.
+    /// The service's name, with its package.
     pub service: String,
     /// Such as `StartWorkflowExecution`.
     pub method: String,
@@ -51,15 +51,16 @@ impl RawCall {
         (self.service == SERVICE).then_some(&self.method)
     }
 
-    /// The request.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// If it is none of this type, or exceeds a limit.
+    /// If it is not of this type, or exceeds a limit.
     pub fn request<Q: NamedMessage>(&self) -> Result<Q, Status> {
         Ok(decode_request(self.message.clone())?)
     }
 }
 
+/// The frontend behind the last interceptor.
 pub(crate) type Server =
     Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
@@ -72,7 +73,7 @@ pub struct Next {
 }
 
 impl Next {
-    /// Passes a call on.
+    /// Passes a call to the next interceptor, or to the frontend if there is none.
     #[must_use]
     pub fn forward(&self, call: RawCall) -> ReplyFuture {
         let mut next = self.clone();
@@ -85,7 +86,7 @@ impl Next {
     /// Calls a method of WorkflowService.
     ///
     /// # Errors
-    /// Its refusal.
+    /// If the call is refused, or its answer does not decode.
     pub async fn call<A: Message + Default>(
         &self,
         method: &str,
@@ -100,15 +101,15 @@ impl Next {
             .map_err(|error| Status::internal(format!("the answer to {method}: {error}")))
     }
 
-    /// The same with another deadline for each call.
+    /// A copy whose calls each get a `grpc-timeout` header with this timeout. It comes after any that the intercepted call
+    /// had, and the frontend reads the first.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut head = Parts::clone(&self.head);
-        head.headers.extend(
-            format!("{}m", timeout.as_millis())
-                .parse::<HeaderValue>()
-                .map(|value| (TIMEOUT, value)),
-        );
+        if let Ok(value) = format!("{}m", timeout.as_millis()).parse::<HeaderValue>() {
+            head.headers.append(TIMEOUT, value);
+        }
+
         Self {
             head: Arc::new(head),
             ..self.clone()
@@ -125,48 +126,51 @@ impl Next {
             .unwrap_or_default()
     }
 
-    /// For how long a long poll may be held, if not for `longest`.
+    /// For how long a long poll may be held: `longest`, or less if the caller's deadline requires that.
     #[must_use]
     pub fn poll_timeout(&self, longest: Duration) -> Duration {
         Budget::of(&self.head.headers).within(longest)
     }
 
-    async fn serve(
-        self,
-        RawCall {
+    /// Sends a call to the frontend as an HTTP request, and returns the message or the status of the response.
+    async fn serve(self, call: RawCall) -> Result<Bytes, Status> {
+        let RawCall {
             service,
             method,
             message,
-        }: RawCall,
-    ) -> Result<Bytes, Status> {
+        } = call;
         let mut head = Parts::clone(&self.head);
         head.uri = format!("/{service}/{method}")
             .parse()
             .map_err(|_| Status::unimplemented("malformed method name"))?;
         let framed = Frame::of_encoded(&message).into_bytes()?;
-        let (head, body) = (self.server)(Request::from_parts(head, Body::new(Full::new(framed))))
-            .await
-            .into_parts();
+        let request = Request::from_parts(head, Body::new(Full::new(framed)));
+
+        let (head, body) = (self.server)(request).await.into_parts();
         let body = body.collect().await?;
-        match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
-            Some(status) if status.code() != Code::Ok => Err(Status::with_details(
+
+        // A response without a message has its status in the headers.
+        if let Some(status) = Status::from_header_map(body.trailers().unwrap_or(&head.headers))
+            && status.code() != Code::Ok
+        {
+            return Err(Status::with_details(
                 status.code(),
                 status.message(),
                 Bytes::copy_from_slice(status.details()),
-            )),
-            _ => {
-                // A copy, since an interceptor that keeps a token would otherwise keep the response's share of memory.
-                Ok(Bytes::copy_from_slice(
-                    body.to_bytes().get(HEADER_BYTES..).unwrap_or_default(),
-                ))
-            }
+            ));
         }
+
+        // The message is copied, since an interceptor that keeps a token would otherwise keep the response's share of memory.
+        let framed = body.to_bytes();
+        Ok(Bytes::copy_from_slice(
+            framed.get(HEADER_BYTES..).unwrap_or_default(),
+        ))
     }
 }
 
 const TIMEOUT: http::HeaderName = http::HeaderName::from_static("grpc-timeout");
 
-/// Sends a request through the interceptors. One that is not a whole message goes to the server, which has the words for it.
+/// Sends a request through the interceptors. One that is not a whole message goes straight to the server, which has the error text for it.
 pub(crate) async fn intercept(
     interceptors: Vec<Arc<dyn Interceptor>>,
     server: Server,
@@ -178,7 +182,9 @@ pub(crate) async fn intercept(
         ReceivedRequest::Whole(head, framed) => (head, framed.slice(HEADER_BYTES..)),
         ReceivedRequest::Odd(request) => return server(request).await,
     };
+    // The message is decompressed by now.
     head.headers.remove("grpc-encoding");
+
     let next = Next {
         interceptors,
         head: Arc::new(head),

@@ -59,7 +59,7 @@ use mainstay_base::{Limits, Live};
 /// The version that clients are told. SDKs gate features on it.
 pub const SERVER_VERSION: &str = "1.32.0";
 
-/// What can be set.
+/// The settings of a frontend.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Longest wait of a poll for a task.
@@ -84,7 +84,7 @@ pub struct Config {
     pub compress_responses: bool,
     /// Name of the store that GetClusterInfo shows. The web UI offers lists by query only for stores whose names it knows.
     pub store_name: String,
-    /// Where this frontend is: what a server that is alone gives as the owner of its task queues.
+    /// This frontend's address. A single node gives it as the owner of its task queues.
     pub address: String,
     /// Where the HTTP API is; empty if there is none.
     pub http_address: String,
@@ -100,7 +100,7 @@ pub struct Config {
     pub protected_namespaces: Live<Vec<String>>,
     /// Calls traced in a second besides those that their callers trace, if traces are exported.
     pub traced_per_second: u32,
-    /// Calls that take longer are logged, but for those that wait for something.
+    /// Calls that take longer than this are logged, except for long polls and other calls that wait by design.
     pub slow_call: Live<Option<Duration>>,
     /// Number of shards that GetClusterInfo shows.
     pub shard_count: i32,
@@ -112,29 +112,33 @@ pub struct Config {
     pub overrides: NamespaceOverrides,
     /// Authentication and the audit log.
     pub auth: auth::AuthConfig,
-    /// What sees the calls of Temporal's services first, in this order.
+    /// The interceptors that see the calls of Temporal's services before the frontend does, in this order.
     pub interceptors: Vec<Arc<dyn interceptor::Interceptor>>,
     /// Archived histories. None on a server that reaches no object store.
     pub archival: Option<Arc<dyn mainstay_node::service::ArchivalService>>,
 }
 
 impl Config {
+    /// Whether the workflows of this namespace can be paused.
     fn workflow_pause_of(&self, namespace: &str) -> bool {
-        self.overrides
-            .get(namespace)
-            .map_or_else(|| self.workflow_pause.get(), |own| own.workflow_pause)
+        self.overrides.get(namespace).map_or_else(
+            || self.workflow_pause.get(),
+            |overrides| overrides.workflow_pause,
+        )
     }
 
+    /// The switches of a namespace: its own if it has any, else the server's.
     fn switches_of(&self, namespace: &str) -> Switches {
         self.overrides
             .get(namespace)
-            .map_or_else(|| self.switches.get(), |own| own.switches)
+            .map_or_else(|| self.switches.get(), |overrides| overrides.switches)
     }
 
+    /// A namespace's rate limit for descriptions of worker deployments, in calls per second.
     fn deployment_reads_of(&self, namespace: &str) -> u32 {
         self.overrides.get(namespace).map_or_else(
             || self.deployments.get().reads_per_second,
-            |own| own.deployment_reads,
+            |overrides| overrides.deployment_reads,
         )
     }
 }

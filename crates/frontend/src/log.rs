@@ -1,4 +1,4 @@
-//! What is logged of calls: those that failed by the server's fault, and those that took long. Never what they carry.
+//! What is logged of calls: those that failed by the server's fault, and those that took long. Their payloads are never logged.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use mainstay_engine::Error;
 use crate::auth::{SharedSubject, Subject};
 use crate::status::Refusal;
 
-/// Calls that wait for something by themselves are never slow.
+/// The methods that wait for something by design. Their calls never count as slow.
 const WAITING: [&str; 12] = [
     "describe_activity_execution",
     "describe_nexus_operation_execution",
@@ -25,7 +25,7 @@ const WAITING: [&str; 12] = [
     "update_workflow_execution",
 ];
 
-/// What a call is about.
+/// What a call is about, for its log lines and its audit event.
 pub(crate) struct About {
     namespace: String,
     workflow_id: String,
@@ -60,12 +60,12 @@ impl About {
         &self.run_id
     }
 
-    /// Logs the end of a call, if it is worth a line.
+    /// Logs a call that has ended, if it failed by the server's fault or took longer than `slow_after`.
     pub(crate) fn log(
         &self,
         method: &str,
         took: Duration,
-        slow: Option<Duration>,
+        slow_after: Option<Duration>,
         refusal: Option<&Refusal>,
     ) {
         let Self {
@@ -74,6 +74,7 @@ impl About {
             run_id,
             ..
         } = self;
+
         if let Some(Refusal::Error(
             error @ (Error::Internal(_)
             | Error::Discarded
@@ -92,7 +93,9 @@ impl About {
                 "a call failed"
             );
         }
-        if slow.is_some_and(|slow| took > slow) && !WAITING.contains(&method) {
+
+        let is_slow = slow_after.is_some_and(|limit| took > limit);
+        if is_slow && !WAITING.contains(&method) {
             tracing::warn!(
                 component = "frontend",
                 operation = method,

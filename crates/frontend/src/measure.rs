@@ -1,6 +1,6 @@
 //! Calls of clients, counted and timed by operation and namespace: Temporal's `service_*` and `action` families.
 //!
-//! Handles are kept by namespace, and in it by operation, so that a call costs a look-up and no text. Only namespaces that exist get a
+//! Handles are kept by namespace, and in it by operation, so that a call costs a look-up and no formatting. Only namespaces that exist get a
 //! label: a client that makes names up makes no series.
 
 use std::sync::{Arc, OnceLock};
@@ -17,7 +17,7 @@ use metrics::{Counter, counter};
 use crate::deadline::Budget;
 use crate::status::Refusal;
 
-/// Namespaces that have labels of their own, and those that have histograms of their own.
+/// How many namespaces have labels of their own, and how many have histograms of their own.
 const NAMESPACES: usize = 100;
 const NAMESPACES_TIMED: usize = 20;
 /// Temporal's label of a namespace that a request does not name, or that does not exist.
@@ -52,7 +52,7 @@ const ACTION_COMMANDS: [CommandType; 8] = [
     CommandType::ContinueAsNewWorkflowExecution,
 ];
 
-/// All calls of a frontend.
+/// The metrics of the calls of one service.
 pub(crate) struct Calls {
     /// Names of operations, by their number.
     names: &'static [&'static str],
@@ -62,31 +62,35 @@ pub(crate) struct Calls {
     timed: Room,
 }
 
+/// The handles of one namespace.
 struct InNamespace {
     label: String,
-    /// The same, if it has histograms of its own.
-    timed: String,
+    /// The same as `label` if the namespace has histograms of its own, else [`OTHER`].
+    histogram_label: String,
+    /// By the number of the method. Each is made at its first call.
     operations: Vec<OnceLock<Call>>,
     commands: HandleCache<CommandType, Counter>,
 }
 
+/// The handles of one method in one namespace.
 struct Call {
     operation: Operation,
     action: Option<Counter>,
 }
 
 impl InNamespace {
-    fn new(label: &str, timed: &str, operations: usize) -> Self {
+    fn new(label: &str, histogram_label: &str, operations: usize) -> Self {
         let operations = (0..operations).map(|_| OnceLock::new()).collect();
         Self {
             label: label.to_owned(),
-            timed: timed.to_owned(),
+            histogram_label: histogram_label.to_owned(),
             operations,
             commands: HandleCache::new(64),
         }
     }
 }
 
+/// The counter of one kind of action in a namespace.
 fn action(namespace: &str, kind: String) -> Counter {
     counter!("action", "action_type" => kind, "namespace" => namespace.to_owned(), "service_name" => "frontend")
 }
@@ -104,7 +108,7 @@ impl Calls {
         }
     }
 
-    /// A call begins.
+    /// Counts a call of the method with this number. Its end is recorded by the timer that is returned.
     pub(crate) fn begin<R: Runtime, S: Service>(
         &self,
         service: &S,
@@ -112,17 +116,18 @@ impl Calls {
         namespace: &str,
         Budget(budget): Budget,
     ) -> CallTimer<'_, R> {
-        let known = self.in_namespace(service, namespace);
-        let namespace = known.as_deref().unwrap_or(&self.unknown);
-        if let Some(call) = self.call(namespace, number) {
+        let namespace = self.in_namespace(service, namespace);
+        let handles = namespace.as_deref().unwrap_or(&self.unknown);
+        if let Some(call) = self.call(handles, number) {
             call.operation.begun();
             if let Some(action) = &call.action {
                 action.increment(1);
             }
         }
+
         CallTimer {
             calls: self,
-            namespace: known,
+            namespace,
             number,
             budget,
             begun: R::Instant::now(),
@@ -130,67 +135,68 @@ impl Calls {
         }
     }
 
+    /// The handles of a namespace. `None` if there is no namespace of this name.
     fn in_namespace<S: Service>(&self, service: &S, name: &str) -> Option<Arc<InNamespace>> {
         if name.is_empty() || service.namespace(name).is_none() {
             return None;
         }
+
         Some(self.namespaces.get(name, |name| {
             let name = name.unwrap_or(OTHER);
             InNamespace::new(name, self.timed.own(name), self.names.len())
         }))
     }
 
+    /// The handles of the method with this number in a namespace. `None` if there is no such method.
     fn call<'a>(&self, namespace: &'a InNamespace, number: usize) -> Option<&'a Call> {
-        let (place, name) = (namespace.operations.get(number)?, self.names.get(number)?);
-        Some(place.get_or_init(|| {
+        let handles = namespace.operations.get(number)?;
+        let name = self.names.get(number)?;
+
+        Some(handles.get_or_init(|| {
             let name = format!("{}{}", self.prefix, mainstay_api::camel(name));
+            let is_action = ACTIONS.contains(&name.as_str());
             Call {
                 operation: Operation::new(
                     &name,
                     Role::Frontend,
                     &namespace.label,
-                    &namespace.timed,
+                    &namespace.histogram_label,
                 ),
-                action: ACTIONS
-                    .contains(&name.as_str())
-                    .then(|| action(&namespace.label, format!("grpc_{name}"))),
+                action: is_action.then(|| action(&namespace.label, format!("grpc_{name}"))),
             }
         }))
     }
 
-    /// A worker's commands were accepted.
+    /// Counts the actions among a worker's commands, once those are accepted.
     pub(crate) fn commands<S: Service>(&self, service: &S, namespace: &str, kinds: &[CommandType]) {
-        let Some(known) = self.in_namespace(service, namespace) else {
+        let Some(handles) = self.in_namespace(service, namespace) else {
             return;
         };
+
         for kind in kinds.iter().filter(|kind| ACTION_COMMANDS.contains(kind)) {
-            let counted = known.commands.get(kind, |kind| {
-                action(
-                    &known.label,
-                    format!(
-                        "command_{}",
-                        command_name(kind.copied().unwrap_or_default())
-                    ),
-                )
+            let counter = handles.commands.get(kind, |kind| {
+                let name = command_name(kind.copied().unwrap_or_default());
+                action(&handles.label, format!("command_{name}"))
             });
-            counted.increment(1);
+            counter.increment(1);
         }
     }
 }
 
-/// A call under way. One that is dropped was cancelled by its caller, or its time was up.
+/// Times a call that is under way. If it is dropped without [`Self::end`], the call counts as canceled by its caller, or
+/// as timed out.
 pub(crate) struct CallTimer<'a, R: Runtime> {
     calls: &'a Calls,
     namespace: Option<Arc<InNamespace>>,
     number: usize,
-    /// The caller's time.
+    /// The caller's timeout.
     budget: Option<Duration>,
     begun: R::Instant,
     ended: bool,
 }
 
 impl<R: Runtime> CallTimer<'_, R> {
-    /// It was answered.
+    /// Records the call's answer, and returns how long it took.
     pub(crate) fn end<T>(mut self, answer: &Result<T, Refusal>) -> Duration {
         self.ended = true;
         self.record(answer.as_ref().err().map(kind_of_refusal))
@@ -208,16 +214,19 @@ impl<R: Runtime> CallTimer<'_, R> {
 
 impl<R: Runtime> Drop for CallTimer<'_, R> {
     fn drop(&mut self) {
-        if !self.ended {
-            let is_late = self
-                .budget
-                .is_some_and(|budget| R::Instant::now() - self.begun >= budget);
-            self.record(Some(if is_late {
-                ErrorKind::DEADLINE
-            } else {
-                ErrorKind::CANCELED
-            }));
+        if self.ended {
+            return;
         }
+
+        let has_timed_out = self
+            .budget
+            .is_some_and(|budget| R::Instant::now() - self.begun >= budget);
+        let kind = if has_timed_out {
+            ErrorKind::DEADLINE
+        } else {
+            ErrorKind::CANCELED
+        };
+        self.record(Some(kind));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads the one message of a unary call into a buffer of its size, and decompresses it.
 //!
 //! The gRPC library takes 8 KiB for each message, and makes a decompressor with tens of kilobytes more. Here each thread keeps one, which is made
-//! for whole messages and takes less than half of the time. What is too large or odd is left to the library, which has the words for what is wrong.
+//! for whole messages and takes less than half of the time. What is too large or odd is left to the library, which has the error texts for it.
 
 use std::cell::RefCell;
 
@@ -19,8 +19,12 @@ use tonic::body::Body;
 use crate::call_memory::CallMemory;
 use crate::framing::{declared_length, one_message};
 
-/// Deflate makes no more bytes than this of one.
+/// The highest ratio of compression that deflate can reach.
 const RATIO_MAX: usize = 1032;
+
+/// The values of the flag with which a gRPC header begins.
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
 
 thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor> = RefCell::new(Decompressor::new());
@@ -30,7 +34,7 @@ thread_local! {
 pub(crate) enum ReceivedRequest {
     /// One uncompressed message, with its gRPC header.
     Whole(Parts, Bytes),
-    /// Anything else, as it came.
+    /// Anything else, as it came. The gRPC library reads it again, and reports what is wrong.
     Odd(Request<Body>),
 }
 
@@ -51,16 +55,14 @@ pub(crate) async fn receive(
     mut memory: Option<&mut CallMemory<'_>>,
 ) -> ReceivedRequest {
     let (head, mut rest) = request.into_parts();
-    let is_gzip = match head
-        .headers
-        .get("grpc-encoding")
-        .map(http::HeaderValue::as_bytes)
-    {
+    let encoding = head.headers.get("grpc-encoding");
+    let is_gzip = match encoding.map(http::HeaderValue::as_bytes) {
         Some(b"gzip") => true,
         Some(b"identity") | None => false,
         Some(_) => return ReceivedRequest::Odd(Request::from_parts(head, rest)),
     };
-    // A copy even of a single piece, which would keep all of the connection's buffer.
+
+    // Even a single piece is copied, since it would keep all of the connection's buffer alive.
     let mut read = BytesMut::new();
     while let Some(frame) = rest.frame().await {
         let piece = match frame.map(Frame::into_data) {
@@ -72,37 +74,35 @@ pub(crate) async fn receive(
                 return ReceivedRequest::Odd(replayed(head, [data(read), Err(error)], rest));
             }
         };
-        if read.len() < HEADER_BYTES {
-            let mut header = [0; HEADER_BYTES];
-            let known = header
-                .iter_mut()
-                .zip(read.iter().chain(&piece))
-                .map(|(to, byte)| *to = *byte)
-                .count();
-            if let Some(length) =
-                declared_length(&header[..known]).filter(|length| *length <= size_max)
+
+        // With the piece that completes the gRPC header, the buffer gets its final size.
+        if read.len() < HEADER_BYTES
+            && let Some(header) = header_of(&read, &piece)
+            && let Some(length) = declared_length(&header)
+            && length <= size_max
+        {
+            let is_compressed = header[0] == COMPRESSED;
+            if let Some(memory) = &mut memory
+                && let Err(refusal) = memory.reserve_request(length, is_compressed)
             {
-                if let Some(memory) = &mut memory
-                    && let Err(refusal) = memory.reserve_request(length, header[0] == 1)
-                {
-                    return refused(head, refusal, rest).await;
-                }
-                read.reserve(HEADER_BYTES + length - read.len());
+                return refused(head, refusal, rest).await;
             }
+            read.reserve(HEADER_BYTES + length - read.len());
         }
         read.extend_from_slice(&piece);
-        if declared_length(&read)
-            .is_some_and(|length| length > size_max || read.len() > HEADER_BYTES + length)
-        {
-            return ReceivedRequest::Odd(replayed(head, [data(read)], rest));
+
+        if let Some(length) = declared_length(&read) {
+            let has_surplus = read.len() > HEADER_BYTES + length;
+            if length > size_max || has_surplus {
+                return ReceivedRequest::Odd(replayed(head, [data(read)], rest));
+            }
         }
     }
+
     let plain = match one_message(&read) {
-        Some((0, _)) => return ReceivedRequest::Whole(head, read.freeze()),
-        Some((1, packed)) if is_gzip => {
-            let size = packed
-                .last_chunk()
-                .map_or(0, |size| u32::from_le_bytes(*size) as usize);
+        Some((UNCOMPRESSED, _)) => return ReceivedRequest::Whole(head, read.freeze()),
+        Some((COMPRESSED, packed)) if is_gzip => {
+            let size = gzip_content_size(packed).unwrap_or_default() as usize;
             if let Some(memory) = memory
                 && let Err(refusal) = memory.reserve_decompressed(size.min(size_max)).await
             {
@@ -118,7 +118,25 @@ pub(crate) async fn receive(
     }
 }
 
-/// Discards the rest of the body first. A client whose stream is reset while it sends may report that instead of the status.
+/// The gRPC header of a body that begins with `read` and then `piece`, if the two are long enough.
+fn header_of(read: &[u8], piece: &[u8]) -> Option<[u8; HEADER_BYTES]> {
+    let mut bytes = read.iter().chain(piece);
+    let mut header = [0; HEADER_BYTES];
+    for byte in &mut header {
+        *byte = *bytes.next()?;
+    }
+    Some(header)
+}
+
+/// The size that a gzip member declares for its content, in its last four bytes.
+fn gzip_content_size(packed: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*packed.last_chunk()?))
+}
+
+/// A request whose body fails with `refusal`, which the gRPC library then sends as the status.
+///
+/// The rest of the real body is discarded first. A client whose stream is reset while it sends may report that instead
+/// of the status.
 async fn refused(head: Parts, refusal: Status, mut rest: Body) -> ReceivedRequest {
     while let Some(Ok(_)) = rest.frame().await {}
     ReceivedRequest::Odd(replayed(head, [Err(refusal)], Body::empty()))
@@ -145,33 +163,33 @@ fn data(read: BytesMut) -> Piece {
     Ok(Frame::data(read.freeze()))
 }
 
-/// A request whose first frames were read before.
+/// Puts a request together again from the frames that were `read` of its body, and the `rest`.
 fn replayed(
     head: Parts,
     read: impl IntoIterator<Item = Piece, IntoIter: Send + 'static>,
     rest: Body,
 ) -> Request<Body> {
-    Request::from_parts(
-        head,
-        Body::new(StreamBody::new(
-            stream::iter(read).chain(BodyStream::new(rest)),
-        )),
-    )
+    let frames = stream::iter(read).chain(BodyStream::new(rest));
+    Request::from_parts(head, Body::new(StreamBody::new(frames)))
 }
 
-/// A message as it would have come without compression. None leaves it to the library.
+/// Decompresses a message, and puts the header of an uncompressed one before it. `None` if it is too large or invalid,
+/// which leaves it to the gRPC library.
 fn decompressed(packed: &[u8], size_max: usize) -> Option<Bytes> {
-    // A gzip member ends with the size of what is in it.
-    let size = u32::from_le_bytes(*packed.last_chunk()?);
-    if size as usize > size_max.min(packed.len().saturating_mul(RATIO_MAX)) {
+    // The declared size is the client's word, so it is checked before that much is allocated.
+    let size = gzip_content_size(packed)?;
+    let possible_size = packed.len().saturating_mul(RATIO_MAX);
+    if size as usize > size_max.min(possible_size) {
         return None;
     }
+
     let mut plain = vec![0; HEADER_BYTES + size as usize];
-    let (head, content) = plain.split_at_mut(HEADER_BYTES);
-    head[1..].copy_from_slice(&size.to_be_bytes());
-    let read =
+    let (header, content) = plain.split_at_mut(HEADER_BYTES);
+    header[1..].copy_from_slice(&size.to_be_bytes());
+
+    let written =
         DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.gzip_decompress(packed, content));
-    (read == Ok(size as usize)).then(|| plain.into())
+    (written == Ok(size as usize)).then(|| plain.into())
 }
 
 #[cfg(test)]

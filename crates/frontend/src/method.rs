@@ -23,7 +23,7 @@ type Handler<T, C> = for<'a> fn(&'a T, C, Box<dyn AnyRequest>) -> BoxFuture<'a, 
 
 /// A unary method of the service `T`, whose handlers get the context `C` with their request.
 pub(crate) struct Method<T, C> {
-    /// As in Rust: `start_workflow_execution`.
+    /// Its name in snake case, such as `start_workflow_execution`.
     pub(crate) name: &'static str,
     /// Its place in the table.
     pub(crate) number: usize,
@@ -32,11 +32,12 @@ pub(crate) struct Method<T, C> {
     pub(crate) handle: Handler<T, C>,
 }
 
-/// The method with the name that a path has.
+/// Finds a method by its name in a request's path, such as `StartWorkflowExecution`.
 pub(crate) fn find<'a, T, C>(table: &'a [Method<T, C>], name: &str) -> Option<&'a Method<T, C>> {
     table.iter().find(|method| method.policy.method == name)
 }
 
+/// The [`Decoder`] of the methods whose request is a `Q`.
 pub(crate) fn decode<Q: AnyRequest>(message: Bytes) -> Result<Box<dyn AnyRequest>, Status> {
     match Q::from_bytes(message) {
         Ok(request) => Ok(Box::new(request)),
@@ -44,6 +45,7 @@ pub(crate) fn decode<Q: AnyRequest>(message: Bytes) -> Result<Box<dyn AnyRequest
     }
 }
 
+/// Encodes a handler's response.
 pub(crate) fn encode<A: RpcMessage>(answer: CallResult<A>) -> CallResult<Frame> {
     match answer {
         Ok(response) => Ok(Frame::of(&response)),
@@ -51,6 +53,7 @@ pub(crate) fn encode<A: RpcMessage>(answer: CallResult<A>) -> CallResult<Frame> 
     }
 }
 
+/// The error for a request whose type is not that of the handler. Only a bug can cause it.
 pub(crate) fn wrong_request() -> Refusal {
     Error::Internal("a handler got the request of another method".into()).into()
 }

@@ -20,8 +20,10 @@ use crate::status::{CallResult, invalid, not_found, precondition};
 use crate::validate::{self, endpoint};
 use crate::workflow_service::Frontend;
 
+/// How many endpoints a page has if the request does not say.
 const PAGE_SIZE: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
+/// How many namespaces can be named as the callers of one endpoint.
 const CALLERS_MAX: usize = 1_000;
 
 /// How much of an external endpoint's URL a caller sees. Its path and query may hold a secret.
@@ -42,113 +44,124 @@ impl UrlView {
     }
 }
 
+/// Checks the page size that a request asks for. 0 means the default.
+fn page_size(requested: i32) -> CallResult<usize> {
+    match usize::try_from(requested) {
+        Err(_) => Err(invalid("page_size is negative")),
+        Ok(0) => Ok(PAGE_SIZE),
+        Ok(size @ ..=PAGE_SIZE_MAX) => Ok(size),
+        Ok(_) => Err(invalid(format!(
+            "page_size exceeds limit of {PAGE_SIZE_MAX}"
+        ))),
+    }
+}
+
 impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(crate) async fn create_endpoint(
         &self,
-        r: CreateNexusEndpointRequest,
+        request: CreateNexusEndpointRequest,
     ) -> CallResult<CreateNexusEndpointResponse> {
-        let change = Change::Create(self.record_of(r.spec).await?);
+        let change = Change::Create(self.record_of(request.spec).await?);
         let stored = self.change_endpoint(String::new(), change).await?;
         Ok(CreateNexusEndpointResponse {
-            endpoint: stored.map(|record| self.shown(&record, UrlView::Whole)),
+            endpoint: stored.map(|record| self.to_api_endpoint(&record, UrlView::Whole)),
         })
     }
 
     pub(crate) async fn update_endpoint(
         &self,
-        r: UpdateNexusEndpointRequest,
+        request: UpdateNexusEndpointRequest,
     ) -> CallResult<UpdateNexusEndpointResponse> {
-        validate::length("Id", &r.id)?;
+        validate::length("Id", &request.id)?;
         let change = Change::Update(NexusEndpointRecord {
-            version: r.version,
-            ..self.record_of(r.spec).await?
+            version: request.version,
+            ..self.record_of(request.spec).await?
         });
-        let stored = self.change_endpoint(r.id, change).await?;
+        let stored = self.change_endpoint(request.id, change).await?;
         Ok(UpdateNexusEndpointResponse {
-            endpoint: stored.map(|record| self.shown(&record, UrlView::Whole)),
+            endpoint: stored.map(|record| self.to_api_endpoint(&record, UrlView::Whole)),
         })
     }
 
-    /// As on Temporal, the version is not compared.
+    /// Deletes an endpoint. As on Temporal, the request's version is not compared with the stored one.
     pub(crate) async fn delete_endpoint(
         &self,
-        r: DeleteNexusEndpointRequest,
+        request: DeleteNexusEndpointRequest,
     ) -> CallResult<DeleteNexusEndpointResponse> {
-        endpoint::id(&r.id)?;
-        if r.version <= 0 {
+        endpoint::id(&request.id)?;
+        if request.version <= 0 {
             return Err(invalid("endpoint version is non-positive"));
         }
-        self.change_endpoint(r.id, Change::Delete(true)).await?;
+
+        self.change_endpoint(request.id, Change::Delete(true))
+            .await?;
         Ok(DeleteNexusEndpointResponse::default())
     }
 
     pub(crate) async fn get_endpoint(
         &self,
-        r: GetNexusEndpointRequest,
+        request: GetNexusEndpointRequest,
         url_view: UrlView,
     ) -> CallResult<GetNexusEndpointResponse> {
-        endpoint::id(&r.id)?;
+        endpoint::id(&request.id)?;
         self.service.catch_up_on_namespaces().await?;
-        let endpoint = self
-            .service
-            .nexus_endpoints()
-            .by_id(&r.id)
-            .map(|record| self.shown(record, url_view));
-        let missing = || not_found(format!("Nexus endpoint with ID `{}` not found", r.id));
+
+        let all = self.service.nexus_endpoints();
+        let Some(record) = all.by_id(&request.id) else {
+            return Err(not_found(format!(
+                "Nexus endpoint with ID `{}` not found",
+                request.id
+            )));
+        };
         Ok(GetNexusEndpointResponse {
-            endpoint: Some(endpoint.ok_or_else(missing)?),
+            endpoint: Some(self.to_api_endpoint(record, url_view)),
         })
     }
 
-    /// A page token is the id of the page's first endpoint.
+    /// Lists a page of endpoints, or the one that the request names. A page token is the id of the page's first endpoint.
     pub(crate) async fn list_endpoints(
         &self,
-        r: ListNexusEndpointsRequest,
+        request: ListNexusEndpointsRequest,
         url_view: UrlView,
     ) -> CallResult<ListNexusEndpointsResponse> {
         self.service.catch_up_on_namespaces().await?;
-        let (all, mut page) = (
-            self.service.nexus_endpoints(),
-            ListNexusEndpointsResponse::default(),
-        );
-        if !r.name.is_empty() {
-            page.endpoints.extend(
-                all.by_name(&r.name)
-                    .map(|record| self.shown(record, url_view)),
-            );
+        let all = self.service.nexus_endpoints();
+        let mut page = ListNexusEndpointsResponse::default();
+
+        if !request.name.is_empty() {
+            if let Some(record) = all.by_name(&request.name) {
+                page.endpoints.push(self.to_api_endpoint(record, url_view));
+            }
             return Ok(page);
         }
-        let size =
-            match usize::try_from(r.page_size).map_err(|_| invalid("page_size is negative"))? {
-                0 => PAGE_SIZE,
-                size @ ..=PAGE_SIZE_MAX => size,
-                _ => {
-                    return Err(invalid(format!(
-                        "page_size exceeds limit of {PAGE_SIZE_MAX}"
-                    )));
-                }
-            };
-        let first = str::from_utf8(&r.next_page_token)
+
+        let size = page_size(request.page_size)?;
+        let first_id = str::from_utf8(&request.next_page_token)
             .ok()
-            .filter(|id| id.is_empty() || endpoint::id(id).is_ok());
+            .filter(|id| id.is_empty() || endpoint::id(id).is_ok())
+            .ok_or_else(|| invalid("Invalid NextPageToken."))?;
+
         let mut bytes = 0;
-        for record in all.from(first.ok_or_else(|| invalid("Invalid NextPageToken."))?) {
-            if page.endpoints.len() == size || bytes > LIST_PAGE_SIZE_MAX.get() {
+        for record in all.from(first_id) {
+            let is_page_full = page.endpoints.len() == size || bytes > LIST_PAGE_SIZE_MAX.get();
+            if is_page_full {
                 page.next_page_token = record.id.clone().into();
                 break;
             }
             bytes += record.encoded_len();
-            page.endpoints.push(self.shown(record, url_view));
+            page.endpoints.push(self.to_api_endpoint(record, url_view));
         }
         Ok(page)
     }
 
+    /// The namespaces that may call an endpoint. One that no longer exists is left out.
     pub(crate) async fn endpoint_callers(
         &self,
-        r: GetNexusCallersRequest,
+        request: GetNexusCallersRequest,
     ) -> CallResult<GetNexusCallersResponse> {
         self.service.catch_up_on_namespaces().await?;
-        let endpoint = self.endpoint_named(&r.endpoint).await?;
+        let endpoint = self.endpoint_named(&request.endpoint).await?;
+
         let ids = endpoint
             .callers
             .iter()
@@ -162,61 +175,75 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    pub(crate) async fn set_endpoint_callers(&self, r: SetNexusCallersRequest) -> CallResult<()> {
-        if r.all && !r.namespaces.is_empty() {
+    /// Opens an endpoint to all namespaces, or restricts it to those that the request names.
+    pub(crate) async fn set_endpoint_callers(
+        &self,
+        request: SetNexusCallersRequest,
+    ) -> CallResult<()> {
+        if request.all && !request.namespaces.is_empty() {
             return Err(invalid(
                 "either all namespaces may call an endpoint, or those that are named",
             ));
         }
-        validate::at_most("namespaces", r.namespaces.len(), "names", CALLERS_MAX)?;
+        validate::at_most("namespaces", request.namespaces.len(), "names", CALLERS_MAX)?;
+
         self.service.catch_up_on_namespaces().await?;
-        let id = self.endpoint_named(&r.endpoint).await?.id.clone();
+        let id = self.endpoint_named(&request.endpoint).await?.id.clone();
         let mut namespace_ids = Vec::new();
-        for name in &r.namespaces {
-            let id = self.namespace(name)?.id.clone();
-            namespace_ids.extend((!namespace_ids.contains(&id)).then_some(id));
+        for name in &request.namespaces {
+            let namespace_id = self.namespace(name)?.id.clone();
+            if !namespace_ids.contains(&namespace_id) {
+                namespace_ids.push(namespace_id);
+            }
         }
-        let change = if r.all {
+
+        let change = if request.all {
             Change::AllowAllCallers(true)
         } else {
             Change::RestrictCallers(NexusCallers { namespace_ids })
         };
-        Ok(self.change_endpoint(id, change).await.map(drop)?)
+        self.change_endpoint(id, change).await?;
+        Ok(())
     }
 
-    /// A node that lags must not say that there is none.
+    /// Finds an endpoint by its name. A node that lags must not say that there is none, so it catches up first.
     pub(crate) async fn endpoint_named(&self, name: &str) -> CallResult<endpoints::Endpoint> {
         if self.service.nexus_endpoints().by_name(name).is_none() {
             self.service.catch_up_on_namespaces().await?;
         }
-        let found = self.service.nexus_endpoints().by_name(name).cloned();
-        found.ok_or_else(|| not_found(format!("could not find Nexus endpoint by name: {name}")))
+
+        let endpoint = self.service.nexus_endpoints().by_name(name).cloned();
+        endpoint.ok_or_else(|| not_found(format!("could not find Nexus endpoint by name: {name}")))
     }
 
+    /// Validates the specification of an endpoint, and converts it to a record. The target namespace is stored by its id.
     async fn record_of(&self, spec: Option<EndpointSpec>) -> CallResult<NexusEndpointRecord> {
         let spec = spec.unwrap_or_default();
         let mut record = NexusEndpointRecord::default();
-        match spec
+
+        let target = spec
             .target
             .as_ref()
-            .and_then(|target| target.variant.as_ref())
-        {
+            .and_then(|target| target.variant.as_ref());
+        match target {
             Some(Variant::Worker(Worker {
                 namespace,
                 task_queue,
             })) if !namespace.is_empty() => {
                 self.service.catch_up_on_namespaces().await?;
-                let found = self.service.namespace(namespace).ok_or_else(|| {
+                let target_namespace = self.service.namespace(namespace).ok_or_else(|| {
                     let why = format!("Namespace {namespace} is not found.");
                     precondition(format!(
                         "could not verify namespace referenced by target exists: {why}"
                     ))
                 })?;
-                (record.namespace_id, record.task_queue) = (found.id.clone(), task_queue.clone());
+                record.namespace_id.clone_from(&target_namespace.id);
+                record.task_queue.clone_from(task_queue);
             }
             Some(Variant::External(External { url })) => record.url.clone_from(url),
             Some(Variant::Worker(_)) | None => {}
         }
+
         endpoint::spec(&spec)?;
         Ok(NexusEndpointRecord {
             name: spec.name,
@@ -225,7 +252,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    fn shown(&self, record: &NexusEndpointRecord, url_view: UrlView) -> Endpoint {
+    /// Converts a stored endpoint to the form that the API shows.
+    fn to_api_endpoint(&self, record: &NexusEndpointRecord, url_view: UrlView) -> Endpoint {
         let variant = Some(if record.url.is_empty() {
             let namespace = self
                 .service
@@ -242,16 +270,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             };
             Variant::External(External { url })
         });
-        let (name, description) = (record.name.clone(), record.description.clone());
+
         Endpoint {
             version: record.version,
             id: record.id.clone(),
             spec: Some(EndpointSpec {
-                name,
-                description,
+                name: record.name.clone(),
+                description: record.description.clone(),
                 target: Some(EndpointTarget { variant }),
             }),
-            // As recorded.
+            // As recorded from Temporal, an endpoint that was modified shows no time of creation.
             created_time: time(record.created_ns).filter(|_| record.modified_ns == 0),
             last_modified_time: time(record.modified_ns),
             url_prefix: format!("/nexus/endpoints/{}/services", record.id),

@@ -46,7 +46,7 @@ const COMPLETION_POLICY: Policy = Policy {
 
 /// The body of a request, which is read only if it is needed.
 pub trait LazyBody: Send {
-    /// None if it has more than `size_max` bytes.
+    /// Reads the body. `None` if it has more than `size_max` bytes.
     ///
     /// # Errors
     /// Why it did not arrive.
@@ -59,13 +59,14 @@ impl LazyBody for Bytes {
     }
 }
 
-/// A body that breaks off may arrive whole the next time, so its sender is not refused for good.
+/// Reads a body, as [`LazyBody::read`] does. A body that breaks off may arrive whole the next time, so its sender is not refused for good.
 async fn read(body: impl LazyBody, size_max: usize) -> Result<Option<Bytes>, server::Refusal> {
     body.read(size_max)
         .await
         .map_err(|why| handler_error(REQUEST_TIMEOUT, why).into())
 }
 
+/// Converts the frontend's refusal to the handler error of the Nexus protocol.
 fn handler_error_of(refusal: Refusal) -> server::Refusal {
     let kind = match refusal {
         Refusal::Error(Error::NamespaceNotFound(name)) => {
@@ -80,6 +81,7 @@ fn handler_error_of(refusal: Refusal) -> server::Refusal {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Answers a request on one of the HTTP routes of Nexus.
     pub(crate) async fn handle_nexus(
         &self,
         route: Route,
@@ -96,6 +98,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         response.unwrap_or_else(|refusal| server::write_refusal(&refusal))
     }
 
+    /// Has a worker of this cluster handle another server's request, and returns its reply. `rest` is the part of the
+    /// path after the target.
     async fn call_handler(
         &self,
         target: Target,
@@ -109,19 +113,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
             .map_err(handler_error_of)?;
         let (head, _) = request.into_parts();
-        let (named, task_queue) = self.resolve_target(target).await?;
+
+        let (as_start, task_queue) = self.resolve_target(target).await?;
         let origin = CallOrigin::of(&head.extensions);
         let measured = self.nexus_calls.begin::<R, S>(
             &self.service,
             DISPATCH,
-            &named.namespace,
+            &as_start.namespace,
             Budget::default(),
         );
-        let admitted = self.admit_dispatch(&origin, &named, &task_queue).await;
+
+        let admitted = self.admit_dispatch(&origin, &as_start, &task_queue).await;
         self.audit(
             &POLICY,
             &origin,
-            &self.about(&named),
+            &self.about(&as_start),
             admitted.as_ref().err(),
         );
         let namespace = match admitted {
@@ -131,11 +137,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 return Err(handler_error_of(refusal));
             }
         };
+
         let size_max = self.blobs(&namespace).size_max;
         let (mut request, timeout) =
             server::read_request(&head, rest, read(body, size_max).await?)?;
-        request.endpoint = named.endpoint;
+        request.endpoint = as_start.endpoint;
         let is_start = matches!(request.variant, Some(Variant::StartOperation(_)));
+
         let reply = self
             .closing
             .unless(
@@ -147,6 +155,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .unwrap_or_else(|| Err(stopping()))
             .map_err(Refusal::from);
         measured.end(&reply);
+
         Ok(server::write_reply(
             &head,
             is_start,
@@ -154,7 +163,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         ))
     }
 
-    /// The namespace and endpoint as a request that can be authorized, and the task queue.
+    /// Resolves the target that a path names. Returns its namespace and endpoint in the form of a start of an operation,
+    /// as which the request is authorized, and its task queue.
     async fn resolve_target(
         &self,
         target: Target,
@@ -165,12 +175,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 task_queue,
             } => (namespace, String::new(), task_queue),
             Target::Endpoint(id) => {
+                // A node that lags must not say that there is no such endpoint.
                 if self.service.nexus_endpoints().by_id(&id).is_none() {
                     self.service
                         .catch_up_on_namespaces()
                         .await
                         .map_err(refusal_of)?;
                 }
+
                 let endpoint = self
                     .service
                     .nexus_endpoints()
@@ -186,36 +198,37 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 )
             }
         };
-        Ok((
-            StartNexusOperationExecutionRequest {
-                namespace,
-                endpoint,
-                ..Default::default()
-            },
-            task_queue,
-        ))
+
+        let as_start = StartNexusOperationExecutionRequest {
+            namespace,
+            endpoint,
+            ..Default::default()
+        };
+        Ok((as_start, task_queue))
     }
 
+    /// Authorizes a request for workers, validates its task queue's name, and returns its namespace.
     async fn admit_dispatch(
         &self,
         origin: &CallOrigin,
-        named: &StartNexusOperationExecutionRequest,
+        as_start: &StartNexusOperationExecutionRequest,
         queue: &str,
     ) -> CallResult<Namespace> {
-        self.authorize(&POLICY, origin, named)?;
+        self.authorize(&POLICY, origin, as_start)?;
         task_queue::target_name(queue)?;
-        match self.namespace(&named.namespace) {
+        match self.namespace(&as_start.namespace) {
             Err(Refusal::Error(Error::NamespaceNotFound(name))) => {
                 Err(self.confirm_unknown(name).await)
             }
-            found => found,
+            result => result,
         }
     }
 
-    /// `in_path` is the caller's namespace, if the route names it.
+    /// Completes an operation of this cluster at its handler's request. `namespace_in_path` is the namespace of the
+    /// operation, if the route names it.
     async fn take_completion(
         &self,
-        in_path: Option<String>,
+        namespace_in_path: Option<String>,
         head: Parts,
         body: impl LazyBody,
     ) -> Result<(), server::Refusal> {
@@ -227,7 +240,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .map_err(refusal_of)?;
         let Some(token) = token else {
             let refusal = self.deny_completion(&head);
-            // As recorded, other mistakes are named first.
+            // As recorded from Temporal, mistakes in the headers or the body are reported before an invalid token.
             if let Some(body) = read(body, ANONYMOUS_MESSAGE_SIZE_MAX).await? {
                 completion::read_request(&head.headers, Some(body))?;
             }
@@ -243,7 +256,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &head.headers,
             read(body, self.blobs(&namespace).size_max).await?,
         )?;
-        if in_path.is_some_and(|name| name != namespace.name) {
+        if namespace_in_path.is_some_and(|name| name != namespace.name) {
             return Err(self.deny_completion(&head));
         }
 
@@ -255,12 +268,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         );
         let about = self.about(&response_in(&namespace.name));
         let mut audit = self.begin_audit(&COMPLETION_POLICY, &origin, &about);
-        let signed = self.with_principal(&COMPLETION_POLICY, &origin);
-        let service = &signed.as_ref().unwrap_or(self).service;
+
+        let with_principal = self.with_principal(&COMPLETION_POLICY, &origin);
+        let service = &with_principal.as_ref().unwrap_or(self).service;
         let completed = service
             .complete_nexus_operation(token.operation, completion)
             .await
             .map_err(Refusal::from);
+
         measured.end(&completed);
         audit.finish(completed.as_ref().err());
         completed.map_err(handler_error_of)

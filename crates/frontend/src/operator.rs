@@ -28,9 +28,9 @@ use crate::validate;
 use crate::workflow_service::{CLUSTER, Frontend};
 use mainstay_engine::search_attributes::{PREDEFINED, SYSTEM, type_name};
 
-/// Custom attributes of each type in a namespace.
+/// How many custom attributes of each type a namespace can have.
 const ATTRIBUTES_PER_TYPE_MAX: usize = 100;
-/// The columns of each type that Temporal's SQL stores have.
+/// How many columns of each type Temporal's SQL stores have.
 const POOL: [(Type, usize); 7] = [
     (Type::Bool, 3),
     (Type::Datetime, 3),
@@ -43,9 +43,10 @@ const POOL: [(Type, usize); 7] = [
 /// Names that Temporal's stores use themselves.
 const RESERVED: [&str; 2] = ["NamespaceId", "VisibilityTaskKey"];
 const RESERVED_PREFIX: &str = "Temporal";
+/// How many characters of its id a deleted namespace gets appended to its name.
 const DELETED_ID_LENGTH: usize = 5;
 
-/// The operator's view of a frontend.
+/// Serves OperatorService by way of a frontend.
 pub(crate) struct Operator<R, S> {
     frontend: Arc<Frontend<R, S>>,
     calls: Arc<Calls>,
@@ -59,17 +60,17 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         }
     }
 
+    /// Decodes, authorizes and handles one call, and records it in the metrics and the audit log.
     pub(crate) async fn call(
         &self,
         method: &Method<Self, Option<Arc<Caller>>>,
         request: EncodedRequest,
     ) -> Result<Frame, Status> {
         let frontend = &self.frontend;
-        let (origin, budget) = (
-            CallOrigin::of(request.extensions()),
-            Budget::of(request.metadata().as_ref()),
-        );
+        let origin = CallOrigin::of(request.extensions());
+        let budget = Budget::of(request.metadata().as_ref());
         let request = (method.decode)(request.into_inner())?;
+
         let measured = self.calls.begin::<R, S>(
             &frontend.service,
             method.number,
@@ -78,47 +79,53 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         );
         let about = frontend.about(&*request);
         let mut audit = frontend.begin_audit(&method.policy, &origin, &about);
+
         let answer = match frontend.authorize(&method.policy, &origin, &*request) {
             Ok(()) => {
                 let audited = frontend.with_audit(&about).map(|frontend| Self {
                     frontend: Arc::new(frontend),
                     calls: Arc::clone(&self.calls),
                 });
-                (method.handle)(
-                    audited.as_ref().unwrap_or(self),
-                    origin.caller.clone(),
-                    request,
-                )
-                .await
+                let operator = audited.as_ref().unwrap_or(self);
+                (method.handle)(operator, origin.caller.clone(), request).await
             }
             Err(refusal) => Err(refusal),
         };
+
+        // This node may only be behind, so "not found" is confirmed first.
         let answer = match answer {
             Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
                 Err(frontend.confirm_unknown(named).await)
             }
             answer => answer,
         };
+
         measured.end(&answer);
         audit.finish(answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 
+    /// Looks up the namespace that a request names.
     fn namespace(&self, name: &str) -> CallResult<Namespace> {
         if name.is_empty() {
             return Err(invalid("Namespace is not set on request."));
         }
+
         let service = &self.frontend.service;
         Ok(service
             .namespace(name)
             .ok_or_else(|| service.no_namespace(name))?)
     }
 
-    async fn add(&self, r: AddSearchAttributesRequest) -> CallResult<AddSearchAttributesResponse> {
-        if r.search_attributes.is_empty() {
+    /// Adds custom search attributes to a namespace.
+    async fn add(
+        &self,
+        request: AddSearchAttributesRequest,
+    ) -> CallResult<AddSearchAttributesResponse> {
+        if request.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
-        for (name, kind) in &r.search_attributes {
+        for (name, kind) in &request.search_attributes {
             if is_reserved(name) {
                 return Err(invalid(format!(
                     "Search attribute {name} is reserved by system."
@@ -128,87 +135,101 @@ impl<R: Runtime, S: Service> Operator<R, S> {
                 return Err(invalid(format!("Unknown search attribute type: {kind}.")));
             }
         }
-        self.namespace(&r.namespace)?;
-        let add = |record: &mut NamespaceRecord| add_attributes(record, &r.search_attributes);
-        self.frontend.change_namespace(&r.namespace, add).await?;
+
+        self.namespace(&request.namespace)?;
+        let add = |record: &mut NamespaceRecord| add_attributes(record, &request.search_attributes);
+        self.frontend
+            .change_namespace(&request.namespace, add)
+            .await?;
         Ok(AddSearchAttributesResponse::default())
     }
 
+    /// Removes custom search attributes from a namespace. A name that it does not have is no error.
     async fn remove(
         &self,
-        r: RemoveSearchAttributesRequest,
+        request: RemoveSearchAttributesRequest,
     ) -> CallResult<RemoveSearchAttributesResponse> {
-        if r.search_attributes.is_empty() {
+        if request.search_attributes.is_empty() {
             return Err(invalid("SearchAttributes are not set on request."));
         }
-        self.namespace(&r.namespace)?;
-        for name in &r.search_attributes {
-            let column = || columns().any(|(column, _)| column == *name);
-            let known = |all: &[(&str, Type)]| all.iter().any(|(known, _)| known == name);
-            if known(&SYSTEM) || known(&PREDEFINED) || column() {
+        self.namespace(&request.namespace)?;
+        for name in &request.search_attributes {
+            let is_column = || columns().any(|(column, _)| column == *name);
+            if is_built_in(name) || is_column() {
                 return Err(invalid(format!(
                     "Unable to remove non-custom search attributes: {name}."
                 )));
             }
         }
+
         let remove = |record: &mut NamespaceRecord| {
+            // All columns are recorded first, or a remaining attribute could move to one that becomes free.
             record.search_attribute_columns = aliases(record);
             record
                 .search_attributes
-                .retain(|name, _| !r.search_attributes.contains(name));
+                .retain(|name, _| !request.search_attributes.contains(name));
             record
                 .search_attribute_columns
-                .retain(|_, name| !r.search_attributes.contains(name));
+                .retain(|_, name| !request.search_attributes.contains(name));
             Ok(())
         };
-        self.frontend.change_namespace(&r.namespace, remove).await?;
+        self.frontend
+            .change_namespace(&request.namespace, remove)
+            .await?;
         Ok(RemoveSearchAttributesResponse::default())
     }
 
+    /// Lists the custom and the built-in search attributes of a namespace.
     async fn list(
         &self,
-        r: ListSearchAttributesRequest,
+        request: ListSearchAttributesRequest,
     ) -> CallResult<ListSearchAttributesResponse> {
-        let found = self.namespace(&r.namespace)?;
+        let namespace = self.namespace(&request.namespace)?;
         let named = |(name, kind): &(&str, Type)| (name.to_string(), *kind as i32);
         Ok(ListSearchAttributesResponse {
-            custom_attributes: found.search_attributes.clone(),
+            custom_attributes: namespace.search_attributes.clone(),
             system_attributes: SYSTEM.iter().chain(&PREDEFINED).map(named).collect(),
             storage_schema: BTreeMap::new(),
         })
     }
 
-    /// The name is free at once; what the namespace holds is not erased.
-    async fn delete(&self, r: DeleteNamespaceRequest) -> CallResult<DeleteNamespaceResponse> {
+    /// Marks a namespace as deleted, and renames it so that its name is free at once. This call erases none of its data.
+    async fn delete(&self, request: DeleteNamespaceRequest) -> CallResult<DeleteNamespaceResponse> {
         self.frontend.service.catch_up_on_namespaces().await?;
-        let (found, asked) = match (r.namespace.as_str(), r.namespace_id.as_str()) {
-            ("", "") => return Err(invalid("Namespace not set on request.")),
-            (name, "") => (self.frontend.namespace_by_name(name), name),
-            ("", id) => (self.frontend.namespace_with_id(id), id),
-            _ => {
-                return Err(invalid(
-                    "Only one of namespace name or Id should be set on request.",
-                ));
-            }
-        };
-        let found = found.ok_or_else(|| self.frontend.service.no_namespace(asked))?;
+        let (namespace, name_or_id) =
+            match (request.namespace.as_str(), request.namespace_id.as_str()) {
+                ("", "") => return Err(invalid("Namespace not set on request.")),
+                (name, "") => (self.frontend.namespace_by_name(name), name),
+                ("", id) => (self.frontend.namespace_with_id(id), id),
+                _ => {
+                    return Err(invalid(
+                        "Only one of namespace name or Id should be set on request.",
+                    ));
+                }
+            };
+        let namespace = namespace.ok_or_else(|| self.frontend.service.no_namespace(name_or_id))?;
+
         // A retry must not lengthen the name again.
-        if found.state() == NamespaceState::Deleted && found.name.contains("-deleted-") {
+        if namespace.state() == NamespaceState::Deleted && namespace.name.contains("-deleted-") {
             return Ok(DeleteNamespaceResponse {
-                deleted_namespace: found.name.clone(),
+                deleted_namespace: namespace.name.clone(),
             });
         }
-        let short_id: String = found.id.chars().take(DELETED_ID_LENGTH).collect();
-        let deleted_namespace = format!("{}-deleted-{short_id}", found.name);
+
+        let short_id: String = namespace.id.chars().take(DELETED_ID_LENGTH).collect();
+        let deleted_namespace = format!("{}-deleted-{short_id}", namespace.name);
         let delete = |record: &mut NamespaceRecord| {
             record.name.clone_from(&deleted_namespace);
             record.state = NamespaceState::Deleted as i32;
             Ok(())
         };
-        self.frontend.change_read_namespace(&found, delete).await?;
+        self.frontend
+            .change_read_namespace(&namespace, delete)
+            .await?;
         Ok(DeleteNamespaceResponse { deleted_namespace })
     }
 
+    /// Lists this cluster alone, since there is no replication between clusters.
     async fn clusters(&self, _: ListClustersRequest) -> CallResult<ListClustersResponse> {
         let cluster = ClusterMetadata {
             cluster_name: CLUSTER.into(),
@@ -226,6 +247,7 @@ impl<R: Runtime, S: Service> Operator<R, S> {
         })
     }
 
+    /// Always fails, since there are no remote clusters.
     async fn remove_cluster(
         &self,
         _: RemoveRemoteClusterRequest,
@@ -236,14 +258,20 @@ impl<R: Runtime, S: Service> Operator<R, S> {
     }
 }
 
-fn is_reserved(name: &str) -> bool {
-    let known = |all: &[(&str, Type)]| all.iter().any(|(known, _)| *known == name);
-    known(&SYSTEM)
-        || known(&PREDEFINED)
-        || RESERVED.contains(&name)
-        || name.starts_with(RESERVED_PREFIX)
+/// Whether a name is that of a system attribute or a predefined one.
+fn is_built_in(name: &str) -> bool {
+    SYSTEM
+        .iter()
+        .chain(&PREDEFINED)
+        .any(|(built_in, _)| *built_in == name)
 }
 
+/// Whether a custom attribute must not have this name.
+fn is_reserved(name: &str) -> bool {
+    is_built_in(name) || RESERVED.contains(&name) || name.starts_with(RESERVED_PREFIX)
+}
+
+/// Adds custom attributes to a namespace's record, and gives each new one a column.
 fn add_attributes(
     record: &mut NamespaceRecord,
     attributes: &BTreeMap<String, i32>,
@@ -252,13 +280,14 @@ fn add_attributes(
     for (name, kind) in attributes {
         add_attribute(record, name, Type::try_from(*kind).unwrap_or_default())?;
     }
+
     if record.search_attributes.len() > before {
         record.search_attribute_columns = aliases(record);
     }
     Ok(())
 }
 
-/// An attribute that exists keeps its type; an empty name is no attribute, and no error.
+/// Adds one custom attribute, without a column. An attribute that exists keeps its type. An empty name is ignored.
 fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallResult<()> {
     if name.is_empty() || record.search_attributes.contains_key(name) {
         return Ok(());
@@ -269,6 +298,7 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallRe
         "bytes",
         ID_LENGTH_MAX,
     )?;
+
     let limit = if kind == Type::Unspecified {
         0
     } else {
@@ -277,7 +307,7 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallRe
     let used = record
         .search_attributes
         .values()
-        .filter(|of| **of == kind as i32)
+        .filter(|other_kind| **other_kind == kind as i32)
         .count();
     if used >= limit {
         let text = format!(
@@ -288,15 +318,17 @@ fn add_attribute(record: &mut NamespaceRecord, name: &str, kind: Type) -> CallRe
             "Unable to create search attributes: {text}"
         )));
     }
+
     record.search_attributes.insert(name.into(), kind as i32);
     Ok(())
 }
 
+/// The name of a column, such as `Keyword01`.
 fn column_name(kind: Type, number: usize) -> String {
     format!("{}{number:02}", type_name(kind))
 }
 
-/// The type of a column that an attribute can have.
+/// The type of the column with this name. `None` if no attribute can have such a column.
 fn column_type(column: &str) -> Option<Type> {
     POOL.into_iter().map(|(kind, _)| kind).find(|kind| {
         let number = column
@@ -318,27 +350,30 @@ pub(crate) fn columns() -> impl Iterator<Item = (String, Type)> {
 pub(crate) fn aliases(namespace: &NamespaceRecord) -> BTreeMap<String, String> {
     let mut aliases = namespace.search_attribute_columns.clone();
     let placed: BTreeSet<&String> = namespace.search_attribute_columns.values().collect();
-    // For each type, the numbers that have not been tried.
+    // For each type, the numbers of the columns that have not been tried.
     let mut untried = BTreeMap::new();
-    for (name, kind) in namespace
-        .search_attributes
-        .iter()
-        .filter(|(name, _)| !placed.contains(name))
-    {
+
+    for (name, kind) in &namespace.search_attributes {
+        if placed.contains(name) {
+            continue;
+        }
+
         let kind = Type::try_from(*kind).unwrap_or_default();
-        let mut free = untried
+        let mut candidates = untried
             .entry(kind)
             .or_insert(1..usize::MAX)
             .map(|n| column_name(kind, n));
-        if let Some(column) = free.find(|column| !aliases.contains_key(column)) {
+        if let Some(column) = candidates.find(|column| !aliases.contains_key(column)) {
             aliases.insert(column, name.clone());
         }
     }
     aliases
 }
 
-/// Adds and removes attributes by their columns, as UpdateNamespace does. A name that another column has is left there, and a
-/// column that does not exist is only remembered. (Recorded.)
+/// Adds and removes attributes by their columns, as UpdateNamespace does. An empty alias frees its column.
+///
+/// As recorded from Temporal, a name that another column has is left there, and a column that does not exist is only
+/// remembered.
 pub(crate) fn update_aliases(
     record: &mut NamespaceRecord,
     update: &BTreeMap<String, String>,
@@ -346,6 +381,7 @@ pub(crate) fn update_aliases(
     if update.is_empty() {
         return Ok(());
     }
+
     let mut present = aliases(record);
     for (column, alias) in update {
         match (present.get(column), alias.as_str()) {
@@ -366,6 +402,7 @@ pub(crate) fn update_aliases(
                     "bytes",
                     ID_LENGTH_MAX,
                 )?;
+
                 present.insert(column.clone(), alias.to_string());
                 if let Some(kind) = column_type(column) {
                     record
@@ -376,6 +413,7 @@ pub(crate) fn update_aliases(
             _ => {}
         }
     }
+
     record.search_attribute_columns = present;
     Ok(())
 }

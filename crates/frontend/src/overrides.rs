@@ -12,7 +12,7 @@ use crate::Switches;
 pub struct NamespaceSettings {
     /// Rate limit in calls per second, shared by the live nodes; 0 for no limit.
     pub rps: u32,
-    /// The same for descriptions of worker deployments.
+    /// The rate limit for descriptions of worker deployments.
     pub deployment_reads: u32,
     /// Whether workflows can be paused.
     pub workflow_pause: bool,
@@ -29,7 +29,7 @@ pub struct NamespaceOverrides {
 }
 
 impl NamespaceOverrides {
-    /// None for a namespace that has the server's settings.
+    /// A namespace's own settings. `None` if it has the server's.
     #[must_use]
     pub fn get(&self, namespace: &str) -> Option<NamespaceSettings> {
         self.settings
@@ -39,7 +39,7 @@ impl NamespaceOverrides {
             .copied()
     }
 
-    /// Replaces the settings of all of them.
+    /// Replaces all overrides. A namespace that is not in `all` gets the server's settings again.
     pub fn set(&self, all: BTreeMap<String, NamespaceSettings>) {
         *self
             .settings

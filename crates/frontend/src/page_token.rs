@@ -6,9 +6,10 @@ use mainstay_node::service::HistoryPosition;
 use crate::status::{CallResult, invalid};
 use crate::token::Seal;
 
+/// The content of a page token: a [`HistoryPosition`] and the direction of the read.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Page {
-    /// With the mark of a position inside of a batch.
+    /// As [`HistoryPosition::marked_run_id`] gives it.
     #[prost(string, tag = "1")]
     run_id: String,
     #[prost(int64, tag = "2")]
@@ -26,27 +27,22 @@ pub(crate) fn write(seal: Seal, next: Option<HistoryPosition>, reverse: bool) ->
     let Some(next) = next else {
         return Bytes::new();
     };
-    let run_id = next.marked_run_id();
-    let HistoryPosition {
-        event_id,
-        until_event_id,
-        wait,
-        ..
-    } = next;
-    seal.close(&Page {
-        run_id,
-        event_id,
-        until_event_id,
-        wait,
+
+    let page = Page {
+        run_id: next.marked_run_id(),
+        event_id: next.event_id,
+        until_event_id: next.until_event_id,
+        wait: next.wait,
         reverse,
-    })
-    .into()
+    };
+    seal.close(&page).into()
 }
 
-/// Where a token goes on; none for the first page. `run_id` is the request's, empty for the current run.
+/// The position that a page token stands for, or `None` for the first page. `open` unseals the token. `run_id` is the
+/// request's, and empty for the current run.
 ///
 /// # Errors
-/// If the token is not ours, or of another run.
+/// If the token is not ours, or is for another run or direction.
 pub(crate) fn read(
     open: impl FnOnce(&[u8]) -> Option<Page>,
     token: &[u8],
@@ -56,27 +52,29 @@ pub(crate) fn read(
     if token.is_empty() {
         return Ok(None);
     }
+
     let page = open(token).filter(|page| page.reverse == reverse);
     let Page {
-        run_id: of,
+        run_id: marked_run_id,
         event_id,
         until_event_id,
         wait,
         ..
     } = page.ok_or_else(|| invalid("Invalid NextPageToken."))?;
-    let at = HistoryPosition {
+    let position = HistoryPosition {
         event_id,
         until_event_id,
         wait,
         ..HistoryPosition::default()
     }
-    .with_marked_run_id(of);
-    if !run_id.is_empty() && run_id != at.run_id {
+    .with_marked_run_id(marked_run_id);
+
+    if !run_id.is_empty() && run_id != position.run_id {
         return Err(invalid(
             "RunId in the request does not match the NextPageToken.",
         ));
     }
-    Ok(Some(at))
+    Ok(Some(position))
 }
 
 #[cfg(test)]

@@ -42,9 +42,10 @@ pub(crate) fn with_deadline<S: Service>(
     method: &str,
     Budget(timeout): Budget,
 ) -> Option<S> {
-    timeout
-        .filter(|_| METHODS.contains(&method))
-        .map(|timeout| service.with_deadline(timeout))
+    if !METHODS.contains(&method) {
+        return None;
+    }
+    Some(service.with_deadline(timeout?))
 }
 
 /// The call's place in the queue, if it has to wait.
@@ -57,14 +58,14 @@ pub(crate) fn wait_of<'a>(
     if !METHODS.contains(&method) {
         return None;
     }
+
     let namespace = service.namespace(named_namespace(request.headers()))?;
-    service.pre_decode_wait(
-        namespace,
-        timeout.map_or(TIMEOUT_MAX.get(), |given| given.min(TIMEOUT_MAX.get())),
-    )
+    let timeout = timeout.unwrap_or(Duration::MAX).min(TIMEOUT_MAX.get());
+    service.pre_decode_wait(namespace, timeout)
 }
 
-/// Returns the request once it is admitted.
+/// Returns the request once it is admitted. Only a small message that has arrived in one piece waits here; any other
+/// goes on at once.
 ///
 /// The message is read off the connection first. Unread bytes would exhaust the HTTP/2 flow-control window and block
 /// the responses of workers on the same connection.
@@ -76,7 +77,7 @@ pub(crate) async fn wait(
     let keep = |piece: Bytes| {
         may_wait =
             one_message(&piece).is_some_and(|(_, message)| message.len() <= MESSAGE_MAX.get());
-        // The piece is part of the connection's buffer, all of which it would keep.
+        // A piece that waits is copied, since it would keep all of the connection's buffer alive.
         if may_wait {
             Bytes::copy_from_slice(&piece)
         } else {
@@ -84,6 +85,7 @@ pub(crate) async fn wait(
         }
     };
     let request = with_first_piece(request, keep).await;
+
     if may_wait {
         turn.await?;
     }

@@ -1,4 +1,4 @@
-//! gRPC reflection, both versions: tools learn from the server what it speaks.
+//! gRPC reflection, both versions: tools learn the server's services and messages from it.
 //!
 //! Answered from the encoded descriptors that the `api` crate was generated from. A file is sent with everything that it imports, as
 //! grpc-go does, so that a client needs one question. The index is made at the first question, since few servers are ever asked.
@@ -14,7 +14,7 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_reflection::pb;
 
-/// What the port serves.
+/// The services that are listed.
 const SERVICES: [&str; 6] = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
@@ -28,13 +28,14 @@ const SERVICES: [&str; 6] = [
 #[derive(Clone, Default)]
 pub(crate) struct Reflection(Arc<OnceLock<Index>>);
 
-/// Descriptors by what they are asked by.
+/// The descriptors of all proto files, indexed for each kind of lookup.
 #[derive(Default)]
 struct Index {
+    /// By file name.
     files: BTreeMap<String, File>,
-    /// Full names of everything in them.
+    /// The name of the file that defines each symbol, by the symbol's full name.
     symbols: BTreeMap<String, String>,
-    /// By extended message and number.
+    /// The name of the file that defines each extension, by the extended message and the field number.
     extensions: BTreeMap<(String, i32), String>,
 }
 
@@ -43,7 +44,7 @@ struct File {
     imports: Vec<String>,
 }
 
-/// A question, of either version.
+/// A request, in either version of the protocol.
 enum Lookup {
     File(String),
     Symbol(String),
@@ -53,7 +54,7 @@ enum Lookup {
     Nothing,
 }
 
-/// Its answer.
+/// The answer to a [`Lookup`].
 enum LookupResult {
     Files(Vec<Vec<u8>>),
     Numbers(String, Vec<i32>),
@@ -70,7 +71,7 @@ impl Index {
             pb::v1alpha::FILE_DESCRIPTOR_SET,
         ];
         for set in sets {
-            // They are parts of this binary; a test reads them.
+            // The sets are compiled into this binary, and a test checks that they decode.
             for file in FileDescriptorSet::decode(set).unwrap_or_default().file {
                 index.add(&file);
             }
@@ -78,115 +79,109 @@ impl Index {
         index
     }
 
+    /// Indexes a file and all symbols that it defines.
     fn add(&mut self, file: &FileDescriptorProto) {
-        let (name, package) = (file.name().to_owned(), file.package());
-        let below = |parent: &str, name: &str| {
-            if parent.is_empty() {
-                name.into()
-            } else {
-                format!("{parent}.{name}")
-            }
-        };
+        let file_name = file.name();
+        let package = file.package();
+
         for message in &file.message_type {
-            self.add_message(&name, package, message);
+            self.add_message(file_name, package, message);
         }
-        for kind in &file.enum_type {
-            self.symbols
-                .insert(below(package, kind.name()), name.clone());
-            // A value is a name beside its enum.
-            self.symbols.extend(
-                kind.value
-                    .iter()
-                    .map(|value| (below(package, value.name()), name.clone())),
-            );
+
+        for enumeration in &file.enum_type {
+            self.add_symbol(file_name, package, enumeration.name());
+            // In protobuf, a value's name is beside that of its enum, and not below it.
+            for value in &enumeration.value {
+                self.add_symbol(file_name, package, value.name());
+            }
         }
+
         for service in &file.service {
-            let service_name = below(package, service.name());
-            let methods = service
-                .method
-                .iter()
-                .map(|method| (below(&service_name, method.name()), name.clone()));
-            self.symbols.extend(methods);
-            self.symbols.insert(service_name, name.clone());
+            let service_name = full_name(package, service.name());
+            for method in &service.method {
+                self.add_symbol(file_name, &service_name, method.name());
+            }
+            self.add_symbol(file_name, package, service.name());
         }
+
         for field in &file.extension {
-            self.symbols
-                .insert(below(package, field.name()), name.clone());
-            self.extensions.insert(
-                (
-                    field.extendee().trim_start_matches('.').into(),
-                    field.number(),
-                ),
-                name.clone(),
-            );
+            self.add_symbol(file_name, package, field.name());
+            let extended = field.extendee().trim_start_matches('.').to_owned();
+            self.extensions
+                .insert((extended, field.number()), file_name.to_owned());
         }
+
         let file = File {
             encoded: file.encode_to_vec(),
             imports: file.dependency.clone(),
         };
-        self.files.insert(name, file);
+        self.files.insert(file_name.to_owned(), file);
     }
 
-    fn add_message(&mut self, file: &str, parent: &str, message: &DescriptorProto) {
-        let name = if parent.is_empty() {
-            message.name().into()
-        } else {
-            format!("{parent}.{}", message.name())
-        };
-        let fields = message
-            .field
-            .iter()
-            .map(|field| (format!("{name}.{}", field.name()), file.to_owned()));
-        self.symbols.extend(fields);
-        for kind in &message.enum_type {
-            self.symbols
-                .insert(format!("{name}.{}", kind.name()), file.to_owned());
+    /// Indexes a message with its fields and nested types. `parent` is its package or its enclosing message.
+    fn add_message(&mut self, file_name: &str, parent: &str, message: &DescriptorProto) {
+        let name = full_name(parent, message.name());
+
+        for field in &message.field {
+            self.add_symbol(file_name, &name, field.name());
+        }
+        for enumeration in &message.enum_type {
+            self.add_symbol(file_name, &name, enumeration.name());
         }
         for nested in &message.nested_type {
-            self.add_message(file, &name, nested);
+            self.add_message(file_name, &name, nested);
         }
-        self.symbols.insert(name, file.to_owned());
+        self.add_symbol(file_name, parent, message.name());
     }
 
-    /// A file and all that it imports.
+    fn add_symbol(&mut self, file_name: &str, parent: &str, name: &str) {
+        self.symbols
+            .insert(full_name(parent, name), file_name.to_owned());
+    }
+
+    /// The encoded descriptors of a file and of all that it imports, directly or not. `None` if there is no such file.
     fn with_imports(&self, name: &str) -> Option<Vec<Vec<u8>>> {
-        self.files.get(name)?;
-        let (mut found, mut seen, mut todo) = (Vec::new(), BTreeSet::new(), vec![name]);
-        while let Some(name) = todo.pop() {
-            if let Some(file) = self.files.get(name).filter(|_| seen.insert(name)) {
-                found.push(file.encoded.clone());
-                todo.extend(file.imports.iter().map(String::as_str));
+        if !self.files.contains_key(name) {
+            return None;
+        }
+
+        let mut descriptors = Vec::new();
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![name];
+        while let Some(name) = pending.pop() {
+            if let Some(file) = self.files.get(name)
+                && visited.insert(name)
+            {
+                descriptors.push(file.encoded.clone());
+                pending.extend(file.imports.iter().map(String::as_str));
             }
         }
-        Some(found)
+        Some(descriptors)
     }
 
-    fn answer(&self, asked: &Lookup) -> LookupResult {
-        let file = |name: Option<&String>| name.and_then(|name| self.with_imports(name));
+    fn answer(&self, lookup: &Lookup) -> LookupResult {
+        let files =
+            |file_name: Option<&String>| self.with_imports(file_name?).map(LookupResult::Files);
         let missing =
             |kind: &str, name: &str| LookupResult::Missing(format!("{kind} not found: {name}"));
-        match asked {
-            Lookup::File(name) => {
-                file(Some(name)).map_or_else(|| missing("File", name), LookupResult::Files)
+
+        match lookup {
+            Lookup::File(name) => files(Some(name)).unwrap_or_else(|| missing("File", name)),
+            Lookup::Symbol(name) => {
+                files(self.symbols.get(name)).unwrap_or_else(|| missing("Symbol", name))
             }
-            Lookup::Symbol(name) => file(self.symbols.get(name))
-                .map_or_else(|| missing("Symbol", name), LookupResult::Files),
             Lookup::Extension(message, number) => {
-                let found = file(self.extensions.get(&(message.clone(), *number)));
-                found.map_or_else(
-                    || missing("Extension", &format!("{message} {number}")),
-                    LookupResult::Files,
-                )
+                let file_name = self.extensions.get(&(message.clone(), *number));
+                files(file_name)
+                    .unwrap_or_else(|| missing("Extension", &format!("{message} {number}")))
             }
             Lookup::ExtensionNumbers(message) if self.symbols.contains_key(message) => {
                 let numbers = self
                     .extensions
                     .keys()
-                    .filter(|(extended, _)| extended == message);
-                LookupResult::Numbers(
-                    message.clone(),
-                    numbers.map(|(_, number)| *number).collect(),
-                )
+                    .filter(|(extended, _)| extended == message)
+                    .map(|(_, number)| *number);
+                LookupResult::Numbers(message.clone(), numbers.collect())
             }
             Lookup::ExtensionNumbers(message) => missing("Message", message),
             Lookup::Services => LookupResult::Services,
@@ -195,7 +190,16 @@ impl Index {
     }
 }
 
-/// Answers as the questions come.
+/// The full name of a symbol in a package, message or service. `parent` is empty for a file without a package.
+fn full_name(parent: &str, name: &str) -> String {
+    if parent.is_empty() {
+        name.into()
+    } else {
+        format!("{parent}.{name}")
+    }
+}
+
+/// The response stream of a call: one answer for each request, as they come.
 struct Answers<Q, A> {
     questions: Streaming<Q>,
     index: Arc<OnceLock<Index>>,
@@ -207,15 +211,11 @@ impl<Q, A> Stream for Answers<Q, A> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = Pin::new(&mut self.questions).poll_next(context);
-        next.map(|next| {
-            next.map(|asked| {
-                asked.map(|asked| (self.answer)(self.index.get_or_init(Index::new), asked))
-            })
-        })
+        next.map_ok(|question| (self.answer)(self.index.get_or_init(Index::new), question))
     }
 }
 
-/// Both versions have the same messages in different packages.
+/// Implements one version of the service. Both have the same messages in different packages.
 macro_rules! version {
     ($version:ident) => {
         #[tonic::async_trait]
@@ -233,8 +233,9 @@ macro_rules! version {
             ) -> Result<Response<Self::ServerReflectionInfoStream>, Status> {
                 use pb::$version::server_reflection_request::MessageRequest as M;
                 use pb::$version::server_reflection_response::MessageResponse as R;
+
                 let answer = |index: &Index, request: pb::$version::ServerReflectionRequest| {
-                    let asked = match request.message_request.clone() {
+                    let lookup = match request.message_request.clone() {
                         Some(M::FileByFilename(name)) => Lookup::File(name),
                         Some(M::FileContainingSymbol(name)) => Lookup::Symbol(name),
                         Some(M::FileContainingExtension(e)) => {
@@ -244,7 +245,8 @@ macro_rules! version {
                         Some(M::ListServices(_)) => Lookup::Services,
                         None => Lookup::Nothing,
                     };
-                    let answered = match index.answer(&asked) {
+
+                    let answered = match index.answer(&lookup) {
                         LookupResult::Files(file_descriptor_proto) => {
                             R::FileDescriptorResponse(pb::$version::FileDescriptorResponse {
                                 file_descriptor_proto,
@@ -270,16 +272,17 @@ macro_rules! version {
                             })
                         }
                     };
+
                     pb::$version::ServerReflectionResponse {
                         valid_host: request.host.clone(),
                         original_request: Some(request),
                         message_response: Some(answered),
                     }
                 };
-                let (questions, index) = (request.into_inner(), Arc::clone(&self.0));
+
                 Ok(Response::new(Box::pin(Answers {
-                    questions,
-                    index,
+                    questions: request.into_inner(),
+                    index: Arc::clone(&self.0),
                     answer,
                 })))
             }

@@ -68,7 +68,8 @@ impl<R: Runtime, S: Service> Clone for Router<R, S> {
 }
 
 impl<R: Runtime, S: Service> Router<R, S> {
-    /// The services of one node. Sockets serve it by `serve_router`; other ways in, which this crate does not know, by `handle`.
+    /// A router for the services of one node. `serve_router` serves it on a socket; other transports, such as the HTTP
+    /// API, call [`Self::handle`].
     pub fn new(service: S, config: Config) -> Self {
         let closing = ShutdownSignal::default();
         let frontend = Arc::new(Frontend::new(service, config, closing.clone()));
@@ -103,12 +104,12 @@ impl<R: Runtime, S: Service> Router<R, S> {
         &self.frontend.config
     }
 
-    /// Begun when `serve_router` is told to stop.
+    /// The signal that begins when `serve_router` is told to stop.
     pub(crate) fn closing(&self) -> &ShutdownSignal {
         &self.closing
     }
 
-    /// Writes an audit line for a request that another way in has denied before it became a call.
+    /// Writes an audit line for a request that another transport has denied before it became a call.
     pub fn audit_denial(&self, denial: Denial<'_>) {
         self.frontend.audit_denial(denial);
     }
@@ -131,20 +132,28 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
     }
 
+    /// The names of the service and the method, if there are interceptors and they are to see this request.
     fn intercepted_method(&self, request: &Request<Body>) -> Option<(String, String)> {
-        self.config().interceptors.first()?;
+        if self.config().interceptors.is_empty() {
+            return None;
+        }
+
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        (service.starts_with("temporal.api.") && is_grpc(request.headers()))
-            .then(|| (service.into(), method.into()))
+        let is_intercepted = service.starts_with("temporal.api.") && is_grpc(request.headers());
+        is_intercepted.then(|| (service.into(), method.into()))
     }
 
+    /// Answers a call by way of the interceptors, with [`Self::serve`] behind them.
     fn intercept(&self, name: (String, String), request: Request<Body>) -> ResponseFuture {
-        let size_max = self.size_max(&name.0, &name.1, self.frontend.service.feature_level());
+        let (service, method) = &name;
+        let size_max = self.size_max(service, method, self.frontend.service.feature_level());
+
         let router = self.clone();
         let server = Arc::new(move |request| {
             let router = router.clone();
             async move { router.serve(request).await }.boxed()
         });
+
         interceptor::intercept(
             self.config().interceptors.clone(),
             server,
@@ -155,10 +164,12 @@ impl<R: Runtime, S: Service> Router<R, S> {
         .boxed()
     }
 
+    /// Answers a call within its caller's deadline, without interceptors.
     async fn serve(&self, request: Request<Body>) -> Response<Body> {
         if !is_grpc(request.headers()) {
             return not_grpc();
         }
+
         let path = request.uri().path().to_string();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
         else {
@@ -166,6 +177,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 "malformed method name: \"{path}\""
             )));
         };
+
         let budget = Budget::of(request.headers());
         let size_max = self.size_max(service, method, self.frontend.service.feature_level());
         let work = self.dispatch(service, method, request, budget, size_max);
@@ -173,6 +185,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
             Some(timeout) => either(work, R::sleep(timeout)).await,
             None => Some(work.await),
         };
+
         match answer {
             Some(answer) => {
                 let is_held_down = || size_max < self.size_max(service, method, features::NEWEST);
@@ -182,6 +195,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
         }
     }
 
+    /// Authenticates the caller, and passes the call to its method's handler.
     async fn dispatch(
         &self,
         service: &str,
@@ -197,22 +211,24 @@ impl<R: Runtime, S: Service> Router<R, S> {
         {
             return status_of(&refusal).into_http();
         }
-        let gzip = request
+
+        // As in grpc-go, an answer is compressed only for a client that sends compressed requests.
+        let is_request_compressed = request
             .headers()
             .get("grpc-encoding")
             .is_some_and(|encoding| encoding == "gzip");
-        // As grpc-go: an answer is compressed only for who sends compressed requests.
-        let compress = gzip && self.config().compress_responses;
+        let compress = is_request_compressed && self.config().compress_responses;
 
-        let found = find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
+        let workflow_method =
+            find(Frontend::METHODS, method).filter(|_| service == WORKFLOW_SERVICE);
         let memory = CallMemory::new(
             self.resources(),
-            found.map(|found| &found.policy),
+            workflow_method.map(|method| &method.policy),
             request.headers(),
             R::wall_clock,
         );
-        let Some(found) = found else {
-            // Boxed, so that the calls of workflows have no room for these.
+        let Some(workflow_method) = workflow_method else {
+            // This future is boxed, so that it does not enlarge the future of every call of WorkflowService.
             return self
                 .call_other(
                     service,
@@ -227,23 +243,26 @@ impl<R: Runtime, S: Service> Router<R, S> {
                 .boxed()
                 .await;
         };
+
+        // New work is shed before its deadline, and may have to wait before it is decoded.
         let frontend = match pre_decode::with_deadline(&self.frontend.service, method, budget) {
             Some(service) => Arc::new(self.frontend.with_service(service)),
             None => self.frontend.clone(),
         };
         if let Some(turn) = pre_decode::wait_of(&self.frontend.service, method, &request, budget) {
             match Box::pin(pre_decode::wait(turn, request)).await {
-                Ok(waited) => request = waited,
+                Ok(admitted) => request = admitted,
                 Err(refusal) => return status_of(&refusal).into_http(),
             }
         }
+
         Exchange {
             request,
             size_max,
             compress,
             memory,
         }
-        .unary(&|request| frontend.call(found, request).boxed())
+        .unary(&|request| frontend.call(workflow_method, request).boxed())
         .await
     }
 
@@ -257,9 +276,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
         let admin = Admin(self.frontend.clone());
         match (service, method) {
             (OPERATOR_SERVICE, _) => match find(Operator::METHODS, method) {
-                Some(found) => {
+                Some(handler) => {
                     exchange
-                        .unary(&|request| self.operator.call(found, request).boxed())
+                        .unary(&|request| self.operator.call(handler, request).boxed())
                         .await
                 }
                 None => not_served(service, method, exchange).await,
@@ -270,9 +289,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
                     .await
             }
             (ADMIN_SERVICE, _) => match find(Admin::METHODS, method) {
-                Some(found) => {
+                Some(handler) => {
                     exchange
-                        .unary(&|request| admin.call(found, request).boxed())
+                        .unary(&|request| admin.call(handler, request).boxed())
                         .await
                 }
                 None => not_served(service, method, exchange).await,
@@ -313,6 +332,7 @@ impl<R: Runtime, S: Service> Router<R, S> {
 
 type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
+/// Answers a call of either version of the reflection service.
 fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> ResponseFuture {
     let call = match service {
         REFLECTION => ServerReflectionServer::new(reflection).call(request),
@@ -321,6 +341,8 @@ fn reflect(service: &str, reflection: Reflection, request: Request<Body>) -> Res
     call.map(|Ok(response)| response).boxed()
 }
 
+/// Refuses a method without a handler. If the API has the method, its request is read first, and the error may say why
+/// it is not served.
 async fn not_served(service: &str, method: &str, exchange: Exchange<'_>) -> Response<Body> {
     if methods::needs(service, method).is_none() {
         return response(Status::unimplemented(format!(
@@ -332,6 +354,7 @@ async fn not_served(service: &str, method: &str, exchange: Exchange<'_>) -> Resp
         .await
 }
 
+/// Whether the content type is `application/grpc`, perhaps with a suffix such as `+proto` or with parameters.
 fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers
         .get(http::header::CONTENT_TYPE)
@@ -342,11 +365,12 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     })
 }
 
+/// The plain HTTP response for a request that is not gRPC.
 fn not_grpc() -> Response<Body> {
     let text = "This port speaks gRPC only\n";
-    let mut answer = Response::new(Body::new(http_body_util::Full::new(
-        bytes::Bytes::from_static(text.as_bytes()),
-    )));
+    let body = http_body_util::Full::new(bytes::Bytes::from_static(text.as_bytes()));
+
+    let mut answer = Response::new(Body::new(body));
     *answer.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     answer.headers_mut().insert(
         http::header::CONTENT_TYPE,
@@ -365,6 +389,7 @@ fn translate(
     let Some(status) = Status::from_header_map(answer.headers()) else {
         return answer;
     };
+
     let text = status.message();
     let too_large = |text: String| {
         let text = if is_held_down() {
@@ -374,13 +399,15 @@ fn translate(
         };
         response(Status::resource_exhausted(text))
     };
+
     match status.code() {
         Code::OutOfRange if text.contains("decoded message length too large") => {
-            let found = text
+            // The library's text has the size as "found 123 bytes".
+            let size = text
                 .split_once("found ")
                 .and_then(|(_, rest)| rest.split(' ').next())
                 .unwrap_or_default();
-            too_large(message_size::too_large(found, limit))
+            too_large(message_size::too_large(size, limit))
         }
         Code::ResourceExhausted if text.starts_with("Error decompressing: size limit") => {
             too_large(format!(

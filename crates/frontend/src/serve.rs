@@ -30,11 +30,11 @@ const PREFACE_TIMEOUT: Knob<Duration> =
 /// clients would stay where they went while other nodes were restarted.
 const AGE_DEFAULT: Knob<Duration> =
     Knob::near("frontend serve: age default", Duration::from_secs(300));
-/// Stands for no limit.
+/// The age that stands for no limit.
 const AGE_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// How long the calls on it may go on; longer than any poll.
+/// How long calls may go on after their connection was asked to end for its age. It is longer than any poll.
 const AGE_GRACE: Knob<Duration> = Knob::near("frontend serve: age grace", Duration::from_secs(70));
-/// Calls that were cancelled before they were looked at, on one connection. After a moment in which nothing was read (a busy machine) they
+/// How many calls on one connection may be cancelled before the server has accepted them. After a moment in which nothing was read (a busy machine) they
 /// come all at once; beyond the limit the connection is closed, with all other calls on it. The library's own limit is 20.
 const CANCELLED_MAX: usize = 64 << 10;
 /// After a failed accept (too many open files) the loop rests this long.
@@ -61,7 +61,7 @@ const CONNECTION_WINDOW: Knob<u32> = Knob::new(
     &[64 << 10],
 );
 
-/// Serves until `stop` is ready; then long polls answer empty, clients are told to go, and what is left is dropped after
+/// Serves until `stop` is ready. Then long polls answer empty, clients get a GOAWAY, and what is left is dropped after
 /// `Config::shutdown_timeout`.
 pub async fn serve<R, S>(
     listener: R::Listener,
@@ -89,29 +89,33 @@ pub async fn serve_router<R, S>(
         streams_max,
         ..
     } = *router.config();
-    let (closing, over) = (router.closing().clone(), ShutdownSignal::default());
+    let closing = router.closing().clone();
+    let aborting = ShutdownSignal::default();
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
     let connections = Connections {
         router,
         closing: closing.clone(),
-        over: over.clone(),
+        aborting: aborting.clone(),
         streams_max,
         open,
     };
+
     let _ = either(accept_all(listener, connections), stop).await;
+
     closing.begin();
     let _ = either(all_closed.recv(), R::sleep(shutdown_timeout)).await;
-    over.begin();
+    aborting.begin();
 }
 
-/// What every connection needs. Each holds a sender: the channel ends when the last connection has.
+/// What every connection needs. Each has a clone.
 struct Connections<R: Runtime, S: Service> {
     router: Router<R, S>,
-    /// Finish what is open.
+    /// Tells a connection to finish its open calls and end.
     closing: ShutdownSignal,
-    /// Drop what is open.
-    over: ShutdownSignal,
+    /// Tells a connection to drop its open calls.
+    aborting: ShutdownSignal,
     streams_max: u32,
+    /// Nothing is ever sent. The channel closes when the last connection has dropped its sender.
     open: mpsc::Sender<Infallible>,
 }
 
@@ -120,13 +124,14 @@ impl<R: Runtime, S: Service> Clone for Connections<R, S> {
         Self {
             router: self.router.clone(),
             closing: self.closing.clone(),
-            over: self.over.clone(),
+            aborting: self.aborting.clone(),
             streams_max: self.streams_max,
             open: self.open.clone(),
         }
     }
 }
 
+/// Accepts connections for ever, and serves each in a task of its own.
 async fn accept_all<R: Runtime, S: Service>(
     mut listener: R::Listener,
     connections: Connections<R, S>,
@@ -136,16 +141,21 @@ async fn accept_all<R: Runtime, S: Service>(
             R::sleep(ACCEPT_PAUSE.get()).await;
             continue;
         };
+
         let mut connections = connections.clone();
         connections.router = connections.router.of_connection(client);
         drop(R::spawn_for_request(async move {
-            let over = connections.over.clone();
-            over.unless(converse(stream, connections)).await;
+            let aborting = connections.aborting.clone();
+            aborting.unless(serve_connection(stream, connections)).await;
         }));
     }
 }
 
-async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connections<R, S>) {
+/// Serves HTTP/2 on one connection, until the client ends it, it reaches its maximum age, or the server stops.
+async fn serve_connection<R: Runtime, S: Service>(
+    stream: R::Stream,
+    connections: Connections<R, S>,
+) {
     let Connections {
         router,
         closing,
@@ -153,13 +163,17 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
         open,
         ..
     } = connections;
+
+    // The connection is dropped on a shutdown, a timeout, an error, or a client that does not speak HTTP/2.
     let preface = either(expect_http2(stream), R::sleep(PREFACE_TIMEOUT.get()));
     let Some(Some(Ok(Some(stream)))) = closing.unless(preface).await else {
         return;
     };
+
     let certificate = R::certificate(stream.get_ref());
     let age = age_max::<R>(router.config().connection_age.get(), certificate.as_deref());
-    let (host, stream) = (Host::<R>::new(), CorkedStream::new(stream));
+    let host = Host::<R>::new();
+    let stream = CorkedStream::new(stream);
     let connection = http2::Builder::new(host.clone())
         .timer(host)
         .auto_date_header(false)
@@ -178,6 +192,7 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
             },
         );
     let mut connection = pin!(connection);
+
     // Errors of a connection are the client's affair: it went away, or does not speak HTTP/2.
     match select2(
         stream.drive(connection.as_mut()),
@@ -186,10 +201,12 @@ async fn converse<R: Runtime, S: Service>(stream: R::Stream, connections: Connec
     .await
     {
         Select2::First(_) => {}
+        // The server stops. The signal `aborting` limits how long this takes.
         Select2::Second(Select2::First(())) => {
             connection.as_mut().graceful_shutdown();
             stream.drive(connection).await;
         }
+        // The connection has reached its age.
         Select2::Second(Select2::Second(())) => {
             connection.as_mut().graceful_shutdown();
             let _ = either(stream.drive(connection), R::sleep(AGE_GRACE.get())).await;
@@ -204,27 +221,29 @@ fn age_max<R: Runtime>(
     configured: Option<Duration>,
     certificate: Option<&Certificate>,
 ) -> Duration {
-    let mean = configured.map_or(AGE_DEFAULT.get(), |age| {
-        if age.is_zero() {
-            AGE_MAX
-        } else {
-            age.min(AGE_MAX)
-        }
-    });
-    let age =
-        mean / 10 * 9 + Duration::from_nanos((R::random() % (mean / 5).as_nanos().max(1)) as u64);
+    let mean = match configured.unwrap_or(AGE_DEFAULT.get()) {
+        Duration::ZERO => AGE_MAX,
+        age => age.min(AGE_MAX),
+    };
+
+    // The age varies by a tenth to either side, so that connections which began together do not end together.
+    let spread_ns = (mean / 5).as_nanos().max(1);
+    let age = mean / 10 * 9 + Duration::from_nanos((R::random() % spread_ns) as u64);
     let Some(certificate) = certificate else {
         return age;
     };
-    let left = certificate
+
+    let valid_for_ns = certificate
         .not_after
         .as_nanos()
         .saturating_sub(R::wall_clock().as_nanos());
-    let left = Duration::from_nanos(u64::try_from(left).unwrap_or_default());
-    age.min(left.saturating_sub(AGE_GRACE.get()).max(left / 2))
+    let valid_for = Duration::from_nanos(u64::try_from(valid_for_ns).unwrap_or_default());
+    // A certificate that is about to expire still gets half of its time, or its client would reconnect in a loop.
+    let age_for_certificate = valid_for.saturating_sub(AGE_GRACE.get()).max(valid_for / 2);
+    age.min(age_for_certificate)
 }
 
-/// One connection's requests.
+/// Answers the requests of one connection, and attaches its client certificate to each.
 struct ConnectionService<R: Runtime, S: Service> {
     router: Router<R, S>,
     certificate: Option<Arc<Certificate>>,

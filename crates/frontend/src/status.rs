@@ -3,8 +3,8 @@
 //! SDKs decide by code whether to retry, and by the first detail which exception to raise; so a permanent refusal never gets a
 //! code that clients retry.
 //!
-//! All of it travels in headers, of which clients take 8 KiB (Java) or 16: what is more breaks not the call but the connection, and with it
-//! a worker's polls. So texts and details are cut (`Row::fitted`).
+//! All of it travels in headers, of which clients accept 8 KiB (Java) or 16 KiB. More than that breaks not only the call
+//! but the connection, and with it a worker's polls. So texts and details are cut (`Row::fitted`).
 
 use http::HeaderMap;
 use mainstay_api::camel;
@@ -13,6 +13,7 @@ use mainstay_api::temporal::enums::v1::{
     NamespaceState, ResourceExhaustedCause, ResourceExhaustedScope,
 };
 use mainstay_api::temporal::errordetails::v1 as details;
+use mainstay_api::temporal::errordetails::v1::multi_operation_execution_failure::OperationStatus;
 use mainstay_api::temporal::failure::v1::Failure;
 use mainstay_base::EntityKind;
 use mainstay_engine::Error;
@@ -23,23 +24,23 @@ use tonic::{Code, Status};
 const CAUSE_HEADER: &str = "x-resource-exhausted-cause";
 const SCOPE_HEADER: &str = "x-resource-exhausted-scope";
 
-/// When a client may try again that was refused because the server has too much to do. SDKs for Go do not come earlier; others know no such
-/// detail, and wait as long by themselves.
+/// After how many seconds a client may retry a call that was shed. The SDK for Go obeys this detail; others do not know
+/// it, and wait as long by themselves.
 const RETRY_AFTER_S: i64 = 1;
 
-/// What Temporal's server says to whoever may not make a call. Alone it means that the caller is not known.
+/// Temporal's text for a call that is denied. Without a reason after it, it means that authentication has failed.
 pub const UNAUTHORIZED: &str = "Request unauthorized.";
 
-/// Most bytes of a text.
+/// The maximum size of a status's text.
 const TEXT_BYTES_MAX: usize = 4_000;
-/// Most bytes of a detail. Two ids of the greatest length fit.
+/// The maximum size of a detail. Two ids of the greatest length fit.
 const DETAIL_BYTES_MAX: usize = 2_400;
-/// What text and details may take as headers; the others need some room, too.
+/// How many bytes the text and the details may take as headers. The other headers need some room too.
 const HEADER_BYTES_MAX: usize = 7_400;
-/// Most bytes of a text inside of a detail.
+/// The maximum size of a text inside a detail.
 const PART_BYTES_MAX: usize = 700;
 
-/// What a handler gives.
+/// The result of a handler.
 pub(crate) type CallResult<T> = Result<T, Refusal>;
 
 /// Why a call is refused: by the state, or by the frontend itself.
@@ -62,7 +63,7 @@ pub enum Refusal {
         kind: EntityKind,
         /// The text.
         message: String,
-        /// Of the request that started it.
+        /// The id of the request that started it.
         start_request_id: String,
         /// Its run.
         run_id: String,
@@ -71,7 +72,7 @@ pub enum Refusal {
     PermissionDenied(String),
     /// Authentication failed: the credentials are missing or invalid. The client is not told which.
     Unauthorized,
-    /// It is known who calls, and that they may not do this; the sentence says what is missing.
+    /// The caller is authenticated, and lacks a permission. The sentence says which.
     Denied(String),
     /// A denial that the client sees as this other error. The audit log records it as a denial.
     Concealed(Box<Error>),
@@ -111,6 +112,7 @@ pub(crate) fn not_found(text: impl Into<String>) -> Refusal {
     Refusal::Error(Error::not_found(text))
 }
 
+/// The status for a refusal, before it is cut to size.
 fn row_of_refusal(refusal: &Refusal) -> Row {
     match refusal {
         Refusal::Error(error) => row_of(error),
@@ -120,23 +122,17 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
             state,
             allowed,
         } => invalid_state(namespace, *state, allowed.as_slice()),
-        Refusal::PermissionDenied(text) => Row::plain(Code::PermissionDenied, text).with(
-            "PermissionDeniedFailure",
-            &details::PermissionDeniedFailure {
-                reason: String::new(),
-            },
-        ),
+        Refusal::PermissionDenied(text) => permission_denied(text, ""),
         Refusal::StandaloneAlreadyStarted {
             kind,
             message,
             start_request_id,
             run_id,
         } => {
-            let (row, start_request_id, run_id) = (
-                Row::plain(Code::AlreadyExists, message),
-                start_request_id.clone(),
-                run_id.clone(),
-            );
+            let row = Row::plain(Code::AlreadyExists, message);
+            let start_request_id = start_request_id.clone();
+            let run_id = run_id.clone();
+
             if *kind == EntityKind::Activity {
                 let detail = details::ActivityExecutionAlreadyStartedFailure {
                     start_request_id,
@@ -144,19 +140,21 @@ fn row_of_refusal(refusal: &Refusal) -> Row {
                 };
                 return row.with("ActivityExecutionAlreadyStartedFailure", &detail);
             }
+
             let detail = details::NexusOperationExecutionAlreadyStartedFailure {
                 start_request_id,
                 run_id,
             };
             row.with("NexusOperationExecutionAlreadyStartedFailure", &detail)
         }
-        Refusal::Unauthorized => unauthorized(UNAUTHORIZED, ""),
-        Refusal::Denied(reason) => unauthorized(&format!("{UNAUTHORIZED} {reason}"), reason),
+        Refusal::Unauthorized => permission_denied(UNAUTHORIZED, ""),
+        Refusal::Denied(reason) => permission_denied(&format!("{UNAUTHORIZED} {reason}"), reason),
         Refusal::MultiOperation(operations) => multi_operation(operations),
     }
 }
 
-fn unauthorized(text: &str, reason: &str) -> Row {
+/// PERMISSION_DENIED, with the reason as a detail.
+fn permission_denied(text: &str, reason: &str) -> Row {
     let reason = cut(reason);
     Row::plain(Code::PermissionDenied, text).with(
         "PermissionDeniedFailure",
@@ -167,6 +165,7 @@ fn unauthorized(text: &str, reason: &str) -> Row {
 /// What a client sees of a refusal.
 pub fn status_of(refusal: &Refusal) -> Status {
     let row = row_of_refusal(refusal).fitted();
+
     let mut headers = HeaderMap::new();
     if let Some((cause, scope)) = row.exhausted {
         for (name, value) in [(CAUSE_HEADER, camel(cause)), (SCOPE_HEADER, camel(scope))] {
@@ -176,6 +175,7 @@ pub fn status_of(refusal: &Refusal) -> Status {
         }
     }
     let metadata = MetadataMap::from_headers(headers);
+
     let Some(any) = row.any() else {
         return Status::with_metadata(row.code, row.message, metadata);
     };
@@ -194,6 +194,7 @@ pub fn status_of(refusal: &Refusal) -> Status {
     )
 }
 
+/// One row of the table: the parts of a status, before they are encoded.
 struct Row {
     code: Code,
     message: String,
@@ -223,6 +224,7 @@ fn retry_info(seconds: i64) -> prost_types::Any {
 }
 
 impl Row {
+    /// A status without a detail.
     fn plain(code: Code, message: impl ToString) -> Self {
         Self {
             code,
@@ -233,6 +235,7 @@ impl Row {
         }
     }
 
+    /// Adds the detail. `name` is that of its message in `temporal.api.errordetails.v1`.
     fn with(self, name: &'static str, detail: &impl Message) -> Self {
         Self {
             detail: Some((name, detail.encode_to_vec())),
@@ -240,37 +243,46 @@ impl Row {
         }
     }
 
-    /// The same, so short that it is no burden as headers.
+    /// Cuts the status so that it fits into [`HEADER_BYTES_MAX`]. A detail that is too large is dropped, and the text gets
+    /// the room that is left.
     fn fitted(mut self) -> Self {
         self.detail = self
             .detail
             .filter(|(_, value)| value.len() <= DETAIL_BYTES_MAX);
-        let detail = self.any().map(|any| {
-            RpcStatus {
+        let detail_bytes = self.any().map(|any| {
+            let status = RpcStatus {
                 details: vec![any],
                 ..RpcStatus::default()
-            }
-            .encoded_len()
-                + 16
+            };
+            status.encoded_len() + 16
         });
-        // In thirds of a byte, since details are in base64, and the text is among them once more.
-        let mut room = 3 * HEADER_BYTES_MAX - 4 * detail.unwrap_or(0);
-        let again = if detail.is_some() { 4 } else { 0 };
+
+        // Sizes are counted in thirds of a byte, since details are sent in base64.
+        const PLAIN: usize = 3;
+        const BASE64: usize = 4;
+        const PERCENT_ENCODED: usize = 9;
+        let mut room = PLAIN * HEADER_BYTES_MAX - BASE64 * detail_bytes.unwrap_or(0);
+        // If there are details, the text is sent a second time among them.
+        let cost_in_details = if detail_bytes.is_some() { BASE64 } else { 0 };
+
         let mut end = 0;
-        for (at, c) in self.message.char_indices() {
-            let next = at + c.len_utf8();
-            // What is not plain is written as %XX.
-            let plain = c.is_ascii_graphic() && !"\"#%<>`?{}".contains(c);
-            let cost = (next - at) * (again + if plain { 3 } else { 9 });
-            if next > TEXT_BYTES_MAX || cost > room {
+        for (at, character) in self.message.char_indices() {
+            let is_plain = character.is_ascii_graphic() && !"\"#%<>`?{}".contains(character);
+            let cost_in_header = if is_plain { PLAIN } else { PERCENT_ENCODED };
+            let cost = character.len_utf8() * (cost_in_header + cost_in_details);
+
+            let next_end = at + character.len_utf8();
+            if next_end > TEXT_BYTES_MAX || cost > room {
                 break;
             }
-            (room, end) = (room - cost, next);
+            room -= cost;
+            end = next_end;
         }
         self.message.truncate(end);
         self
     }
 
+    /// The detail as a `google.protobuf.Any`, if there is one.
     fn any(&self) -> Option<prost_types::Any> {
         let (name, value) = self.detail.clone()?;
         Some(prost_types::Any {
@@ -280,6 +292,7 @@ impl Row {
     }
 }
 
+/// The status for an error of the node or the engine, before it is cut to size.
 fn row_of(error: &Error) -> Row {
     let row = |code| Row::plain(code, error);
     match error {
@@ -319,7 +332,7 @@ fn row_of(error: &Error) -> Row {
         Error::ResourceExhausted { cause, .. } => exhausted(row(Code::ResourceExhausted), *cause),
         Error::QueryFailed { failure, .. } => {
             let failure = Some(failure.as_ref())
-                .filter(|f| **f != Failure::default())
+                .filter(|failure| **failure != Failure::default())
                 .cloned();
             let failure = failure.map(short_failure);
             row(Code::InvalidArgument).with(
@@ -339,16 +352,18 @@ fn row_of(error: &Error) -> Row {
     }
 }
 
-/// The beginning of a text.
+/// The beginning of a text, up to [`PART_BYTES_MAX`].
 fn cut(text: &str) -> String {
     text[..text.floor_char_boundary(PART_BYTES_MAX)].to_owned()
 }
 
-/// A failure of which as much is left as fits: what it is, and the beginnings of its texts.
+/// Shortens a failure so that it fits into a detail. One that is too large keeps only the beginnings of its texts and,
+/// if that still fits, the information about its kind.
 fn short_failure(failure: Failure) -> Failure {
     if failure.encoded_len() <= DETAIL_BYTES_MAX - 16 {
         return failure;
     }
+
     let info = failure.failure_info.clone();
     let short = Failure {
         message: cut(&failure.message),
@@ -356,17 +371,18 @@ fn short_failure(failure: Failure) -> Failure {
         stack_trace: cut(&failure.stack_trace),
         ..Failure::default()
     };
-    let whole = Failure {
+    let with_info = Failure {
         failure_info: info,
         ..short.clone()
     };
-    if whole.encoded_len() <= DETAIL_BYTES_MAX - 16 {
-        whole
+    if with_info.encoded_len() <= DETAIL_BYTES_MAX - 16 {
+        with_info
     } else {
         short
     }
 }
 
+/// Adds what RESOURCE_EXHAUSTED carries: the cause and the scope, and for an overload the time of a retry.
 fn exhausted(row: Row, cause: ResourceExhaustedCause) -> Row {
     let scope = match cause {
         ResourceExhaustedCause::SystemOverloaded
@@ -380,6 +396,7 @@ fn exhausted(row: Row, cause: ResourceExhaustedCause) -> Row {
     let row = row.with("ResourceExhaustedFailure", &detail);
     let retry_after_s =
         (cause == ResourceExhaustedCause::SystemOverloaded).then_some(RETRY_AFTER_S);
+
     let cause = cause
         .as_str_name()
         .trim_start_matches("RESOURCE_EXHAUSTED_CAUSE_");
@@ -393,6 +410,7 @@ fn exhausted(row: Row, cause: ResourceExhaustedCause) -> Row {
     }
 }
 
+/// FAILED_PRECONDITION, for a namespace that is in none of the `allowed` states.
 fn invalid_state(namespace: &str, state: NamespaceState, allowed: &[NamespaceState]) -> Row {
     let name =
         |state: &NamespaceState| camel(state.as_str_name().trim_start_matches("NAMESPACE_STATE_"));
@@ -402,6 +420,7 @@ fn invalid_state(namespace: &str, state: NamespaceState, allowed: &[NamespaceSta
         name(&state),
         names.join(" or ")
     );
+
     let detail = details::NamespaceInvalidStateFailure {
         namespace: namespace.into(),
         state: state as i32,
@@ -410,51 +429,51 @@ fn invalid_state(namespace: &str, state: NamespaceState, allowed: &[NamespaceSta
     Row::plain(Code::FailedPrecondition, message).with("NamespaceInvalidStateFailure", &detail)
 }
 
-/// The code of the first operation that is at fault, and a status for each.
+/// The status of a failed update-with-start. It has the code of the first operation that is at fault, and a detail with
+/// the status of each operation.
 fn multi_operation(operations: &[Operation]) -> Row {
     let mut code = Code::Aborted;
     let mut statuses = Vec::with_capacity(operations.len());
+
     for operation in operations {
-        let refusal = match operation {
-            Operation::Refused(refusal) => refusal,
-            Operation::Aborted => {
-                statuses.push(aborted_operation());
-                continue;
-            }
-            Operation::Done => {
-                statuses
-                    .push(details::multi_operation_execution_failure::OperationStatus::default());
-                continue;
+        let status = match operation {
+            Operation::Done => OperationStatus::default(),
+            Operation::Aborted => aborted_operation(),
+            Operation::Refused(refusal) => {
+                let row = row_of_refusal(refusal);
+                if code == Code::Aborted {
+                    code = row.code;
+                }
+                refused_operation(&row)
             }
         };
-        let row = row_of_refusal(refusal);
-        if code == Code::Aborted {
-            code = row.code;
-        }
-        statuses.push(
-            details::multi_operation_execution_failure::OperationStatus {
-                code: row.code as i32,
-                details: row
-                    .any()
-                    .filter(|any| any.value.len() <= DETAIL_BYTES_MAX / 2)
-                    .into_iter()
-                    .collect(),
-                message: cut(&row.message),
-            },
-        );
+        statuses.push(status);
     }
+
     let detail = details::MultiOperationExecutionFailure { statuses };
     Row::plain(code, "Update-with-Start could not be executed.")
         .with("MultiOperationExecutionFailure", &detail)
 }
 
-fn aborted_operation() -> details::multi_operation_execution_failure::OperationStatus {
+/// The status of one refused operation. It is cut, since those of both operations must fit into one detail.
+fn refused_operation(row: &Row) -> OperationStatus {
+    let detail = row
+        .any()
+        .filter(|any| any.value.len() <= DETAIL_BYTES_MAX / 2);
+    OperationStatus {
+        code: row.code as i32,
+        details: Vec::from_iter(detail),
+        message: cut(&row.message),
+    }
+}
+
+fn aborted_operation() -> OperationStatus {
     let aborted = prost_types::Any {
         type_url: "type.googleapis.com/temporal.api.failure.v1.MultiOperationExecutionAborted"
             .into(),
         value: Vec::new(),
     };
-    details::multi_operation_execution_failure::OperationStatus {
+    OperationStatus {
         code: Code::Aborted as i32,
         message: "Operation was aborted.".into(),
         details: vec![aborted],
@@ -463,7 +482,7 @@ fn aborted_operation() -> details::multi_operation_execution_failure::OperationS
 
 /// A status as a whole response of gRPC over HTTP/2.
 pub(crate) fn response(status: Status) -> http::Response<tonic::body::Body> {
-    // It may quote what the client sent.
+    // The text may quote what the client sent, and so be of any length.
     let short = Row::plain(status.code(), status.message()).fitted();
     if short.message.len() < status.message().len() {
         return Status::new(short.code, short.message).into_http();

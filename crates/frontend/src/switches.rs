@@ -29,13 +29,14 @@ impl Disabled {
         eager_activities: false,
     };
 
-    /// Refuses a method as Temporal does.
+    /// Refuses a method if its feature is switched off, with Temporal's error.
     pub(crate) fn check(self, method: &str) -> CallResult<()> {
         let denied = |what: &str| {
             Err(Refusal::PermissionDenied(format!(
                 "{what} disabled on this namespace."
             )))
         };
+
         match method {
             _ if self.schedules && method.contains("Schedule") => denied("Schedules are"),
             _ if self.batch_jobs && method.contains("BatchOperation") => {
@@ -54,12 +55,12 @@ impl Disabled {
     }
 }
 
-/// The defaults are those of Temporal.
+/// The features that can be switched on or off. The defaults are those of Temporal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Switches {
     /// Clients may start activities without a workflow.
     pub standalone_activities: bool,
-    /// Those may have completion callbacks.
+    /// Standalone activities may have completion callbacks.
     pub activity_callbacks: bool,
     /// Updates may have completion callbacks.
     pub update_callbacks: bool,

@@ -65,11 +65,12 @@ impl<R: Runtime> hyper::rt::Timer for Host<R> {
     }
 }
 
-/// The mutex only makes it `Sync`; it is never contended.
+/// A sleep of the runtime, as hyper wants it. The mutex only makes it `Sync`, and is never contended.
 struct Sleep<F>(Mutex<Pin<Box<F>>>);
 
 impl<F: Future<Output = ()>> Future for Sleep<F> {
     type Output = ();
+
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.0
             .get_mut()

@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::status::{CallResult, invalid, not_found};
 
-/// Seals and opens what clients hold for us.
+/// Seals and opens the tokens that this cluster gives to clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal(SealKey);
 
@@ -23,12 +23,12 @@ impl Seal {
         Self(SealKey::new(cluster_id))
     }
 
-    /// Version, checksum, body.
+    /// Encodes a message as a token: a version, a checksum, and the body.
     pub(crate) fn close(self, message: &impl Message) -> Vec<u8> {
         self.0.close(&message.encode_to_vec())
     }
 
-    /// The message, if the bytes are ours.
+    /// Decodes a token. `None` if it does not have this seal, or does not decode.
     pub(crate) fn open<M: Message + Default>(self, sealed: &[u8]) -> Option<M> {
         M::decode(self.0.open(sealed)?).ok()
     }
@@ -40,13 +40,8 @@ impl Seal {
 
     /// An activity's token. Its last 16 bytes are the fencing token.
     pub(crate) fn activity(self, token: &TaskToken, released_ns: i64, started_ns: i64) -> Bytes {
-        self.0
-            .close(&mainstay_node::fenced(
-                token.encode_to_vec(),
-                released_ns,
-                started_ns,
-            ))
-            .into()
+        let body = mainstay_node::fenced(token.encode_to_vec(), released_ns, started_ns);
+        self.0.close(&body).into()
     }
 
     /// The id of the namespace that a task's token names, if the token is ours. The seal keeps no secret, so this proves nothing.
@@ -55,14 +50,16 @@ impl Seal {
             .map(|token| token.namespace_id)
     }
 
-    /// Reads a token of a kind.
+    /// Opens the token of a task of this kind.
     ///
     /// # Errors
-    /// If there is none, or it is not ours: that its task is gone if it is one of another server.
+    /// If the token is empty, of another kind, or not ours. For a token of another server the error says that its
+    /// workflow is not found.
     pub(crate) fn open_task(self, sealed: &[u8], kind: Kind) -> CallResult<TaskToken> {
         if sealed.is_empty() {
             return Err(invalid("Task token not set on request."));
         }
+
         let token = self
             .open::<TaskToken>(sealed)
             .filter(|token| token.kind() == kind);
@@ -90,6 +87,7 @@ struct TemporalTaskToken {
     attempt: i32,
 }
 
+/// Reads a task token that another Mainstay cluster or Temporal gave out. `None` if the bytes look like neither.
 fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
     let of_temporal = || {
         let TemporalTaskToken {
@@ -111,11 +109,13 @@ fn of_other_server(sealed: &[u8], kind: Kind) -> Option<TaskToken> {
     };
     let of_mainstay = SealKey::peek(sealed)
         .and_then(|body| TaskToken::decode(body).ok())
-        .filter(|it| it.kind() == kind);
+        .filter(|token| token.kind() == kind);
+
+    // Garbage may decode as a message too, so the fields must be plausible.
     let is_id = |text: &str| text.parse::<RunId>().is_ok();
-    of_mainstay
-        .or_else(of_temporal)
-        .filter(|it| is_id(&it.namespace_id) && is_id(&it.run_id) && !it.workflow_id.is_empty())
+    of_mainstay.or_else(of_temporal).filter(|token| {
+        is_id(&token.namespace_id) && is_id(&token.run_id) && !token.workflow_id.is_empty()
+    })
 }
 
 /// An activity's token that the source of a namespace's migration gave out. It has no seal, and allows no more than a completion by id.
@@ -124,10 +124,11 @@ pub(crate) fn of_source(
     kind: Kind,
     namespace: &NamespaceRecord,
 ) -> Option<TaskToken> {
-    let migration = namespace
-        .migration
-        .as_ref()
-        .filter(|_| kind == Kind::ActivityTask)?;
+    if kind != Kind::ActivityTask {
+        return None;
+    }
+
+    let migration = namespace.migration.as_ref()?;
     let token = of_other_server(sealed, kind)
         .filter(|token| token.namespace_id == migration.source_namespace_id)?;
     Some(TaskToken {

@@ -1,8 +1,8 @@
-//! Spans of calls, for whoever exports traces; with nobody there none is ever made.
+//! Tracing spans of calls. None is made unless traces are exported.
 //!
-//! A span costs as much as a fair part of its call, so not every call has one: those whose callers speak of a span of their own have, and so
-//! many others a second that they cost nothing to speak of. What the caller says of its span travels as a field: whoever exports
-//! knows what that means.
+//! A span costs a fair part of its call, so not every call has one. A call with a `traceparent` header always has, and
+//! of the others only so many in a second that their cost is negligible. The header is passed on as a field of the span,
+//! which the exporter interprets.
 
 use std::sync::Mutex;
 
@@ -19,38 +19,53 @@ use crate::status::{CallResult, status_of};
 /// The target of spans that are traces.
 const TARGET: &str = "mainstay::trace";
 
-/// How many calls more are traced, of those whose callers do not ask for it.
+/// A token bucket that limits how many calls are traced whose callers do not ask for it.
 pub(crate) struct Budget {
     per_second: f64,
-    /// What is left, and when that was: it grows with time.
-    left: Mutex<(f64, Timestamp)>,
+    bucket: Mutex<Bucket>,
+}
+
+struct Bucket {
+    tokens: f64,
+    refilled_at: Timestamp,
 }
 
 impl Budget {
-    /// So many a second, and as many at once.
+    /// Allows so many calls in a second, and a burst of as many.
     pub fn new(per_second: u32) -> Self {
         let per_second = f64::from(per_second);
+        let bucket = Bucket {
+            tokens: per_second,
+            refilled_at: Timestamp::from_nanos(0),
+        };
         Self {
             per_second,
-            left: Mutex::new((per_second, Timestamp::from_nanos(0))),
+            bucket: Mutex::new(bucket),
         }
     }
 
+    /// Takes a token, and returns whether there was one.
     pub(crate) fn take(&self, now: Timestamp) -> bool {
-        let mut left = lock(&self.left);
-        // A clock that was set back gives nothing.
-        let passed = now.as_nanos().saturating_sub(left.1.as_nanos()).max(0);
-        let earned = passed as f64 / 1e9 * self.per_second;
-        *left = ((left.0 + earned).min(self.per_second), now);
-        let may = left.0 >= 1.0;
-        if may {
-            left.0 -= 1.0;
+        let mut bucket = lock(&self.bucket);
+
+        // A clock that was set back adds no tokens.
+        let passed_ns = now
+            .as_nanos()
+            .saturating_sub(bucket.refilled_at.as_nanos())
+            .max(0);
+        let earned = passed_ns as f64 / 1e9 * self.per_second;
+        bucket.tokens = (bucket.tokens + earned).min(self.per_second);
+        bucket.refilled_at = now;
+
+        let has_token = bucket.tokens >= 1.0;
+        if has_token {
+            bucket.tokens -= 1.0;
         }
-        may
+        has_token
     }
 }
 
-/// The span of a call, or none.
+/// The span of a call. It is disabled if the call is not traced.
 pub(crate) fn call<R: Runtime>(
     budget: &Budget,
     service: &'static str,
@@ -58,12 +73,13 @@ pub(crate) fn call<R: Runtime>(
     headers: &HeaderMap,
     about: &dyn NamespaceRequest,
 ) -> Span {
-    let caller = traceparent(headers);
-    if !tracing::enabled!(target: TARGET, Level::INFO)
-        || caller.is_none() && !budget.take(R::wall_clock())
-    {
+    let parent = traceparent(headers);
+    let is_traced = tracing::enabled!(target: TARGET, Level::INFO)
+        && (parent.is_some() || budget.take(R::wall_clock()));
+    if !is_traced {
         return Span::none();
     }
+
     let span = tracing::info_span!(
         target: TARGET,
         "call",
@@ -76,7 +92,7 @@ pub(crate) fn call<R: Runtime>(
         temporalNamespace = Empty,
         temporalWorkflowID = Empty,
         temporalRunID = Empty,
-        traceparent = caller,
+        traceparent = parent,
         error = Empty,
     );
     if !span.is_disabled() {
@@ -95,11 +111,12 @@ fn traceparent(headers: &HeaderMap) -> Option<&str> {
         .and_then(|value| value.to_str().ok())
 }
 
-/// The call was answered.
+/// Records a call's status in its span.
 pub(crate) fn ended<T>(span: &Span, answer: &CallResult<T>) {
     if span.is_disabled() {
         return;
     }
+
     match answer {
         Ok(_) => drop(span.record("rpc.grpc.status_code", 0)),
         Err(refusal) => {

@@ -10,18 +10,21 @@ const REFUSAL: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 39\r\nconnection: close\r\n\r\n\
     This port speaks gRPC over HTTP/2 only\n";
 
-/// Reads the preface. Answers the stream from its beginning, or none after telling another kind of client to go.
+/// Reads HTTP/2's preface, and returns a stream that begins with it again. Returns `None` if the client closes the
+/// connection first, or speaks another protocol; then it gets an HTTP/1.1 error.
 pub(crate) async fn expect_http2<T>(mut stream: T) -> io::Result<Option<PrefixedStream<T>>>
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
     let mut first = vec![0; PREFACE.len()];
     let mut length = 0;
+
     while length < PREFACE.len() {
         let read = stream.read(&mut first[length..]).await?;
         if read == 0 {
             return Ok(None);
         }
+
         length += read;
         if first[..length] != PREFACE[..length] {
             stream.write_all(REFUSAL).await?;

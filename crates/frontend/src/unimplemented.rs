@@ -37,7 +37,9 @@ pub(crate) fn status(method: &str, request: Bytes) -> Status {
         ),
         _ => return Status::unimplemented(format!("method {method} is not implemented")),
     };
-    decoded.err().unwrap_or_else(|| {
-        Status::unimplemented(format!("method {method} is not implemented: {why}"))
-    })
+
+    match decoded {
+        Ok(_) => Status::unimplemented(format!("method {method} is not implemented: {why}")),
+        Err(status) => status,
+    }
 }
