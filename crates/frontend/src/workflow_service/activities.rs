@@ -1,6 +1,6 @@
 //! A worker's side of activities: poll, heartbeat, complete, fail, cancel; by token, or by id from anywhere.
 //!
-//! What is over the blob limit is not refused, since a worker would only send it again: the activity fails with the server's own
+//! A payload over the blob limit is not refused, since a worker would only send it again: the activity fails with the server's own
 //! failure.
 
 use mainstay_api::log::command::Op;
@@ -22,17 +22,18 @@ use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid, not_found};
 use crate::validate::{self, sizes, task_queue};
 
-/// The activity that a request means.
+/// The activity that a request is about.
 struct ActivityAddress {
     namespace: Namespace,
+    /// The id of the entity that has the activity: its workflow, or the activity itself if it is standalone.
     workflow_id: String,
     target: Option<ActivityTarget>,
 }
 
-/// Who closes an activity.
+/// The worker or client that closes an activity.
 struct Closer {
     identity: String,
-    /// The worker's code, if it says so.
+    /// The version of the worker's code, if the request has it.
     worker: Option<WorkerVersionStamp>,
 }
 
@@ -47,6 +48,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
+
         let worker = (
             request.deployment_options.as_ref(),
             request.worker_version_capabilities.as_ref(),
@@ -63,6 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &mut request.worker_instance_key,
             &mut request.worker_control_task_queue,
         )?;
+
         let task = self
             .poll(
                 self.service
@@ -74,6 +77,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .unwrap_or_default())
     }
 
+    /// Finds the activity of a request that has a task token, and validates the request.
     fn by_token(
         &self,
         namespace: &str,
@@ -82,6 +86,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ActivityAddress> {
         let (namespace, token) = self.namespace_of_token(namespace, sealed, Kind::ActivityTask)?;
         validate::length("Identity", identity)?;
+
         let workflow_id = token.workflow_id.clone();
         Ok(ActivityAddress {
             namespace,
@@ -92,6 +97,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Finds the activity of a request that names it by ids, and validates the request. Without a workflow id, the
+    /// activity is a standalone one.
     fn by_id(
         &self,
         namespace: &str,
@@ -103,6 +110,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if activity_id.is_empty() {
             return Err(invalid("ActivityId is not set on request."));
         }
+
         let is_standalone = workflow_id.is_empty();
         if is_standalone && self.service.feature_level() < features::STANDALONE_ACTIVITIES {
             return Err(not_found(format!(
@@ -114,6 +122,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
         validate::length("Identity", identity)?;
         validate::run_id(run_id)?;
+
         let by_id = ActivityById {
             run_id: run_id.into(),
             activity_id: activity_id.into(),
@@ -134,18 +143,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Completes an activity, or fails it if the result is too large.
     async fn complete_activity(
         &self,
-        meant: ActivityAddress,
+        address: ActivityAddress,
         result: Option<Payloads>,
-        by: Closer,
+        closer: Closer,
     ) -> CallResult<()> {
-        let Closer { identity, worker } = by;
+        let Closer { identity, worker } = closer;
         let ActivityAddress {
             namespace,
             workflow_id,
             target,
-        } = meant;
+        } = address;
+
         let op = if self.blobs(&namespace).is_too_large(result.as_ref()) {
             let failure = Some(sizes::server_failure(
                 "Complete result exceeds size limit.",
@@ -169,27 +180,29 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.execute(&namespace, &workflow_id, op).await.map(drop)
     }
 
-    /// Fails an activity; answers the failures that the worker must know were cut.
+    /// Fails an activity. Heartbeat details that are too large are dropped, and a failure that is too large is cut.
+    /// Returns a failure for each of the two, which tells the worker so.
     async fn fail_activity(
         &self,
-        meant: ActivityAddress,
+        address: ActivityAddress,
         mut failure: Option<Failure>,
         mut last_heartbeat_details: Option<Payloads>,
-        by: Closer,
+        closer: Closer,
     ) -> CallResult<Vec<Failure>> {
-        let Closer { identity, worker } = by;
+        let Closer { identity, worker } = closer;
         let ActivityAddress {
             namespace,
             workflow_id,
             target,
-        } = meant;
-        let mut cut = Vec::new();
+        } = address;
+
+        let mut notices = Vec::new();
         if self
             .blobs(&namespace)
             .is_too_large(last_heartbeat_details.as_ref())
         {
             last_heartbeat_details = None;
-            cut.push(sizes::server_failure(
+            notices.push(sizes::server_failure(
                 "Heartbeat details exceed size limit.",
                 None,
             ));
@@ -200,8 +213,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .as_ref()
                 .map(mainstay_engine::failures::truncated);
             failure = Some(sizes::server_failure("Failure exceeds size limit.", cause));
-            cut.extend(failure.clone());
+            notices.extend(failure.clone());
         }
+
         let op = Op::FailActivity(FailActivity {
             target,
             failure,
@@ -210,12 +224,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             worker,
         });
         self.execute(&namespace, &workflow_id, op).await?;
-        Ok(cut)
+        Ok(notices)
     }
 
+    /// Closes an activity as canceled, or fails it if the details are too large.
     async fn cancel_activity(
         &self,
-        meant: ActivityAddress,
+        address: ActivityAddress,
         details: Option<Payloads>,
         identity: String,
     ) -> CallResult<()> {
@@ -223,7 +238,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             namespace,
             workflow_id,
             target,
-        } = meant;
+        } = address;
+
         let op = if self.blobs(&namespace).is_too_large(details.as_ref()) {
             let failure = Some(sizes::server_failure(
                 "Cancel details exceed size limit.",
@@ -245,9 +261,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.execute(&namespace, &workflow_id, op).await.map(drop)
     }
 
+    /// Records a heartbeat. If its details are too large, the activity fails, and the worker is asked to cancel it.
     async fn heartbeat(
         &self,
-        meant: ActivityAddress,
+        address: ActivityAddress,
         details: Option<Payloads>,
         identity: String,
     ) -> CallResult<RecordActivityTaskHeartbeatResponse> {
@@ -255,7 +272,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             namespace,
             workflow_id,
             target,
-        } = meant;
+        } = address;
+
         if self.blobs(&namespace).is_too_large(details.as_ref()) {
             let failure = Some(sizes::server_failure(
                 "Heartbeat details exceed size limit.",
@@ -273,6 +291,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ..Default::default()
             });
         }
+
         let op = Op::HeartbeatActivity(HeartbeatActivity {
             target,
             details,
@@ -288,22 +307,25 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RecordActivityTaskHeartbeatRequest>,
     ) -> CallResult<RecordActivityTaskHeartbeatResponse> {
-        let r = call.request;
-        let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
-        self.heartbeat(meant, r.details, r.identity).await
+        let request = call.request;
+        let address = self.by_token(&request.namespace, &request.task_token, &request.identity)?;
+        self.heartbeat(address, request.details, request.identity)
+            .await
     }
 
     pub(super) async fn record_activity_task_heartbeat_by_id(
         &self,
         call: Call<RecordActivityTaskHeartbeatByIdRequest>,
     ) -> CallResult<RecordActivityTaskHeartbeatByIdResponse> {
-        let r = call.request;
-        let meant = self.by_id(
-            &r.namespace,
-            [&r.workflow_id, &r.run_id, &r.activity_id],
-            &r.identity,
+        let request = call.request;
+        let address = self.by_id(
+            &request.namespace,
+            [&request.workflow_id, &request.run_id, &request.activity_id],
+            &request.identity,
         )?;
-        let response = self.heartbeat(meant, r.details, r.identity).await?;
+        let response = self
+            .heartbeat(address, request.details, request.identity)
+            .await?;
         Ok(RecordActivityTaskHeartbeatByIdResponse {
             cancel_requested: response.cancel_requested,
             activity_paused: response.activity_paused,
@@ -315,14 +337,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskCompletedRequest>,
     ) -> CallResult<RespondActivityTaskCompletedResponse> {
-        let r = call.request;
-        let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
+        let request = call.request;
+        let address = self.by_token(&request.namespace, &request.task_token, &request.identity)?;
         #[allow(deprecated)]
-        let by = Closer {
-            identity: r.identity,
-            worker: r.worker_version,
+        let closer = Closer {
+            identity: request.identity,
+            worker: request.worker_version,
         };
-        self.complete_activity(meant, r.result, by).await?;
+        self.complete_activity(address, request.result, closer)
+            .await?;
         Ok(RespondActivityTaskCompletedResponse::default())
     }
 
@@ -330,17 +353,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskCompletedByIdRequest>,
     ) -> CallResult<RespondActivityTaskCompletedByIdResponse> {
-        let r = call.request;
-        let meant = self.by_id(
-            &r.namespace,
-            [&r.workflow_id, &r.run_id, &r.activity_id],
-            &r.identity,
+        let request = call.request;
+        let address = self.by_id(
+            &request.namespace,
+            [&request.workflow_id, &request.run_id, &request.activity_id],
+            &request.identity,
         )?;
         self.complete_activity(
-            meant,
-            r.result,
+            address,
+            request.result,
             Closer {
-                identity: r.identity,
+                identity: request.identity,
                 worker: None,
             },
         )
@@ -352,27 +375,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskFailedRequest>,
     ) -> CallResult<RespondActivityTaskFailedResponse> {
-        let r = call.request;
-        let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
+        let request = call.request;
+        let address = self.by_token(&request.namespace, &request.task_token, &request.identity)?;
+
         let is_application = |failure: &Failure| {
             matches!(
                 failure.failure_info,
                 Some(FailureInfo::ApplicationFailureInfo(_))
             )
         };
-        if r.failure
+        if request
+            .failure
             .as_ref()
             .is_some_and(|failure| !is_application(failure))
         {
             return Err(invalid("Failure must have ApplicationFailureInfo."));
         }
+
         #[allow(deprecated)]
-        let by = Closer {
-            identity: r.identity,
-            worker: r.worker_version,
+        let closer = Closer {
+            identity: request.identity,
+            worker: request.worker_version,
         };
         let failures = self
-            .fail_activity(meant, r.failure, r.last_heartbeat_details, by)
+            .fail_activity(
+                address,
+                request.failure,
+                request.last_heartbeat_details,
+                closer,
+            )
             .await?;
         Ok(RespondActivityTaskFailedResponse { failures })
     }
@@ -381,18 +412,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskFailedByIdRequest>,
     ) -> CallResult<RespondActivityTaskFailedByIdResponse> {
-        let r = call.request;
-        let meant = self.by_id(
-            &r.namespace,
-            [&r.workflow_id, &r.run_id, &r.activity_id],
-            &r.identity,
+        let request = call.request;
+        let address = self.by_id(
+            &request.namespace,
+            [&request.workflow_id, &request.run_id, &request.activity_id],
+            &request.identity,
         )?;
-        let by = Closer {
-            identity: r.identity,
+        let closer = Closer {
+            identity: request.identity,
             worker: None,
         };
         let failures = self
-            .fail_activity(meant, r.failure, r.last_heartbeat_details, by)
+            .fail_activity(
+                address,
+                request.failure,
+                request.last_heartbeat_details,
+                closer,
+            )
             .await?;
         Ok(RespondActivityTaskFailedByIdResponse { failures })
     }
@@ -401,9 +437,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskCanceledRequest>,
     ) -> CallResult<RespondActivityTaskCanceledResponse> {
-        let r = call.request;
-        let meant = self.by_token(&r.namespace, &r.task_token, &r.identity)?;
-        self.cancel_activity(meant, r.details, r.identity).await?;
+        let request = call.request;
+        let address = self.by_token(&request.namespace, &request.task_token, &request.identity)?;
+        self.cancel_activity(address, request.details, request.identity)
+            .await?;
         Ok(RespondActivityTaskCanceledResponse::default())
     }
 
@@ -411,13 +448,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RespondActivityTaskCanceledByIdRequest>,
     ) -> CallResult<RespondActivityTaskCanceledByIdResponse> {
-        let r = call.request;
-        let meant = self.by_id(
-            &r.namespace,
-            [&r.workflow_id, &r.run_id, &r.activity_id],
-            &r.identity,
+        let request = call.request;
+        let address = self.by_id(
+            &request.namespace,
+            [&request.workflow_id, &request.run_id, &request.activity_id],
+            &request.identity,
         )?;
-        self.cancel_activity(meant, r.details, r.identity).await?;
+        self.cancel_activity(address, request.details, request.identity)
+            .await?;
         Ok(RespondActivityTaskCanceledByIdResponse::default())
     }
 }

@@ -1,5 +1,7 @@
-//! What people do to pending activities: pause, unpause, reset, change of options; each by its older name, which can mean many
-//! activities of a workflow, and by its newer one, which means one. Both become one command.
+//! What operators do to pending activities: pause, unpause, reset, and change their options.
+//!
+//! Each has an older method, such as `PauseActivity`, which can select many activities of a workflow, and a newer one,
+//! such as `PauseActivityExecution`, which names one. Both become the same command.
 
 use mainstay_api::log::operate_activities::{
     Operation, Pause, Reset, Unpause, UpdateOptions, Which,
@@ -25,17 +27,17 @@ use super::{Call, Frontend, unexpected};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self, activity_options, standalone_activity, times};
 
-/// The activities that a request means.
+/// The activities that a request selects.
 struct ActivitySelection {
     execution: WorkflowExecution,
     which: Which,
     identity: String,
-    /// Only for a standalone activity. Then the execution's id is that of its entity.
+    /// It is set if and only if the activity is a standalone one. Then the execution's id is that of its entity.
     request_id: Option<String>,
 }
 
 impl ActivitySelection {
-    /// By the older names: of an execution, one activity, or all of a kind.
+    /// The selection of an older method: among an execution's activities, one, all of a type, or all.
     fn any(
         execution: Option<&WorkflowExecution>,
         which: Option<Which>,
@@ -45,16 +47,17 @@ impl ActivitySelection {
         validate::workflow_id(&execution.workflow_id)?;
         validate::loaded_run_id(&execution.run_id)?;
         validate::length("Identity", &identity)?;
-        let none = || invalid("Either Activity.Id or Activity.Type should be set on request.");
+
+        let missing = || invalid("Either Activity.Id or Activity.Type should be set on request.");
         Ok(Self {
             execution,
-            which: which.ok_or_else(none)?,
+            which: which.ok_or_else(missing)?,
             identity,
             request_id: None,
         })
     }
 
-    /// By the newer names: one activity by its ids.
+    /// The selection of a newer method: one activity, by its ids. Without a workflow id it is a standalone one.
     fn one(
         workflow_id: String,
         run_id: String,
@@ -76,6 +79,7 @@ impl ActivitySelection {
                 request_id: Some(request_id),
             });
         }
+
         if activity_id.is_empty() {
             return Err(invalid("activity ID is required"));
         }
@@ -95,16 +99,19 @@ impl ActivitySelection {
     }
 }
 
+/// Validates a request's jitter, and converts it to nanoseconds.
 fn jitter(mut value: Option<Duration>) -> CallResult<i64> {
     times::normalise(&mut value).map_err(|wrong| invalid(format!("invalid jitter: {wrong}")))?;
     Ok(mainstay_api::time::nanos(value.as_ref()))
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Carries out an operation on the selected activities. `selection` is still a result, so that an error of the
+    /// namespace is reported before one of the selection.
     async fn operate(
         &self,
         namespace: &str,
-        meant: CallResult<ActivitySelection>,
+        selection: CallResult<ActivitySelection>,
         operation: Operation,
     ) -> CallResult<Reply> {
         let namespace = self.namespace(namespace)?;
@@ -113,10 +120,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             which,
             identity,
             request_id,
-        } = meant?;
+        } = selection?;
         if request_id.is_some() {
             self.require_standalone_activities(&namespace)?;
         }
+
         let op = OperateActivities {
             run_id: execution.run_id,
             identity,
@@ -133,17 +141,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .await
     }
 
+    /// Changes the options of the selected activities, and returns the options that result.
     async fn update(
         &self,
         namespace: &str,
-        meant: CallResult<ActivitySelection>,
+        selection: CallResult<ActivitySelection>,
         update: UpdateOptions,
     ) -> CallResult<ActivityOptions> {
-        match self
-            .operate(namespace, meant, Operation::UpdateOptions(update))
-            .await?
-            .reply
-        {
+        let operation = Operation::UpdateOptions(update);
+        match self.operate(namespace, selection, operation).await?.reply {
             Some(reply::Reply::ActivityOptions(options)) => Ok(options),
             other => unexpected(other),
         }
@@ -153,17 +159,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<PauseActivityRequest>,
     ) -> CallResult<PauseActivityResponse> {
-        let r = call.request;
-        let which = r.activity.map(|which| match which {
+        let request = call.request;
+        let which = request.activity.map(|which| match which {
             pause_activity_request::Activity::Id(id) => Which::Id(id),
             pause_activity_request::Activity::Type(kind) => Which::Type(kind),
         });
-        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
+        let selection = ActivitySelection::any(request.execution.as_ref(), which, request.identity);
+
         let pause = Pause {
-            reason: r.reason,
-            request_id: r.request_id,
+            reason: request.reason,
+            request_id: request.request_id,
         };
-        self.operate(&r.namespace, meant, Operation::Pause(pause))
+        self.operate(&request.namespace, selection, Operation::Pause(pause))
             .await?;
         Ok(PauseActivityResponse::default())
     }
@@ -172,19 +179,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<PauseActivityExecutionRequest>,
     ) -> CallResult<PauseActivityExecutionResponse> {
-        let r = call.request;
-        let meant = ActivitySelection::one(
-            r.workflow_id,
-            r.run_id,
-            r.activity_id,
-            r.identity,
-            r.request_id.clone(),
+        let request = call.request;
+        let selection = ActivitySelection::one(
+            request.workflow_id,
+            request.run_id,
+            request.activity_id,
+            request.identity,
+            request.request_id.clone(),
         );
+
         let pause = Pause {
-            reason: r.reason,
-            request_id: r.request_id,
+            reason: request.reason,
+            request_id: request.request_id,
         };
-        self.operate(&r.namespace, meant, Operation::Pause(pause))
+        self.operate(&request.namespace, selection, Operation::Pause(pause))
             .await?;
         Ok(PauseActivityExecutionResponse::default())
     }
@@ -193,19 +201,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<UnpauseActivityRequest>,
     ) -> CallResult<UnpauseActivityResponse> {
-        let r = call.request;
-        let which = r.activity.map(|which| match which {
+        let request = call.request;
+        let which = request.activity.map(|which| match which {
             unpause_activity_request::Activity::Id(id) => Which::Id(id),
             unpause_activity_request::Activity::Type(kind) => Which::Type(kind),
             unpause_activity_request::Activity::UnpauseAll(all) => Which::All(all),
         });
-        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
+        let selection = ActivitySelection::any(request.execution.as_ref(), which, request.identity);
+
         let unpause = Unpause {
-            reset_attempts: r.reset_attempts,
-            reset_heartbeat: r.reset_heartbeat,
-            jitter_ns: jitter(r.jitter)?,
+            reset_attempts: request.reset_attempts,
+            reset_heartbeat: request.reset_heartbeat,
+            jitter_ns: jitter(request.jitter)?,
         };
-        self.operate(&r.namespace, meant, Operation::Unpause(unpause))
+        self.operate(&request.namespace, selection, Operation::Unpause(unpause))
             .await?;
         Ok(UnpauseActivityResponse::default())
     }
@@ -214,19 +223,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<UnpauseActivityExecutionRequest>,
     ) -> CallResult<UnpauseActivityExecutionResponse> {
-        let r = call.request;
-        let meant = ActivitySelection::one(
-            r.workflow_id,
-            r.run_id,
-            r.activity_id,
-            r.identity,
-            r.request_id,
+        let request = call.request;
+        let selection = ActivitySelection::one(
+            request.workflow_id,
+            request.run_id,
+            request.activity_id,
+            request.identity,
+            request.request_id,
         );
+
         let unpause = Unpause {
-            jitter_ns: jitter(r.jitter)?,
+            jitter_ns: jitter(request.jitter)?,
             ..Unpause::default()
         };
-        self.operate(&r.namespace, meant, Operation::Unpause(unpause))
+        self.operate(&request.namespace, selection, Operation::Unpause(unpause))
             .await?;
         Ok(UnpauseActivityExecutionResponse::default())
     }
@@ -235,20 +245,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ResetActivityRequest>,
     ) -> CallResult<ResetActivityResponse> {
-        let r = call.request;
-        let which = r.activity.map(|which| match which {
+        let request = call.request;
+        let which = request.activity.map(|which| match which {
             reset_activity_request::Activity::Id(id) => Which::Id(id),
             reset_activity_request::Activity::Type(kind) => Which::Type(kind),
             reset_activity_request::Activity::MatchAll(all) => Which::All(all),
         });
-        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
+        let selection = ActivitySelection::any(request.execution.as_ref(), which, request.identity);
+
         let reset = Reset {
-            reset_heartbeat: r.reset_heartbeat,
-            keep_paused: r.keep_paused,
-            jitter_ns: jitter(r.jitter)?,
-            restore_options: r.restore_original_options,
+            reset_heartbeat: request.reset_heartbeat,
+            keep_paused: request.keep_paused,
+            jitter_ns: jitter(request.jitter)?,
+            restore_options: request.restore_original_options,
         };
-        self.operate(&r.namespace, meant, Operation::Reset(reset))
+        self.operate(&request.namespace, selection, Operation::Reset(reset))
             .await?;
         Ok(ResetActivityResponse::default())
     }
@@ -257,21 +268,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ResetActivityExecutionRequest>,
     ) -> CallResult<ResetActivityExecutionResponse> {
-        let r = call.request;
-        let meant = ActivitySelection::one(
-            r.workflow_id,
-            r.run_id,
-            r.activity_id,
-            r.identity,
-            r.request_id,
+        let request = call.request;
+        let selection = ActivitySelection::one(
+            request.workflow_id,
+            request.run_id,
+            request.activity_id,
+            request.identity,
+            request.request_id,
         );
+
         let reset = Reset {
-            reset_heartbeat: r.reset_heartbeat,
-            keep_paused: r.keep_paused,
-            jitter_ns: jitter(r.jitter)?,
-            restore_options: r.restore_original_options,
+            reset_heartbeat: request.reset_heartbeat,
+            keep_paused: request.keep_paused,
+            jitter_ns: jitter(request.jitter)?,
+            restore_options: request.restore_original_options,
         };
-        self.operate(&r.namespace, meant, Operation::Reset(reset))
+        self.operate(&request.namespace, selection, Operation::Reset(reset))
             .await?;
         Ok(ResetActivityExecutionResponse::default())
     }
@@ -280,20 +292,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<UpdateActivityOptionsRequest>,
     ) -> CallResult<UpdateActivityOptionsResponse> {
-        let r = call.request;
-        let which = r.activity.map(|which| match which {
+        let request = call.request;
+        let which = request.activity.map(|which| match which {
             update_activity_options_request::Activity::Id(id) => Which::Id(id),
             update_activity_options_request::Activity::Type(kind) => Which::Type(kind),
             update_activity_options_request::Activity::MatchAll(all) => Which::All(all),
         });
-        let meant = ActivitySelection::any(r.execution.as_ref(), which, r.identity);
+        let selection = ActivitySelection::any(request.execution.as_ref(), which, request.identity);
+
         let update = UpdateOptions {
-            options: r.activity_options,
-            mask: r.update_mask,
-            restore_original: r.restore_original,
+            options: request.activity_options,
+            mask: request.update_mask,
+            restore_original: request.restore_original,
         };
-        let meant = meant.and_then(|meant| activity_options::check(&update).map(|()| meant));
-        let options = self.update(&r.namespace, meant, update).await?;
+        let selection =
+            selection.and_then(|selection| activity_options::check(&update).map(|()| selection));
+
+        let options = self.update(&request.namespace, selection, update).await?;
         Ok(UpdateActivityOptionsResponse {
             activity_options: Some(options),
         })
@@ -303,23 +318,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<UpdateActivityExecutionOptionsRequest>,
     ) -> CallResult<UpdateActivityExecutionOptionsResponse> {
-        let r = call.request;
-        let meant = ActivitySelection::one(
-            r.workflow_id,
-            r.run_id,
-            r.activity_id,
-            r.identity,
-            r.request_id,
+        let request = call.request;
+        let selection = ActivitySelection::one(
+            request.workflow_id,
+            request.run_id,
+            request.activity_id,
+            request.identity,
+            request.request_id,
         );
+
         let update = UpdateOptions {
-            options: r.activity_options,
-            mask: r.update_mask,
-            restore_original: r.restore_original,
+            options: request.activity_options,
+            mask: request.update_mask,
+            restore_original: request.restore_original,
         };
-        let meant = meant.and_then(|meant| {
-            activity_options::check_one(&update, meant.request_id.is_some()).map(|()| meant)
+        let selection = selection.and_then(|selection| {
+            let is_standalone = selection.request_id.is_some();
+            activity_options::check_one(&update, is_standalone).map(|()| selection)
         });
-        let options = self.update(&r.namespace, meant, update).await?;
+
+        let options = self.update(&request.namespace, selection, update).await?;
         Ok(UpdateActivityExecutionOptionsResponse {
             activity_options: Some(options),
         })

@@ -1,4 +1,4 @@
-//! Temporal's Archival. Its two states switch the same thing, and all namespaces share the cluster's location.
+//! Temporal's Archival. Its states for histories and for visibility switch the same thing, and all namespaces share the cluster's location.
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::ArchivalState::{self, Disabled, Enabled, Unspecified};
@@ -16,11 +16,12 @@ use super::{Call, Frontend};
 use crate::status::{CallResult, invalid};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// The location of the cluster's archived histories, if one is set.
     pub(super) fn archival_address(&self) -> Option<String> {
         self.config.archival.as_ref()?.address()
     }
 
-    /// Where the runs of a namespace are, if it has ever archived some.
+    /// The service that reads archived runs, if archival was ever enabled for this namespace.
     async fn archival_of(
         &self,
         namespace: &NamespaceRecord,
@@ -36,9 +37,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         // After a partition, this node may learn that a run has left its shard before it learns that the namespace archives.
         self.service.catch_up_on_namespaces().await?;
         let current = self.service.namespace_by_id(&namespace.id);
-        Ok(current
-            .is_some_and(|record| has_archived(&record))
-            .then_some(archival))
+        if current.is_some_and(|record| has_archived(&record)) {
+            return Ok(Some(archival));
+        }
+        Ok(None)
     }
 
     /// A page of a run that has left the cluster. None if it was not archived.
@@ -57,8 +59,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListArchivedWorkflowExecutionsRequest>,
     ) -> CallResult<ListArchivedWorkflowExecutionsResponse> {
-        let r = call.request;
-        let namespace = self.namespace(&r.namespace)?;
+        let request = call.request;
+        let namespace = self.namespace(&request.namespace)?;
         let Some(archival) = self.archival_of(&namespace).await? else {
             let subject = if self.archival_address().is_some() {
                 "Namespace"
@@ -69,15 +71,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "{subject} is not configured for visibility archival."
             )));
         };
+
         let ListPage {
             executions,
             next_page_token,
         } = archival
             .list(
                 namespace,
-                r.query,
-                page_size(r.page_size),
-                r.next_page_token.to_vec(),
+                request.query,
+                page_size(request.page_size),
+                request.next_page_token.to_vec(),
             )
             .await?;
         Ok(ListArchivedWorkflowExecutionsResponse {
@@ -87,7 +90,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// Changes a namespace as a request's states and URIs say: those of histories, then those of visibility.
+/// Enables or disables a namespace's archival as a request says. In `states` and `uris`, the first is that of histories
+/// and the second that of visibility. `address` is the cluster's location for archival.
 pub(super) fn update(
     record: &mut NamespaceRecord,
     address: Option<String>,
@@ -109,6 +113,7 @@ pub(super) fn update(
         (Enabled, [Disabled, _]) => record.set_archival(Disabled),
         _ => {}
     }
+
     let is_other = |uri: &str| !uri.is_empty() && Some(uri) != address.as_deref();
     if record.archival() == Enabled && uris.into_iter().any(is_other) {
         return Err(invalid(

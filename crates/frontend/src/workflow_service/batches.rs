@@ -22,18 +22,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<StartBatchOperationResponse> {
         let namespace = self.namespace(&call.request.namespace)?;
         batch::start(&call.request, self.blobs(&namespace))?;
+
+        // The operation may need a feature that is switched off.
         match &call.request.operation {
-            Some(Operation::UpdateWorkflowOptionsOperation(it)) => {
-                self.check_skipping_in(&namespace, it.workflow_execution_options.as_ref())?
+            Some(Operation::UpdateWorkflowOptionsOperation(update)) => {
+                self.check_skipping_in(&namespace, update.workflow_execution_options.as_ref())?
             }
-            Some(Operation::ResetOperation(it)) => {
-                self.check_skipping_after_reset(&namespace, &it.post_reset_operations)?
+            Some(Operation::ResetOperation(reset)) => {
+                self.check_skipping_after_reset(&namespace, &reset.post_reset_operations)?
             }
             _ => {}
         }
         if target_type(call.request.operation.as_ref()) == ExecutionType::Activity {
             self.require_standalone_activities(&namespace)?;
         }
+
         self.service.start_batch(namespace, call.request).await?;
         Ok(StartBatchOperationResponse::default())
     }
@@ -46,6 +49,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         validate::required("JobId", &request.job_id)?;
         validate::required("Reason", &request.reason)?;
+
         let entity = EntityKind::BatchJob.entity_id(&request.job_id);
         self.execute(&namespace, &entity, Op::StopBatch(request))
             .await?;
@@ -71,6 +75,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ListBatchOperationsResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
+
         let size = page_size(request.page_size);
         let page = self
             .service

@@ -25,7 +25,7 @@ use crate::status::{Refusal, status_of};
 use crate::trace;
 use crate::validate::message_size;
 
-/// Clients that want to see only what is written.
+/// The clients that show histories to people. They are shown only events that are written.
 const CLIENTS_FOR_PEOPLE: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
 /// One call: the request, and what its headers say.
@@ -36,22 +36,24 @@ pub(crate) struct Call<T> {
     pub(crate) skip_unwritten: bool,
     /// Whether the caller looks for the next run in a run's close, also if that is no continue-as-new.
     pub(crate) follows_next_run: bool,
-    /// Whether the caller may leave the polls of a worker that goes to the server.
+    /// Whether the caller may be told that the server ends the polls of a worker that shuts down.
     pub(crate) may_leave_polls: bool,
     /// The caller's SDK. Only read for polls for activities.
     pub(crate) sdk: Sdk,
-    /// Who calls. Nobody may do everything.
+    /// The authenticated caller. Without one, authentication is off and everything is allowed.
     pub(crate) caller: Option<Arc<Caller>>,
     /// How long the call may wait before its credentials expire.
     pub(crate) valid_for: Duration,
 }
 
 impl Call<()> {
+    /// Reads what the headers and the authentication say about a call.
     fn new(metadata: &MetadataMap, extensions: &Extensions, request: &dyn Any) -> Self {
         let client = metadata
             .get("client-name")
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
+
         Self {
             request: (),
             budget: Budget::of(metadata.as_ref()),
@@ -68,6 +70,7 @@ impl Call<()> {
         }
     }
 
+    /// Attaches the typed request.
     pub(super) fn with<T>(self, request: T) -> Call<T> {
         let Self {
             request: (),
@@ -93,12 +96,14 @@ impl Call<()> {
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Decodes, authorizes and handles one call, and records it in the metrics, the trace and the logs.
     pub(crate) async fn call(
         &self,
         method: &Method<Self, Call<()>>,
         request: EncodedRequest,
     ) -> Result<Frame, Status> {
         let policy = &method.policy;
+
         // In a block, so that a long poll does not keep the headers.
         let (request, call, origin, span) = {
             let (metadata, extensions, message) = request.into_parts();
@@ -113,6 +118,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             );
             (request, call, CallOrigin::of(&extensions), span)
         };
+
         let measured = self.calls.begin::<R, S>(
             &self.service,
             method.number,
@@ -121,24 +127,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         );
         let about = self.about(&*request);
         let mut audit = self.begin_audit(policy, &origin, &about);
-        let authorized = self.authorize(policy, &origin, &*request);
-        let enabled = authorized.and_then(|()| {
-            self.config
-                .switches_of(request.namespace())
-                .disabled
-                .check(policy.method)
-        });
-        let answer = match enabled
-            .and_then(|()| message_size::check(&self.config, policy.method, &*request))
-        {
+
+        let admitted = self
+            .authorize(policy, &origin, &*request)
+            .and_then(|()| {
+                self.config
+                    .switches_of(request.namespace())
+                    .disabled
+                    .check(policy.method)
+            })
+            .and_then(|()| message_size::check(&self.config, policy.method, &*request));
+        let answer = match admitted {
             Ok(()) => {
-                let signed = self.with_principal(policy, &origin);
-                let frontend = signed
+                // The handler gets a frontend of its own only if it must name the caller, or add to the audit event.
+                let with_principal = self.with_principal(policy, &origin);
+                let frontend = with_principal
                     .as_ref()
                     .unwrap_or(self)
                     .with_audit(&about)
-                    .or(signed);
+                    .or(with_principal);
                 let handler = (method.handle)(frontend.as_ref().unwrap_or(self), call, request);
+
+                // A call that waits ends when its credentials are revoked.
                 let answer = either(
                     handler.instrument(span.clone()),
                     self.until_revoked(policy, &origin, &about),
@@ -147,12 +157,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             Err(refusal) => Err(refusal),
         };
+
+        // This node may only be behind, so "not found" is confirmed first.
         let answer = match answer {
             Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
                 Err(self.confirm_unknown(named).await)
             }
             answer => answer,
         };
+
         trace::ended(&span, &answer);
         let took = measured.end(&answer);
         about.log(

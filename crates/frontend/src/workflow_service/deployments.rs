@@ -28,7 +28,7 @@ use super::{Call, Frontend};
 use crate::status::{CallResult, Refusal, invalid, not_found};
 use crate::validate::{self, deployment, versioning};
 
-/// Where a list goes on: behind this deployment.
+/// The content of a page token: the next page begins after this deployment.
 #[derive(Clone, PartialEq, prost::Message)]
 struct After {
     #[prost(int64, tag = "1")]
@@ -37,8 +37,8 @@ struct After {
     name: String,
 }
 
-/// The place of a deployment in lists: the newest first.
-fn place(deployment: &DeploymentRecord) -> (i64, &str) {
+/// The key by which lists are sorted: the newest deployment first, then by name.
+fn sort_key(deployment: &DeploymentRecord) -> (i64, &str) {
     (-deployment.created_ns, &deployment.name)
 }
 
@@ -54,19 +54,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         ))
     }
 
-    /// The same of a call that describes deployments, of which there may be too many.
+    /// As [`Self::namespace_with_versions`], for a call that describes deployments. Those calls have a rate limit of their own.
     fn namespace_to_describe(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace_with_versions(name)?;
-        let (most, nodes) = (
-            self.config.deployment_reads_of(&namespace.name),
-            self.service.living_nodes(),
-        );
+        let rate_limit = self.config.deployment_reads_of(&namespace.name);
+        let nodes = self.service.living_nodes();
         if self
             .auth
-            .may_read_deployments(name, most, nodes, R::wall_clock())
+            .may_read_deployments(name, rate_limit, nodes, R::wall_clock())
         {
             return Ok(namespace);
         }
+
         let message =
             format!("Worker Deployment Read API rate limit exceeded for namespace \"{name}\"");
         Err(Error::ResourceExhausted {
@@ -76,15 +75,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .into())
     }
 
+    /// Reads a deployment that must exist.
     async fn deployment(
         &self,
         namespace: &Namespace,
         name: &str,
     ) -> CallResult<Arc<DeploymentRecord>> {
-        let found = self.service.deployment(namespace, name).await?;
-        found.ok_or_else(|| not_found(Refused::NoDeployment(name.into()).to_string()))
+        let record = self.service.deployment(namespace, name).await?;
+        record.ok_or_else(|| not_found(Refused::NoDeployment(name.into()).to_string()))
     }
 
+    /// Changes a deployment, and adds the change to the audit event. With `guards_queues`, a version that is to get
+    /// workflows must have all task queues that are in use.
     async fn change_deployment(
         &self,
         namespace: Namespace,
@@ -110,12 +112,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<DescribeWorkerDeploymentResponse> {
         let namespace = self.namespace_to_describe(&call.request.namespace)?;
         deployment::name(&call.request.deployment_name)?;
-        let found = self
+
+        let record = self
             .deployment(&namespace, &call.request.deployment_name)
             .await?;
         Ok(DescribeWorkerDeploymentResponse {
-            conflict_token: conflict_token(&found).into(),
-            worker_deployment_info: Some(deployment_info(&found)),
+            conflict_token: conflict_token(&record).into(),
+            worker_deployment_info: Some(deployment_info(&record)),
         })
     }
 
@@ -127,18 +130,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace_to_describe(&request.namespace)?;
         let named = deployment::version(request.deployment_version.as_ref(), &request.version)?;
-        let found = self
+
+        let record = self
             .service
             .deployment(&namespace, &named.deployment)
             .await?;
-        let version = found.as_ref().and_then(|found| {
-            let version = found
+        let version = record.as_ref().and_then(|record| {
+            let version = record
                 .versions
                 .iter()
                 .find(|version| version.build_id == named.build)?;
-            Some(version_info(found, version))
+            Some(version_info(record, version))
         });
         let info = version.ok_or_else(|| not_found(Refused::NoVersion.to_string()))?;
+
         let mut queues = Vec::with_capacity(info.task_queue_infos.len());
         for queue in &info.task_queue_infos {
             let mut shown = VersionTaskQueue {
@@ -146,8 +151,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 r#type: queue.r#type,
                 ..Default::default()
             };
+
             if request.report_task_queue_stats {
-                let asked = DescribeTaskQueueRequest {
+                let stats_request = DescribeTaskQueueRequest {
                     namespace: request.namespace.clone(),
                     task_queue: Some(TaskQueue {
                         name: queue.name.clone(),
@@ -159,13 +165,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 };
                 let described = self
                     .service
-                    .version_backlog(Arc::clone(&namespace), &named, asked)
+                    .version_backlog(Arc::clone(&namespace), &named, stats_request)
                     .await?;
-                (shown.stats, shown.stats_by_priority_key) =
-                    (described.stats, described.stats_by_priority_key);
+                shown.stats = described.stats;
+                shown.stats_by_priority_key = described.stats_by_priority_key;
             }
             queues.push(shown);
         }
+
         Ok(DescribeWorkerDeploymentVersionResponse {
             worker_deployment_version_info: Some(info),
             version_task_queues: queues,
@@ -178,16 +185,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ListWorkerDeploymentsResponse> {
         let request = call.request;
         let namespace = self.namespace_with_versions(&request.namespace)?;
+
         let mut all = self.service.deployments(&namespace);
-        all.sort_by(|one, other| place(one).cmp(&place(other)));
+        all.sort_by(|one, other| sort_key(one).cmp(&sort_key(other)));
         if !request.next_page_token.is_empty() {
             let after: Option<After> = self.open_token(&request.next_page_token);
             let after = after.ok_or_else(|| invalid("Invalid NextPageToken."))?;
-            all.retain(|deployment| place(deployment) > (-after.created_ns, after.name.as_str()));
+            all.retain(|deployment| {
+                sort_key(deployment) > (-after.created_ns, after.name.as_str())
+            });
         }
+
         let size = page_size(request.page_size);
-        let last = all.get(size - 1).filter(|_| all.len() > size);
-        let next = last.map(|last| After {
+        let has_more = all.len() > size;
+        let last_of_page = if has_more { all.get(size - 1) } else { None };
+        let next = last_of_page.map(|last| After {
             created_ns: last.created_ns,
             name: last.name.clone(),
         });
@@ -219,6 +231,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &request.build_id,
             &request.version,
         )?;
+
         let set = SetCurrentBuild {
             may_be_new: request.allow_no_pollers,
             busy_queues: Vec::new(),
@@ -231,9 +244,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::SetCurrent(set)),
             ..ChangeDeployment::default()
         };
+
+        let guards_queues = !request.ignore_missing_task_queues;
         let changed = self
-            .change_deployment(namespace, change, !request.ignore_missing_task_queues)
+            .change_deployment(namespace, change, guards_queues)
             .await?;
+
         let previous = previous_version(request.deployment_name, &changed);
         Ok(SetWorkerDeploymentCurrentVersionResponse {
             conflict_token: changed.conflict_token,
@@ -258,6 +274,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if !(0.0..=100.0).contains(&percentage) {
             return Err(invalid("Percentage must be between 0 and 100 (inclusive)"));
         }
+
         let set = SetRampingBuild {
             ends: build_id.is_empty() && percentage == 0.0,
             percentage,
@@ -272,9 +289,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::SetRamping(set)),
             ..ChangeDeployment::default()
         };
+
+        let guards_queues = !request.ignore_missing_task_queues;
         let changed = self
-            .change_deployment(namespace, change, !request.ignore_missing_task_queues)
+            .change_deployment(namespace, change, guards_queues)
             .await?;
+
         let previous = previous_version(request.deployment_name, &changed);
         let had_ramp = changed.previous_build_id.is_some();
         Ok(SetWorkerDeploymentRampingVersionResponse {
@@ -300,6 +320,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if request.identity.is_empty() {
             return Err(invalid("Identity is required"));
         }
+
         let manager = match request.new_manager_identity {
             Some(NewManagerIdentity::Self_(true)) => request.identity.clone(),
             Some(NewManagerIdentity::ManagerIdentity(manager)) => manager,
@@ -313,6 +334,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::SetManager(manager)),
             ..ChangeDeployment::default()
         };
+
         let changed = self.change_deployment(namespace, change, false).await?;
         Ok(SetWorkerDeploymentManagerResponse {
             conflict_token: changed.conflict_token,
@@ -336,6 +358,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::Create(Empty {})),
             ..ChangeDeployment::default()
         };
+
         let changed = self.change_deployment(namespace, change, false).await?;
         Ok(CreateWorkerDeploymentResponse {
             conflict_token: changed.conflict_token,
@@ -351,6 +374,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let version = deployment::new_version(request.deployment_version.as_ref())?;
         self.namespace_with_versions(&request.namespace)?;
         validate::request_id::<R>(&mut request.request_id)?;
+
         if request.compute_config.is_some() {
             let text = "this server does not start workers: omit the compute configuration";
             return Err(Error::Unimplemented(text.into()).into());
@@ -363,6 +387,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::CreateVersion(Empty {})),
             ..ChangeDeployment::default()
         };
+
         self.change_deployment(namespace, change, false).await?;
         Ok(CreateWorkerDeploymentVersionResponse::default())
     }
@@ -380,6 +405,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "At least one of remove_entries or upsert_entries must be provided",
             ));
         }
+
         let update = UpdateBuildMetadata {
             upserted: request.upsert_entries,
             removed: request.remove_entries,
@@ -391,6 +417,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::UpdateMetadata(update)),
             ..ChangeDeployment::default()
         };
+
         let changed = self.change_deployment(namespace, change, false).await?;
         let metadata = Some(VersionMetadata {
             entries: changed.metadata,
@@ -415,6 +442,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             })),
             ..ChangeDeployment::default()
         };
+
         self.change_deployment(namespace, change, false).await?;
         Ok(DeleteWorkerDeploymentVersionResponse::default())
     }
@@ -432,12 +460,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             change: Some(Change::Delete(Empty {})),
             ..ChangeDeployment::default()
         };
+
         self.change_deployment(namespace, change, false).await?;
         Ok(DeleteWorkerDeploymentResponse::default())
     }
 
-    /// A worker is about to wait for tasks. If it is of a version, its first poll makes the version known. `older` is what it says of its
-    /// build in the form that came before deployments.
+    /// Registers the version of a worker that is about to poll, with its task queue. That is how a version becomes
+    /// known. `older` is what the worker says of its build in the form that came before deployments.
     pub(super) async fn register_worker(
         &self,
         namespace: &Namespace,
@@ -451,15 +480,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if let Some(older) = older {
             versioning::named_build(&older.build_id, older.use_versioning)?;
         }
-        match (deployment::worker(options, queue)?, queue) {
-            (Some(version), Some(queue)) if queue.kind() != TaskQueueKind::Sticky => Ok(self
-                .service
+
+        let version = deployment::worker(options, queue)?;
+        if let (Some(version), Some(queue)) = (version, queue)
+            && queue.kind() != TaskQueueKind::Sticky
+        {
+            self.service
                 .register_worker(namespace, &version, &queue.name, queue_type)
-                .await?),
-            _ => Ok(()),
+                .await?;
         }
+        Ok(())
     }
 
+    /// Refuses a call of Temporal's first, deprecated API for deployments.
     fn first_deployments_are_gone<T>(&self, namespace: &str) -> CallResult<T> {
         self.namespace(namespace)?;
         let text =
@@ -503,7 +536,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// The version that had the role before. None for workers without one, also if nobody had the role.
+/// The version that was current or ramping before a change. `None` if that was the unversioned workers, or there was none.
 fn previous_version(deployment: String, changed: &DeploymentChanged) -> Option<Version> {
     let build = changed
         .previous_build_id

@@ -1,7 +1,7 @@
 //! How clients find the run that follows a retry or a cron run.
 //!
-//! Most look for it only in a continue-as-new. Whoever waits for a run's close and does not say in its headers that it looks
-//! further is shown a continue-as-new, as by Temporal; who reads a whole history sees what is written.
+//! Most look for it only in a continue-as-new. So a client that waits for a run's close is shown a continue-as-new, as by
+//! Temporal, unless its headers say that it looks further. A client that reads a whole history sees what is written.
 
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::enums::v1::{EventType, TimeoutType};
@@ -14,7 +14,7 @@ use mainstay_api::temporal::history::v1::{
 use prost::Message;
 use tonic::metadata::MetadataMap;
 
-/// A list with commas of what a client can do.
+/// The header in which a client lists its features, separated by commas.
 const FEATURES_HEADER: &str = "supported-features";
 const FOLLOWS_NEXT_RUN: &str = "follows-next-run-id";
 
@@ -42,30 +42,35 @@ pub(super) fn as_continued(history: &mut RawHistory) {
     }
 }
 
+/// The continue-as-new event that stands for this close event. `None` if no run follows, or it is another event.
 #[expect(
     deprecated,
     reason = "the field of the failure is for clients that are older than its successor"
 )]
 fn continued(event: &HistoryEvent) -> Option<HistoryEvent> {
     let attributes = match event.attributes.clone()? {
-        Attributes::WorkflowExecutionCompletedEventAttributes(a) => ContinuedAsNew {
-            new_execution_run_id: a.new_execution_run_id,
-            last_completion_result: a.result,
+        Attributes::WorkflowExecutionCompletedEventAttributes(completed) => ContinuedAsNew {
+            new_execution_run_id: completed.new_execution_run_id,
+            last_completion_result: completed.result,
             ..ContinuedAsNew::default()
         },
-        Attributes::WorkflowExecutionFailedEventAttributes(a) => ContinuedAsNew {
-            new_execution_run_id: a.new_execution_run_id,
-            failure: a.failure,
+        Attributes::WorkflowExecutionFailedEventAttributes(failed) => ContinuedAsNew {
+            new_execution_run_id: failed.new_execution_run_id,
+            failure: failed.failure,
             ..ContinuedAsNew::default()
         },
-        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => ContinuedAsNew {
-            new_execution_run_id: a.new_execution_run_id,
+        Attributes::WorkflowExecutionTimedOutEventAttributes(expired) => ContinuedAsNew {
+            new_execution_run_id: expired.new_execution_run_id,
             failure: Some(timed_out()),
             ..ContinuedAsNew::default()
         },
         _ => return None,
     };
-    (!attributes.new_execution_run_id.is_empty()).then(|| HistoryEvent {
+    if attributes.new_execution_run_id.is_empty() {
+        return None;
+    }
+
+    Some(HistoryEvent {
         event_id: event.event_id,
         event_time: event.event_time,
         version: event.version,
@@ -78,6 +83,7 @@ fn continued(event: &HistoryEvent) -> Option<HistoryEvent> {
     })
 }
 
+/// The failure that is shown for a run that timed out.
 fn timed_out() -> Failure {
     let info = TimeoutFailureInfo {
         timeout_type: TimeoutType::StartToClose as i32,

@@ -26,19 +26,26 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
+
         let close_event_only =
             request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
-        let (seal, token) = (self.seal(), &request.next_page_token);
-        let position =
-            match page_token::read(|it| self.open_token(it), token, &execution.run_id, false) {
-                Err(refusal) if close_event_only => {
-                    Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?)
-                }
-                read => read?,
-            };
+        let seal = self.seal();
+        let token = &request.next_page_token;
+        let position = match page_token::read(
+            |sealed| self.open_token(sealed),
+            token,
+            &execution.run_id,
+            false,
+        ) {
+            Err(refusal) if close_event_only => {
+                Some(self.wait_again(token, &execution.run_id).ok_or(refusal)?)
+            }
+            position => position?,
+        };
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }
+
         let run_id = execution.run_id.clone();
         let query = HistoryQuery {
             execution,
@@ -52,21 +59,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .budget
                 .within(self.config.history_timeout.min(call.valid_for)),
         };
-        // Only by its run id, as on Temporal, so that a missing workflow costs no request to the object store.
+
+        // As on Temporal, an archived run is found only by its run id, so that a missing workflow costs no request to the object store.
         let may_be_archived = !request.skip_archival && !run_id.is_empty();
         let fallback = may_be_archived.then(|| (namespace.clone(), query.clone()));
+
         let read = self.service.history(namespace, query);
         let read = if request.wait_new_event {
-            // Always with a token: an empty page without one would say that the history is over.
-            let beginning = || HistoryPosition {
-                run_id,
-                event_id: 1,
-                wait: true,
-                ..HistoryPosition::default()
-            };
+            // The empty answer of a shutdown always has a token: an empty page without one would say that the history is over.
             let empty = || HistoryPage {
                 history: Default::default(),
-                next: Some(position.unwrap_or_else(beginning)),
+                next: Some(position.unwrap_or_else(|| wait_from_beginning(run_id))),
             };
             self.closing.long_poll(read, empty).await
         } else if close_event_only {
@@ -77,6 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } else {
             read.await
         };
+
         let (mut page, archived) = match (read, fallback) {
             (Err(missing @ Error::NotFound(_)), Some((namespace, query))) => {
                 // Boxed, because every wait for a result would otherwise carry this rare future's size.
@@ -85,12 +89,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             (read, _) => (read?, false),
         };
+
         if close_event_only && !call.follows_next_run {
             follow::as_continued(&mut page.history);
         }
         if is_read_only {
             redaction::history(&mut page.history)?;
         }
+
         let next = if close_event_only && !request.wait_new_event {
             None
         } else {
@@ -104,18 +110,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    /// A wait for a result that began before a restore begins again. Pages cannot go on, since the history may differ now.
+    /// If a token is from a cluster that this one was restored from: the position at which its wait for a result begins
+    /// again. Paging cannot go on like that, since the history may differ now.
     fn wait_again(&self, token: &[u8], run_id: &str) -> Option<HistoryPosition> {
         let read = |cluster: &String| {
-            page_token::read(|it| Seal::new(cluster).open(it), token, run_id, false).ok()?
+            page_token::read(
+                |sealed| Seal::new(cluster).open(sealed),
+                token,
+                run_id,
+                false,
+            )
+            .ok()?
         };
         let HistoryPosition { run_id, .. } = self.service.restored_from().iter().find_map(read)?;
-        Some(HistoryPosition {
-            run_id,
-            event_id: 1,
-            wait: true,
-            ..HistoryPosition::default()
-        })
+        Some(wait_from_beginning(run_id))
     }
 
     pub(super) async fn get_workflow_execution_history_reverse(
@@ -126,11 +134,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let mut execution = validate::execution(request.execution.as_ref())?;
-        let (seal, token) = (self.seal(), &request.next_page_token);
-        let position = page_token::read(|it| self.open_token(it), token, &execution.run_id, true)?;
+
+        let seal = self.seal();
+        let token = &request.next_page_token;
+        let position = page_token::read(
+            |sealed| self.open_token(sealed),
+            token,
+            &execution.run_id,
+            true,
+        )?;
         if let Some(position) = &position {
             execution.run_id = position.run_id.clone();
         }
+
         let query = HistoryQuery {
             execution,
             position,
@@ -143,6 +159,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if is_read_only {
             redaction::history(&mut page.history)?;
         }
+
         Ok(GetWorkflowExecutionHistoryReverseResponse {
             history: Some(page.history),
             next_page_token: page_token::write(seal, page.next, true),
@@ -150,8 +167,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-fn page_size(asked: i32) -> usize {
-    usize::try_from(asked)
+/// The position of a long poll from a run's first event.
+fn wait_from_beginning(run_id: String) -> HistoryPosition {
+    HistoryPosition {
+        run_id,
+        event_id: 1,
+        wait: true,
+        ..HistoryPosition::default()
+    }
+}
+
+/// The number of events on a page: as requested, or the maximum if the request is out of range.
+fn page_size(requested: i32) -> usize {
+    usize::try_from(requested)
         .ok()
         .filter(|size| (1..=HISTORY_PAGE_MAX).contains(size))
         .unwrap_or(HISTORY_PAGE_MAX)

@@ -68,7 +68,8 @@ pub(crate) use namespaces::CLUSTER;
 
 pub(crate) const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 
-/// The frontend of one node, or the same in the name of a caller: then the commands of its service are signed.
+/// The frontend of one node. A call may get a copy of its own, whose `service` acts for the call's principal or knows its
+/// deadline.
 pub(crate) struct Frontend<R, S> {
     pub(crate) service: S,
     /// The subject of the current call's audit event, which its handler may complete.
@@ -77,7 +78,7 @@ pub(crate) struct Frontend<R, S> {
     runtime: PhantomData<fn() -> R>,
 }
 
-/// What a frontend has, whoever calls.
+/// The state that all copies of a frontend share.
 pub(crate) struct Common {
     pub(crate) config: Config,
     pub(crate) calls: Calls,
@@ -117,7 +118,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// The same frontend of another view of the node.
+    /// A copy of this frontend with another handle of the node.
     pub(crate) fn with_service(&self, service: S) -> Self {
         Self {
             service,
@@ -141,6 +142,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .max(features::ACTIVITY_CONTROLS)
             .max(features::COMPLETION_PAGES)
             .max(features::TIME_SKIPPING);
+
         if self.service.feature_level() < needed {
             Switches::NONE
         } else {
@@ -159,6 +161,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(())
     }
 
+    /// The seal of this cluster's tokens.
     pub(crate) fn seal(&self) -> Seal {
         Seal::new(&self.service.cluster_id())
     }
@@ -171,7 +174,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 
     /// The response for a namespace that this node does not know. SDKs do not retry NOT_FOUND, and workers stop on it, so
-    /// a node that lags must not say it. In a box, since it is part of every call's future.
+    /// a node that lags must not say it: it catches up first. The future is boxed, since it is part of every call's future.
     pub(crate) fn confirm_unknown(
         &self,
         named: String,
@@ -182,16 +185,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .or(self.service.namespace_by_id(named))
                 .is_some()
         };
+
         Box::pin(async move {
-            // If it is known, the refusal is of a shard or about a namespace that is deleted.
+            // If it is known already, the refusal came from a shard, or is about a namespace that is deleted.
             let was_known = is_known(&named);
-            Refusal::Error(match self.service.catch_up_on_namespaces().await {
-                Ok(()) if was_known || !is_known(&named) => Error::NamespaceNotFound(named),
-                Ok(()) => Error::Unavailable(format!(
+            if let Err(error) = self.service.catch_up_on_namespaces().await {
+                return Refusal::Error(error);
+            }
+
+            let has_just_appeared = !was_known && is_known(&named);
+            if has_just_appeared {
+                return Refusal::Error(Error::Unavailable(format!(
                     "this node has just learned of namespace {named}; try again"
-                )),
-                Err(error) => error,
-            })
+                )));
+            }
+            Refusal::Error(Error::NamespaceNotFound(named))
         })
     }
 
@@ -208,18 +216,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.namespace_in(name, &[NamespaceState::Registered])
     }
 
+    /// The namespace with this name, if it is in one of the `allowed` states.
     fn namespace_in(&self, name: &str, allowed: &[NamespaceState]) -> CallResult<Namespace> {
         if name.is_empty() {
             return Err(invalid("Namespace is empty."));
         }
         validate::length("Namespace", name)?;
-        let found = self
+
+        let namespace = self
             .namespace_by_name(name)
             .ok_or_else(|| self.service.no_namespace(name))?;
-        let state = found.state();
+        let state = namespace.state();
+
         // A record without a state is as good as registered.
         if state == NamespaceState::Unspecified || allowed.contains(&state) {
-            return Ok(found);
+            return Ok(namespace);
         }
         Err(Refusal::NamespaceInvalidState {
             namespace: name.into(),
@@ -228,7 +239,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    /// The namespace and token of a request that carries a token; the token alone may name the namespace.
+    /// Opens the task token of a request, and returns it with its namespace. `name` is the namespace that the request
+    /// names. If it is empty, the token's counts; otherwise the two must agree.
     pub(crate) fn namespace_of_token(
         &self,
         name: &str,
@@ -240,13 +252,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } else {
             Some(self.namespace(name)?)
         };
+
+        // The token may be from the cluster that the namespace was migrated from.
         if let Some(namespace) = &named
             && let Some(token) = crate::token::of_source(sealed, kind, namespace)
         {
             return Ok((namespace.clone(), token));
         }
+
         let token = match self.seal().open_task(sealed, kind) {
-            // Only with the namespace's name, for which the caller's rights were checked.
+            // It may be from a cluster that this one was restored from. That counts only if the request names its
+            // namespace, for which the caller's rights were checked.
             Err(refusal) if named.is_some() => {
                 let earlier = self.service.restored_from();
                 earlier
@@ -256,6 +272,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             opened => opened?,
         };
+
         let namespace = match named {
             Some(namespace) if namespace.id != token.namespace_id => {
                 return Err(Refusal::Concealed(Box::new(Error::invalid(
@@ -264,8 +281,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             Some(namespace) => namespace,
             None => {
-                let found = self.service.namespace_by_id(&token.namespace_id);
-                found.ok_or_else(|| self.service.no_namespace(&token.namespace_id))?
+                let namespace = self.service.namespace_by_id(&token.namespace_id);
+                namespace.ok_or_else(|| self.service.no_namespace(&token.namespace_id))?
             }
         };
         Ok((namespace, token))
@@ -287,7 +304,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(self.service.execute(command).await?)
     }
 
-    /// Lets a poll wait, but not longer than the server lives.
+    /// Lets a poll wait for a task. It ends without one when the server begins to stop.
     pub(crate) fn poll<T>(
         &self,
         wait: impl Future<Output = Result<Option<T>, Error>>,
@@ -297,18 +314,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .map(|ended| Ok(ended.transpose()?.flatten()))
     }
 
+    /// How long a poll for a task may wait. `valid_for` is the time until the caller's credentials expire.
     pub(crate) fn poll_timeout(&self, budget: Budget, valid_for: Duration) -> CallResult<Duration> {
         budget.for_poll(self.config.poll_timeout.min(valid_for))
     }
 }
 
-/// A reply of a kind that the command does not have.
+/// The error for a reply of a kind that its command does not have. Only a bug can cause it.
 pub(crate) fn unexpected<T>(reply: Option<reply::Reply>) -> CallResult<T> {
     Err(Error::Internal(format!("unexpected reply: {reply:?}")).into())
 }
 
-/// Registers the calls: the name is that of the method on [`Frontend`]. Who may make a call says `access::methods`; without a row there it does
-/// not compile.
+/// Registers the calls: the name is that of the method on [`Frontend`]. `access::methods` says who may make a call; one without a row there
+/// does not compile.
 macro_rules! register {
     ($($name:ident($request:ty) -> $response:ty,)*) => {
         const NAMES: &[&str] = &[$(stringify!($name)),*];

@@ -39,21 +39,21 @@ pub(crate) const SYSTEM_NAMESPACE: &str = "temporal-system";
 const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 const RETENTION_MIN: Knob<i64> =
     Knob::new("namespace: shortest retention", 3600 * SECOND, &[SECOND]);
-/// Longer ones are cut to a hundred years.
+/// A longer retention is cut to a hundred years.
 const RETENTION_MAX: i64 = 876_000 * 3600 * SECOND;
-/// The key of a namespace's data that has the attempts of silent workers retried. A node remembers a worker for five minutes.
+/// The key in a namespace's data that sets after how long the attempts of a silent worker are retried. A node remembers a worker for five minutes.
 const LOST_WORKER_TIMEOUT: &str = "mainstay.lostWorkerTimeout";
 const LOST_WORKER_TIMEOUT_MAX: i64 = 240 * SECOND;
 const PAGE_SIZE_MAX: usize = 1_000;
 /// What a description has beyond its namespace's record, in bytes.
 const DESCRIPTION_OVERHEAD: usize = 256;
-/// How often a change is tried when others change the same namespace, and how long it rests between.
+/// How often a change is attempted while others change the same namespace, and the pause between two attempts.
 const CHANGE_TRIES: u32 = 20;
 const CHANGE_PAUSE: Knob<std::time::Duration> = Knob::near(
     "frontend workflow service namespaces: change pause",
     std::time::Duration::from_millis(20),
 );
-/// What Temporal says all pages of a completion may weigh, where there are no pages.
+/// Temporal's limit for all pages of a completion together. It is shown for a namespace in which pages are off.
 const COMPLETION_SIZE_MAX: i64 = 40 << 20;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -61,47 +61,55 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RegisterNamespaceRequest>,
     ) -> CallResult<RegisterNamespaceResponse> {
-        let r = call.request;
-        name_is_set(&r.namespace)?;
-        validate::length("Namespace", &r.namespace)?;
+        let request = call.request;
+        name_is_set(&request.namespace)?;
+        validate::length("Namespace", &request.namespace)?;
         let retention_ns = retention(
-            r.workflow_execution_retention_period.as_ref(),
+            request.workflow_execution_retention_period.as_ref(),
             self.retention_min_ns(),
         )?;
-        if r.is_global_namespace {
+        if request.is_global_namespace {
             return Err(invalid("Cannot register global namespace when not enabled"));
         }
-        check_clusters(&r.active_cluster_name, &r.clusters)?;
-        let (mut base, states) = (
-            NamespaceRecord::default(),
-            [r.history_archival_state(), r.visibility_archival_state()],
-        );
+        check_clusters(&request.active_cluster_name, &request.clusters)?;
+
+        let mut base = NamespaceRecord::default();
+        let states = [
+            request.history_archival_state(),
+            request.visibility_archival_state(),
+        ];
         archival::update(
             &mut base,
             self.archival_address(),
             states,
-            [&r.history_archival_uri, &r.visibility_archival_uri],
+            [
+                &request.history_archival_uri,
+                &request.visibility_archival_uri,
+            ],
         )?;
-        if self.namespace_by_name(&r.namespace).is_some() {
+
+        if self.namespace_by_name(&request.namespace).is_some() {
             return Err(Error::NamespaceAlreadyExists(format!(
                 "Namespace \"{}\" already exists",
-                r.namespace
+                request.namespace
             ))
             .into());
         }
+
         let record = NamespaceRecord {
-            lost_worker_timeout_ns: self.lost_worker_timeout(&r.data)?.unwrap_or_default(),
+            lost_worker_timeout_ns: self.lost_worker_timeout(&request.data)?.unwrap_or_default(),
             id: RunId::from_random(R::random()).to_string(),
-            name: r.namespace,
+            name: request.namespace,
             state: NamespaceState::Registered as i32,
-            description: r.description,
-            owner_email: r.owner_email,
-            data: r.data,
+            description: request.description,
+            owner_email: request.owner_email,
+            data: request.data,
             retention_ns,
             created_ns: R::wall_clock().as_nanos(),
             ..base
         };
         check_size(&record)?;
+
         let stored = self.service.put_namespace(record).await?;
         self.audit_namespace_change(None, &stored);
         Ok(RegisterNamespaceResponse::default())
@@ -111,8 +119,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DescribeNamespaceRequest>,
     ) -> CallResult<DescribeNamespaceResponse> {
-        let r = call.request;
-        let (found, asked) = match (r.namespace.as_str(), r.id.as_str()) {
+        let request = call.request;
+        let (namespace, name_or_id) = match (request.namespace.as_str(), request.id.as_str()) {
             ("", "") => return Err(invalid("Namespace not set on request.")),
             ("", id) => (self.namespace_with_id(id), id),
             (name, "") => (self.namespace_by_name(name), name),
@@ -122,59 +130,56 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ));
             }
         };
-        let found = found.ok_or_else(|| self.service.no_namespace(asked))?;
-        let mut described = self.describe(&found);
-        if let Some(able) = described
+        let namespace = namespace.ok_or_else(|| self.service.no_namespace(name_or_id))?;
+
+        let mut described = self.describe(&namespace);
+        // This capability depends on the caller's release.
+        if let Some(capabilities) = described
             .namespace_info
             .as_mut()
             .and_then(|info| info.capabilities.as_mut())
         {
-            able.worker_poll_complete_on_shutdown = call.may_leave_polls;
+            capabilities.worker_poll_complete_on_shutdown = call.may_leave_polls;
         }
         Ok(described)
     }
 
-    /// Those in which the caller has a role, in order of name; a page token is the last name of a page.
+    /// Lists the namespaces in which the caller has a role, in the order of their names. A page token is the last name of
+    /// the previous page.
     pub(super) async fn list_namespaces(
         &self,
         call: Call<ListNamespacesRequest>,
     ) -> CallResult<ListNamespacesResponse> {
-        let r = call.request;
-        let all = r
+        let request = call.request;
+        let includes_deleted = request
             .namespace_filter
             .is_some_and(|filter| filter.include_deleted);
+
         let mut listed = self.service.namespaces();
-        if !listed
+        let has_system_namespace = listed
             .iter()
-            .any(|namespace| namespace.name == SYSTEM_NAMESPACE)
-        {
+            .any(|namespace| namespace.name == SYSTEM_NAMESPACE);
+        if !has_system_namespace {
             listed.push(system_namespace());
         }
-        listed.retain(|n| {
-            (all || n.state() != NamespaceState::Deleted)
-                && n.name.as_bytes() > &r.next_page_token[..]
+
+        listed.retain(|namespace| {
+            let is_after_token = namespace.name.as_bytes() > &request.next_page_token[..];
+            is_after_token && (includes_deleted || namespace.state() != NamespaceState::Deleted)
         });
         if let Some(caller) = &call.caller {
             listed.retain(|namespace| !caller.rights_in(&namespace.name).is_none());
         }
-        listed.sort_by(|a, b| a.name.cmp(&b.name));
-        let size = usize::try_from(r.page_size)
-            .ok()
-            .filter(|size| (1..=PAGE_SIZE_MAX).contains(size));
-        let size = size.unwrap_or(PAGE_SIZE_MAX);
-        let mut bytes = 0;
-        let fits = |namespace: &&Namespace| {
-            bytes += user_data_size(namespace) + DESCRIPTION_OVERHEAD;
-            bytes <= LIST_PAGE_SIZE_MAX.get()
-        };
-        let size = listed.iter().take(size).take_while(fits).count().max(1);
-        let more = listed.len() > size;
+        listed.sort_by(|one, other| one.name.cmp(&other.name));
+
+        let size = page_length(&listed, request.page_size);
+        let has_more = listed.len() > size;
         listed.truncate(size);
-        let next = listed
-            .last()
-            .filter(|_| more)
-            .map(|last| last.name.clone().into_bytes())
-            .unwrap_or_default();
+        let next = match listed.last() {
+            Some(last) if has_more => last.name.clone().into_bytes(),
+            _ => Vec::new(),
+        };
+
         let namespaces = listed
             .iter()
             .map(|namespace| self.describe(namespace))
@@ -189,16 +194,20 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<UpdateNamespaceRequest>,
     ) -> CallResult<UpdateNamespaceResponse> {
-        let r = call.request;
-        name_is_set(&r.namespace)?;
-        let timeout_ns = r
-            .update_info
-            .as_ref()
-            .map_or(Ok(None), |info| self.lost_worker_timeout(&info.data))?;
+        let request = call.request;
+        name_is_set(&request.namespace)?;
+        let lost_worker_timeout_ns = match &request.update_info {
+            Some(info) => self.lost_worker_timeout(&info.data)?,
+            None => None,
+        };
+
         let change = |record: &mut NamespaceRecord| {
-            record.lost_worker_timeout_ns = timeout_ns.unwrap_or(record.lost_worker_timeout_ns);
-            update(record, &r, R::wall_clock(), self.retention_min_ns())?;
-            let Some(config) = &r.config else {
+            if let Some(timeout_ns) = lost_worker_timeout_ns {
+                record.lost_worker_timeout_ns = timeout_ns;
+            }
+            update(record, &request, R::wall_clock(), self.retention_min_ns())?;
+
+            let Some(config) = &request.config else {
                 return Ok(());
             };
             let states = [
@@ -215,13 +224,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ],
             )
         };
-        let stored = self.change_namespace(&r.namespace, change).await?;
+
+        let stored = self.change_namespace(&request.namespace, change).await?;
         if stored.archival() == ArchivalState::Enabled {
             // From the response on, no leader may delete a run that is not archived.
             self.service
                 .put_namespace_into_shards(stored.clone())
                 .await?;
         }
+
         let DescribeNamespaceResponse {
             namespace_info,
             config,
@@ -244,6 +255,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<DeprecateNamespaceResponse> {
         let name = call.request.namespace;
         name_is_set(&name)?;
+
         let deprecate = |record: &mut NamespaceRecord| {
             record.state = NamespaceState::Deprecated as i32;
             Ok(())
@@ -252,6 +264,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(DeprecateNamespaceResponse::default())
     }
 
+    /// The shortest retention that a namespace may have. A configured one is at least a second.
     fn retention_min_ns(&self) -> i64 {
         let configured = self
             .config
@@ -261,7 +274,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         configured.map_or(RETENTION_MIN.get(), |least| least.max(SECOND))
     }
 
-    /// The timeout in a namespace's data, if it is there; 0 for off.
+    /// Parses [`LOST_WORKER_TIMEOUT`] from a namespace's data, in nanoseconds. `None` if the key is not there, and 0 for off.
     fn lost_worker_timeout(&self, data: &BTreeMap<String, String>) -> CallResult<Option<i64>> {
         let nanos = match data.get(LOST_WORKER_TIMEOUT).map(|text| text.trim()) {
             None => return Ok(None),
@@ -270,6 +283,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .ok()
                 .filter(|nanos| (SECOND..=LOST_WORKER_TIMEOUT_MAX).contains(nanos)),
         };
+
         self.require_activity_controls(LOST_WORKER_TIMEOUT)?;
         nanos.map(Some).ok_or_else(|| {
             invalid(format!(
@@ -278,7 +292,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
-    /// Reads, changes and writes a namespace.
+    /// Reads a namespace by its name, applies `change`, and stores the result. `change` may be called several times.
     pub(crate) async fn change_namespace(
         &self,
         name: &str,
@@ -292,72 +306,80 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.change_read_namespace(&read, change).await
     }
 
-    /// Changes and writes a namespace that was read; again, if somebody else changed it between. It is followed by its
-    /// id, since a deletion frees the name for another namespace.
+    /// Applies `change` to a namespace that was read, and stores the result. That is retried with the current record if
+    /// another call has changed it in between. The namespace is followed by its id, since a deletion frees the name for
+    /// another one.
     pub(crate) async fn change_read_namespace(
         &self,
         read: &NamespaceRecord,
         change: impl Fn(&mut NamespaceRecord) -> CallResult<()>,
     ) -> CallResult<Namespace> {
-        let (mut tries, gone) = (CHANGE_TRIES, || self.service.no_namespace(&read.name));
+        let gone = || self.service.no_namespace(&read.name);
+        let mut attempts_left = CHANGE_TRIES;
+        // What the last attempt tried to store, and the record that it would have replaced.
         let mut proposed = None;
         let mut replaced: Option<Namespace> = None;
+
         loop {
-            let found = self.namespace_with_id(&read.id).ok_or_else(gone)?;
-            // Its response was lost. A second removal would be refused, since there is nothing left to remove.
-            if proposed.as_ref() == Some(&*found) {
-                self.audit_namespace_change(replaced.as_deref(), &found);
-                return Ok(found);
+            let current = self.namespace_with_id(&read.id).ok_or_else(gone)?;
+
+            // The last attempt has succeeded, and its response was lost. The change must not be applied again: a second
+            // removal would be refused, since there is nothing left to remove.
+            if proposed.as_ref() == Some(&*current) {
+                self.audit_namespace_change(replaced.as_deref(), &current);
+                return Ok(current);
             }
-            let mut record = (*found).clone();
+
+            let mut record = (*current).clone();
             change(&mut record)?;
-            if record == *found {
-                return Ok(found);
+            if record == *current {
+                return Ok(current);
             }
-            if found.name != read.name {
+
+            // The name was given up meanwhile, as by a deletion.
+            if current.name != read.name {
                 return Err(gone().into());
             }
             if record.state() == NamespaceState::Deleted {
-                self.check_deletion(&found)?;
-            }
-            // One that an earlier release let grow can still be changed and deleted.
-            if record.state() != NamespaceState::Deleted
-                && user_data_size(&record) > user_data_size(&found)
-            {
+                self.check_deletion(&current)?;
+            } else if user_data_size(&record) > user_data_size(&current) {
+                // Only growth is checked, so one that an earlier release let grow too large can still be changed.
                 check_size(&record)?;
             }
-            tries -= 1;
+
+            attempts_left -= 1;
             proposed = Some(NamespaceRecord {
                 revision: record.revision + 1,
                 ..record.clone()
             });
             match self.service.put_namespace(record).await {
-                Err(Error::Unavailable(_) | Error::DiscardPending) if tries > 0 => {
-                    replaced = Some(found);
+                Err(Error::Unavailable(_) | Error::DiscardPending) if attempts_left > 0 => {
+                    replaced = Some(current);
                     R::sleep(CHANGE_PAUSE.get()).await;
                 }
                 answer => {
                     let stored = answer?;
-                    self.audit_namespace_change(Some(&found), &stored);
+                    self.audit_namespace_change(Some(&current), &stored);
                     return Ok(stored);
                 }
             }
         }
     }
 
-    /// `UpdateNamespace` deletes, too, by the state.
+    /// Refuses the deletion of a namespace that must stay. This is checked for every change, since `UpdateNamespace`
+    /// can delete too, by setting the state.
     fn check_deletion(&self, namespace: &NamespaceRecord) -> CallResult<()> {
         let refusal = if namespace.name == SYSTEM_NAMESPACE {
             "unable to delete system namespace".into()
-        } else if let Some(it) = self
+        } else if let Some(endpoint) = self
             .service
             .nexus_endpoints()
             .from("")
-            .find(|it| it.namespace_id == namespace.id)
+            .find(|endpoint| endpoint.namespace_id == namespace.id)
         {
             format!(
                 "cannot delete a namespace that is a target of a Nexus endpoint {}",
-                it.name
+                endpoint.name
             )
         } else if self
             .config
@@ -372,19 +394,35 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Err(Error::FailedPrecondition(refusal).into())
     }
 
-    /// A namespace of any state.
+    /// The namespace with this name, in any state. The system namespace always exists.
     pub(crate) fn namespace_by_name(&self, name: &str) -> Option<Namespace> {
         let system = || (name == SYSTEM_NAMESPACE).then(system_namespace);
         self.service.namespace(name).or_else(system)
     }
 
+    /// The namespace with this id, in any state. The system namespace always exists.
     pub(crate) fn namespace_with_id(&self, id: &str) -> Option<Namespace> {
         let system = || (id == SYSTEM_NAMESPACE_ID).then(system_namespace);
         self.service.namespace_by_id(id).or_else(system)
     }
 }
 
-/// Clients expect to see it; nothing runs in it here.
+/// How many of these namespaces make the next page: no more than requested, and than fit into a response, but at least one.
+fn page_length(namespaces: &[Namespace], requested: i32) -> usize {
+    let size = usize::try_from(requested)
+        .ok()
+        .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
+        .unwrap_or(PAGE_SIZE_MAX);
+
+    let mut bytes = 0;
+    let fits = |namespace: &&Namespace| {
+        bytes += user_data_size(namespace) + DESCRIPTION_OVERHEAD;
+        bytes <= LIST_PAGE_SIZE_MAX.get()
+    };
+    namespaces.iter().take(size).take_while(fits).count().max(1)
+}
+
+/// A stand-in for Temporal's system namespace. Clients expect to see it; nothing runs in it here.
 fn system_namespace() -> Namespace {
     Namespace::new(NamespaceRecord {
         id: SYSTEM_NAMESPACE_ID.into(),
@@ -423,18 +461,22 @@ fn name_is_set(name: &str) -> CallResult<()> {
     }
 }
 
+/// Validates a retention period, and converts it to nanoseconds.
 fn retention(period: Option<&Duration>, min_ns: i64) -> CallResult<i64> {
-    let nanos = |d: &Duration| {
-        d.seconds
+    let nanos = |period: &Duration| {
+        period
+            .seconds
             .saturating_mul(SECOND)
-            .saturating_add(i64::from(d.nanos))
+            .saturating_add(i64::from(period.nanos))
     };
+
     let period = period.map(nanos).filter(|period| *period >= min_ns);
     let period =
         period.ok_or_else(|| invalid("A valid retention period is not set on request."))?;
     Ok(period.min(RETENTION_MAX))
 }
 
+/// Refuses any cluster name but that of the one cluster.
 fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> CallResult<()> {
     let named = clusters
         .iter()
@@ -449,49 +491,54 @@ fn check_clusters(active: &str, clusters: &[ClusterReplicationConfig]) -> CallRe
     }
 }
 
+/// Applies an update to a namespace's record, except for archival and the timeout of lost workers.
 fn update(
     record: &mut NamespaceRecord,
-    r: &UpdateNamespaceRequest,
+    request: &UpdateNamespaceRequest,
     now: Timestamp,
     retention_min_ns: i64,
 ) -> CallResult<()> {
-    let period = r
+    let period = request
         .config
         .as_ref()
         .and_then(|config| config.workflow_execution_retention_ttl);
     if period.is_some() {
         record.retention_ns = retention(period.as_ref(), retention_min_ns)?;
     }
-    if r.replication_config
+
+    if request
+        .replication_config
         .as_ref()
         .is_some_and(|replication| replication.state() == ReplicationState::Handover)
     {
         return Err(invalid("Handover can only be set for global namespace"));
     }
-    if r.promote_namespace {
+    if request.promote_namespace {
         let text = "global namespace is not enabled on this cluster, cannot update global namespace or promote local namespace";
-        return Err(invalid(format!("{text}: {}", r.namespace)));
+        return Err(invalid(format!("{text}: {}", request.namespace)));
     }
-    if let Some(replication) = &r.replication_config {
+    if let Some(replication) = &request.replication_config {
         check_clusters(&replication.active_cluster_name, &replication.clusters)?;
     }
-    update_bad_binaries(record, r, now)?;
-    if let Some(info) = &r.update_info {
+
+    update_bad_binaries(record, request, now)?;
+    if let Some(info) = &request.update_info {
         update_info(record, info)?;
     }
-    let Some(config) = &r.config else {
+    let Some(config) = &request.config else {
         return Ok(());
     };
     update_aliases(record, &config.custom_search_attribute_aliases)
 }
 
-/// Given ones replace all others; one can be deleted by its checksum. (Recorded.)
+/// Updates a namespace's bad binaries. As recorded from Temporal, those in the request replace all others, and one can
+/// be deleted by its checksum.
 fn update_bad_binaries(
     record: &mut NamespaceRecord,
-    r: &UpdateNamespaceRequest,
+    request: &UpdateNamespaceRequest,
     now: Timestamp,
 ) -> CallResult<()> {
-    if let Some(given) = r
+    if let Some(given) = request
         .config
         .as_ref()
         .and_then(|config| config.bad_binaries.as_ref())
@@ -503,12 +550,13 @@ fn update_bad_binaries(
         }
         record.bad_binaries = Some(binaries);
     }
-    let checksum = &r.delete_bad_binary;
-    let known = record
+
+    let checksum = &request.delete_bad_binary;
+    let removed = record
         .bad_binaries
         .as_mut()
         .and_then(|all| all.binaries.remove(checksum));
-    if !checksum.is_empty() && known.is_none() {
+    if !checksum.is_empty() && removed.is_none() {
         return Err(invalid(format!(
             "Bad binary checksum {checksum} doesn't exists."
         )));
@@ -516,6 +564,7 @@ fn update_bad_binaries(
     Ok(())
 }
 
+/// Updates a namespace's description, owner, data and state. A state can only move towards deletion.
 fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> CallResult<()> {
     use NamespaceState::{Deleted, Deprecated, Registered, Unspecified};
     if !info.description.is_empty() {
@@ -525,6 +574,7 @@ fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> Call
         record.owner_email = info.owner_email.clone();
     }
     record.data.extend(info.data.clone());
+
     match (record.state(), info.state()) {
         (_, Unspecified) => {}
         (from, to) if from == to => {}
@@ -537,12 +587,13 @@ fn update_info(record: &mut NamespaceRecord, info: &UpdateNamespaceInfo) -> Call
 }
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// The description of a namespace, with the capabilities and limits that hold in it.
     fn describe(&self, namespace: &NamespaceRecord) -> DescribeNamespaceResponse {
-        let (nanos, switches) = (namespace.retention_ns, self.switches(namespace));
+        let switches = self.switches(namespace);
         let limits = self.config.limits_of(&namespace.name);
         let retention = Duration {
-            seconds: nanos / SECOND,
-            nanos: (nanos % SECOND) as i32,
+            seconds: namespace.retention_ns / SECOND,
+            nanos: (namespace.retention_ns % SECOND) as i32,
         };
         let clusters = vec![ClusterReplicationConfig {
             cluster_name: CLUSTER.into(),
@@ -555,6 +606,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             ),
             _ => (ArchivalState::Disabled, String::new()),
         };
+
         DescribeNamespaceResponse {
             namespace_info: Some(NamespaceInfo {
                 name: namespace.name.clone(),

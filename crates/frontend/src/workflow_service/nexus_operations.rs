@@ -21,11 +21,13 @@ use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, nexus_operation};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Whether standalone Nexus operations are switched on, and all nodes know them.
     pub(super) fn has_standalone_operations(&self) -> bool {
         self.service.nexus_settings().has_standalone
             && self.service.feature_level() >= features::NEXUS
     }
 
+    /// The namespace that a request names, if there are standalone Nexus operations.
     fn namespace_of_operations(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.has_standalone_operations() {
@@ -45,6 +47,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&request.namespace)?;
         nexus_operation::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
         validate::request_id::<R>(&mut request.request_id)?;
+
         let endpoint = self.endpoint_named(&request.endpoint).await?;
         if !endpoints::allows(&endpoint, &namespace.id) {
             return Err(Refusal::PermissionDenied(rules::forbidden_caller(
@@ -52,6 +55,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 &endpoint.name,
             )));
         }
+
         let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
         let op = Op::StartNexusOperation(StartNexusOperation {
             request: Some(request),
@@ -64,6 +68,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             Ok(Some(reply::Reply::StartNexusOperation(response))) => Ok(response),
             Ok(other) => unexpected(other),
+            // SDKs expect another error detail here than for a workflow.
             Err(Refusal::Error(Error::AlreadyStarted {
                 message,
                 start_request_id,
@@ -79,7 +84,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// Empty if the operation has not come far enough in time.
+    /// Reads an operation, as a long poll if `read` waits for its start, its close or its next change. The result is
+    /// empty if that does not come in time.
     async fn read_operation(
         &self,
         read: ReadNexusOperation,
@@ -94,7 +100,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         .await
     }
 
-    /// The long poll token is the read that waits for the next change.
+    /// Describes an operation. The long poll token of the response is a sealed read that waits for the next change.
     pub(super) async fn describe_nexus_operation_execution(
         &self,
         call: Call<DescribeNexusOperationExecutionRequest>,
@@ -103,6 +109,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace_id = self.namespace_of_operations(&request.namespace)?.id.clone();
         nexus_operation::ids(&request.operation_id, &request.run_id)?;
+
         let mut read = ReadNexusOperation {
             namespace_id,
             operation_id: request.operation_id,
@@ -121,6 +128,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .ok_or_else(|| invalid("invalid long poll token"))?
                 .after_transitions;
         }
+
         let operation_id = read.operation_id.clone();
         let NexusOperationRead {
             record: Some(record),
@@ -131,18 +139,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         else {
             return Ok(DescribeNexusOperationExecutionResponse::default());
         };
+
         let mut info = standalone::execution_info(&operation_id, &record);
-        if let (None, Some(began)) = (info.execution_duration, info.schedule_time) {
-            let running =
-                R::wall_clock() - mainstay_base::Timestamp::from_parts(began.seconds, began.nanos);
-            info.execution_duration =
-                std::time::Duration::from_nanos(running.as_nanos().max(0) as u64)
-                    .try_into()
-                    .ok();
+        // An operation that still runs shows its duration so far.
+        if info.execution_duration.is_none()
+            && let Some(scheduled) = info.schedule_time
+        {
+            let scheduled =
+                mainstay_base::Timestamp::from_parts(scheduled.seconds, scheduled.nanos);
+            let running_ns = (R::wall_clock() - scheduled).as_nanos().max(0);
+            info.execution_duration = Duration::from_nanos(running_ns as u64).try_into().ok();
         }
         if is_blocked {
             outbound::show_blocked_standalone(&mut info);
         }
+
         let next = ReadNexusOperation {
             run_id: record.run_id.clone(),
             after_transitions: record.transitions,
@@ -181,6 +192,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } = call.request;
         let namespace_id = self.namespace_of_operations(&namespace)?.id.clone();
         nexus_operation::ids(&operation_id, &run_id)?;
+
         let read = ReadNexusOperation {
             namespace_id,
             operation_id,
@@ -196,13 +208,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         else {
             return Ok(PollNexusOperationExecutionResponse::default());
         };
+
+        let stage = if record.close_ns == 0 {
+            Stage::Started
+        } else {
+            Stage::Closed
+        };
         Ok(PollNexusOperationExecutionResponse {
             run_id: record.run_id,
-            wait_stage: if record.close_ns == 0 {
-                Stage::Started
-            } else {
-                Stage::Closed
-            } as i32,
+            wait_stage: stage as i32,
             operation_token: record
                 .operation
                 .map(|operation| operation.token)
@@ -218,16 +232,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RequestCancelNexusOperationExecutionRequest>,
     ) -> CallResult<RequestCancelNexusOperationExecutionResponse> {
-        let mut r = call.request;
-        let namespace = self.namespace_of_operations(&r.namespace)?;
-        nexus_operation::ids(&r.operation_id, &r.run_id)?;
-        normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
-        self.execute(
-            &namespace,
-            &EntityKind::NexusOperation.entity_id(&r.operation_id),
-            Op::CancelNexusOperation(r),
-        )
-        .await?;
+        let mut request = call.request;
+        let namespace = self.namespace_of_operations(&request.namespace)?;
+        nexus_operation::ids(&request.operation_id, &request.run_id)?;
+        normalise_stop::<R>(&mut request.request_id, &request.identity, &request.reason)?;
+
+        let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
+        self.execute(&namespace, &entity_id, Op::CancelNexusOperation(request))
+            .await?;
         Ok(RequestCancelNexusOperationExecutionResponse::default())
     }
 
@@ -235,16 +247,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<TerminateNexusOperationExecutionRequest>,
     ) -> CallResult<TerminateNexusOperationExecutionResponse> {
-        let mut r = call.request;
-        let namespace = self.namespace_of_operations(&r.namespace)?;
-        nexus_operation::ids(&r.operation_id, &r.run_id)?;
-        normalise_stop::<R>(&mut r.request_id, &r.identity, &r.reason)?;
-        self.execute(
-            &namespace,
-            &EntityKind::NexusOperation.entity_id(&r.operation_id),
-            Op::TerminateNexusOperation(r),
-        )
-        .await?;
+        let mut request = call.request;
+        let namespace = self.namespace_of_operations(&request.namespace)?;
+        nexus_operation::ids(&request.operation_id, &request.run_id)?;
+        normalise_stop::<R>(&mut request.request_id, &request.identity, &request.reason)?;
+
+        let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
+        self.execute(&namespace, &entity_id, Op::TerminateNexusOperation(request))
+            .await?;
         Ok(TerminateNexusOperationExecutionResponse::default())
     }
 
@@ -252,15 +262,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DeleteNexusOperationExecutionRequest>,
     ) -> CallResult<DeleteNexusOperationExecutionResponse> {
-        let r = call.request;
-        let namespace = self.namespace_of_operations(&r.namespace)?;
-        nexus_operation::ids(&r.operation_id, &r.run_id)?;
-        self.execute(
-            &namespace,
-            &EntityKind::NexusOperation.entity_id(&r.operation_id),
-            Op::DeleteNexusOperation(r),
-        )
-        .await?;
+        let request = call.request;
+        let namespace = self.namespace_of_operations(&request.namespace)?;
+        nexus_operation::ids(&request.operation_id, &request.run_id)?;
+
+        let entity_id = EntityKind::NexusOperation.entity_id(&request.operation_id);
+        self.execute(&namespace, &entity_id, Op::DeleteNexusOperation(request))
+            .await?;
         Ok(DeleteNexusOperationExecutionResponse::default())
     }
 
@@ -268,15 +276,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListNexusOperationExecutionsRequest>,
     ) -> CallResult<ListNexusOperationExecutionsResponse> {
-        let r = call.request;
-        let namespace = self.namespace_of_operations(&r.namespace)?;
+        let request = call.request;
+        let namespace = self.namespace_of_operations(&request.namespace)?;
         let (rows, next_page_token) = self
             .standalone_page(
                 EntityKind::NexusOperation,
                 namespace,
-                r.query,
-                r.page_size,
-                r.next_page_token,
+                request.query,
+                request.page_size,
+                request.next_page_token,
             )
             .await?;
         Ok(ListNexusOperationExecutionsResponse {
@@ -294,9 +302,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .service
             .count(EntityKind::NexusOperation, namespace, call.request.query)
             .await?;
-        let groups = counted.groups.into_iter().map(|it| AggregationGroup {
-            group_values: it.group_values,
-            count: it.count,
+
+        let groups = counted.groups.into_iter().map(|group| AggregationGroup {
+            group_values: group.group_values,
+            count: group.count,
         });
         Ok(CountNexusOperationExecutionsResponse {
             count: counted.count,
@@ -305,7 +314,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// What a cancellation and a termination have in common.
+/// Validates the fields that a cancellation and a termination have in common, and fills in the request id.
 fn normalise_stop<R: Runtime>(
     request_id: &mut String,
     identity: &str,

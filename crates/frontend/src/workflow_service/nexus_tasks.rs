@@ -30,6 +30,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
+
+        // A queue without a name is refused like a missing one.
         if request
             .task_queue
             .as_ref()
@@ -38,8 +40,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request.task_queue = None;
         }
         task_queue::normalise(&mut request.task_queue)?;
+
         self.record_heartbeats(&namespace, std::mem::take(&mut request.worker_heartbeat))
             .await?;
+
         // A control queue belongs to one worker, whatever its version.
         if request
             .task_queue
@@ -59,6 +63,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             TaskQueueType::Nexus,
         )
         .await?;
+
         let task = self
             .poll(self.service.poll_nexus_task(namespace, request, timeout))
             .await?;
@@ -76,10 +81,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let (_, token) =
             self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
+
         let response = request.response.unwrap_or_default();
         if let Some(Variant::StartOperation(start)) = &response.variant {
             check_start(start.variant.as_ref())?;
         }
+
         self.service
             .answer_nexus_task(token, Reply::Response(response))
             .await?;
@@ -94,34 +101,38 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let (_, token) =
             self.namespace_of_token(&request.namespace, &request.task_token, Kind::NexusTask)?;
+
         let reply = match (request.failure, request.error) {
-            (Some(failure), _)
-                if matches!(
+            (Some(failure), _) => {
+                let is_handler_failure = matches!(
                     failure.failure_info,
                     Some(FailureInfo::NexusHandlerFailureInfo(_))
-                ) =>
-            {
+                );
+                if !is_handler_failure {
+                    return Err(invalid(
+                        "request Failure must contain error or failure with NexusHandlerFailureInfo",
+                    ));
+                }
                 Reply::Failure(failure)
             }
-            (Some(_), _) => {
-                return Err(invalid(
-                    "request Failure must contain error or failure with NexusHandlerFailureInfo",
-                ));
-            }
+            // The field `error` is the deprecated form of `failure`.
             (None, Some(error)) => {
-                check_details(error.failure.as_ref()).map(|()| Reply::Error(error))?
+                check_details(error.failure.as_ref())?;
+                Reply::Error(error)
             }
             (None, None) => return Err(invalid("request must contain error or failure")),
         };
+
         self.service.answer_nexus_task(token, reply).await?;
         Ok(RespondNexusTaskFailedResponse::default())
     }
 }
 
+/// Validates a worker's response to the start of an operation.
 #[allow(deprecated)]
 fn check_start(started: Option<&Started>) -> CallResult<()> {
     match started {
-        // Temporal's spelling.
+        // The misspelling is Temporal's.
         Some(Started::AsyncSuccess(begun)) if worker::token_of(begun).is_empty() => {
             Err(invalid("missing opration token in response"))
         }

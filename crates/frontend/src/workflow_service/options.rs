@@ -18,12 +18,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<UpdateWorkflowExecutionOptionsResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        validate::workflow_id(
-            request
-                .workflow_execution
-                .as_ref()
-                .map_or("", |execution| &execution.workflow_id),
-        )?;
+
+        // The workflow id is checked before the options, and the rest of the execution after them.
+        let named = request.workflow_execution.as_ref();
+        validate::workflow_id(named.map_or("", |execution| &execution.workflow_id))?;
         workflow_options::check(
             request.workflow_execution_options.as_ref(),
             request.update_mask.as_ref(),
@@ -31,12 +29,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         self.check_skipping_in(&namespace, request.workflow_execution_options.as_ref())?;
         let execution = validate::loaded_execution(request.workflow_execution.as_ref())?;
         validate::length("Identity", &request.identity)?;
+
+        let op = Op::UpdateOptions(request);
         match self
-            .execute(
-                &namespace,
-                &execution.workflow_id,
-                Op::UpdateOptions(request),
-            )
+            .execute(&namespace, &execution.workflow_id, op)
             .await?
             .reply
         {

@@ -28,6 +28,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             );
             return Err(Error::Unimplemented(text).into());
         }
+
         check(
             &request.workflow_id,
             &request.run_id,
@@ -35,12 +36,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &request.request_id,
             &request.identity,
         )?;
+
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::PauseWorkflow(request))
             .await?;
         Ok(PauseWorkflowExecutionResponse::default())
     }
 
+    /// Unlike a pause, this works when the feature is off, so that no workflow stays paused for ever.
     pub(super) async fn unpause_workflow_execution(
         &self,
         call: Call<UnpauseWorkflowExecutionRequest>,
@@ -54,6 +57,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &request.request_id,
             &request.identity,
         )?;
+
         let workflow_id = request.workflow_id.clone();
         self.execute(&namespace, &workflow_id, Op::UnpauseWorkflow(request))
             .await?;
@@ -61,6 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
+/// Validates the fields that requests to pause and to unpause have in common.
 fn check(
     workflow_id: &str,
     run_id: &str,
@@ -70,6 +75,7 @@ fn check(
 ) -> CallResult<()> {
     validate::workflow_id(workflow_id)?;
     validate::run_id(run_id)?;
+
     for (name, value) in [
         ("reason", reason),
         ("request id", request_id),

@@ -28,9 +28,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("QueryType", &query.query_type)?;
         self.blobs(&namespace).check(query.query_args.as_ref())?;
         self.blobs(&namespace).check(query.header.as_ref())?;
+
         let timeout = call.budget.or(self.config.query_timeout);
-        let asked = self.service.query(namespace, request, timeout);
-        match self.closing.unless(asked).await {
+        let answer = self.service.query(namespace, request, timeout);
+        match self.closing.unless(answer).await {
             Some(answer) => Ok(answer?),
             None => Err(stopping().into()),
         }
@@ -44,18 +45,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) =
             self.namespace_of_token(&request.namespace, &sealed, Kind::QueryTask)?;
-        if self
-            .blobs(&namespace)
-            .is_too_large(request.query_result.as_ref())
-            || self
-                .blobs(&namespace)
-                .is_too_large(request.failure.as_ref())
+
+        // An answer that is too large fails the query, so that its caller learns of it.
+        let blobs = self.blobs(&namespace);
+        if blobs.is_too_large(request.query_result.as_ref())
+            || blobs.is_too_large(request.failure.as_ref())
         {
             request.completed_type = QueryResultType::Failed as i32;
             request.query_result = None;
             request.failure = None;
             request.error_message = sizes::BLOB_TOO_LARGE.into();
         }
+
         self.service.answer_query(namespace, token, request).await?;
         Ok(RespondQueryTaskCompletedResponse::default())
     }

@@ -60,6 +60,7 @@ pub(super) fn history(history: &mut RawHistory) -> Result<(), Error> {
     })
 }
 
+/// Redacts one encoded event in place.
 fn encoded_event(encoded: &mut Bytes) -> Result<(), prost::DecodeError> {
     let event_type = EventHead::decode(encoded.clone())?.event_type;
     let may_have_credentials = EVENTS_WITH_CREDENTIALS

@@ -1,47 +1,44 @@
-//! Releases of SDKs that have to be answered otherwise than others.
+//! The SDK that a call's headers name, and the releases of SDKs that need special treatment.
 
 use mainstay_node::service::Sdk;
 use tonic::metadata::MetadataMap;
 
+/// How many characters of an SDK's name and version are kept.
 const SDK_TEXT_MAX: usize = 100;
 
-/// When these are told that the server ends the polls of a worker that goes, they wait for that before they say that the worker goes. So
-/// it would stop only when its polls' time is up, a minute later. Their successors say it first.
+/// If these releases are told that the server ends the polls of a worker that shuts down, they wait for that before they
+/// announce the shutdown. So the worker would stop only when its polls time out, a minute later. Later releases announce
+/// it first.
 const WAIT_FOR_THEIR_POLLS: [(&str, &[&str]); 3] = [
     ("temporal-dotnet", &["1.12.0", "1.13.0"]),
     ("temporal-python", &["1.24.0", "1.25.0", "1.26.0"]),
     ("temporal-typescript", &["1.16.0", "1.16.1"]),
 ];
 
-/// Whether a call's client may be told that the server ends the polls of workers that go.
+/// Whether a call's client may be told that the server ends the polls of workers that shut down.
 pub(super) fn may_leave_polls(headers: &MetadataMap) -> bool {
-    let header = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default()
-    };
-    let (client, version) = (header("client-name"), header("client-version"));
+    let client = header(headers, "client-name");
+    let version = header(headers, "client-version");
     !WAIT_FOR_THEIR_POLLS
         .iter()
         .any(|(name, versions)| *name == client && versions.contains(&version))
 }
 
 /// The SDK that the headers of a call name. Long names are cut, since an activity stores them.
-pub(super) fn sdk(metadata: &MetadataMap) -> Sdk {
-    let text = |name| {
-        metadata
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default()
-            .chars()
-            .take(SDK_TEXT_MAX)
-            .collect()
-    };
+pub(super) fn sdk(headers: &MetadataMap) -> Sdk {
+    let text = |name| header(headers, name).chars().take(SDK_TEXT_MAX).collect();
     Sdk {
         name: text("client-name"),
         version: text("client-version"),
     }
+}
+
+/// The value of a header. It is empty if the header is missing or not ASCII.
+fn header<'a>(headers: &'a MetadataMap, name: &str) -> &'a str {
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

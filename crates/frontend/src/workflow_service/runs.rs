@@ -1,4 +1,4 @@
-//! What clients do to a workflow, and how they look at one: signal, cancel, terminate, delete, describe.
+//! What clients do to a workflow, and how they look at one: signal, cancel, terminate, delete, reset, describe.
 
 use mainstay_api::log::{ResetStickyTaskQueue, command::Op, reply};
 use mainstay_api::temporal::workflowservice::v1::*;
@@ -23,12 +23,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         sizes::links(&request.links)?;
         self.blobs(&namespace).check(request.input.as_ref())?;
         self.blobs(&namespace).check(request.header.as_ref())?;
+
+        let op = Op::SignalWorkflow(request);
         match self
-            .execute(
-                &namespace,
-                &execution.workflow_id,
-                Op::SignalWorkflow(request),
-            )
+            .execute(&namespace, &execution.workflow_id, op)
             .await?
             .reply
         {
@@ -48,6 +46,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         validate::request_id::<R>(&mut request.request_id)?;
         sizes::links(&request.links)?;
+
         self.execute(
             &namespace,
             &execution.workflow_id,
@@ -68,6 +67,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("Identity", &request.identity)?;
         sizes::links(&request.links)?;
         self.blobs(&namespace).check(request.details.as_ref())?;
+
         self.execute(&namespace, &execution.workflow_id, Op::Terminate(request))
             .await?;
         Ok(TerminateWorkflowExecutionResponse::default())
@@ -80,6 +80,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution(request.workflow_execution.as_ref())?;
+
         self.execute(&namespace, &execution.workflow_id, Op::Delete(request))
             .await?;
         Ok(DeleteWorkflowExecutionResponse::default())
@@ -98,8 +99,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         workflow_options::after_reset(&request.post_reset_operations)?;
         self.check_skipping_after_reset(&namespace, &request.post_reset_operations)?;
         validate::length("RequestId", &request.request_id)?;
+
+        let op = Op::Reset(request);
         match self
-            .execute(&namespace, &execution.workflow_id, Op::Reset(request))
+            .execute(&namespace, &execution.workflow_id, op)
             .await?
             .reply
         {
@@ -115,6 +118,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         let execution = validate::execution_by_id(request.execution.as_ref())?;
+
         let op = Op::ResetSticky(ResetStickyTaskQueue {
             run_id: execution.run_id,
         });

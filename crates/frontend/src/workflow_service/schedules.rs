@@ -21,27 +21,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         schedule::id(&request.schedule_id)?;
         validate::required("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
-        let (asked, level) = (
-            request.schedule.get_or_insert_default(),
-            self.service.feature_level(),
-        );
-        schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
-        request
-            .initial_patch
-            .as_ref()
-            .map_or(Ok(()), schedule::backfills)?;
+
+        let definition = request.schedule.get_or_insert_default();
+        let level = self.service.feature_level();
+        schedule::definition(definition, &namespace, self.blobs(&namespace), level)?;
+        if let Some(patch) = &request.initial_patch {
+            schedule::backfills(patch)?;
+        }
         sizes::memo(request.memo.as_ref())?;
         search_attributes::normalise(
             &mut request.search_attributes,
             &namespace,
             self.blobs(&namespace),
         )?;
+
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
-        match self
-            .execute(&namespace, &entity, Op::CreateSchedule(request))
-            .await?
-            .reply
-        {
+        let op = Op::CreateSchedule(request);
+        match self.execute(&namespace, &entity, op).await?.reply {
             Some(reply::Reply::CreateSchedule(response)) => Ok(response),
             other => unexpected(other),
         }
@@ -69,22 +65,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         schedule::has_action(request.schedule.as_ref())?;
-        let (asked, level) = (
-            request.schedule.get_or_insert_default(),
-            self.service.feature_level(),
-        );
-        schedule::definition(asked, &namespace, self.blobs(&namespace), level)?;
+
+        let definition = request.schedule.get_or_insert_default();
+        let level = self.service.feature_level();
+        schedule::definition(definition, &namespace, self.blobs(&namespace), level)?;
         sizes::memo(request.memo.as_ref())?;
-        // Given and empty is more than not given: it clears them.
-        let given = request.search_attributes.is_some();
+
+        // An empty set of search attributes clears them, unlike a missing one. Normalising must not lose that difference.
+        let has_search_attributes = request.search_attributes.is_some();
         search_attributes::normalise(
             &mut request.search_attributes,
             &namespace,
             self.blobs(&namespace),
         )?;
-        if given {
+        if has_search_attributes {
             request.search_attributes.get_or_insert_default();
         }
+
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::UpdateSchedule(request))
             .await?;
@@ -101,6 +98,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("RequestId", &request.request_id)?;
         validate::length("Identity", &request.identity)?;
         schedule::patch(request.patch.as_ref())?;
+
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::PatchSchedule(request))
             .await?;
@@ -114,6 +112,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         schedule::id(&request.schedule_id)?;
+
         let entity = EntityKind::Schedule.entity_id(&request.schedule_id);
         self.execute(&namespace, &entity, Op::DeleteSchedule(request))
             .await?;
@@ -130,6 +129,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let (Some(from), Some(to)) = (request.start_time, request.end_time) else {
             return Err(invalid("missing or invalid query"));
         };
+
         let time = |at: prost_types::Timestamp| Timestamp::from_parts(at.seconds, at.nanos);
         let start_time = self
             .service
@@ -144,6 +144,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ListSchedulesResponse> {
         let request = call.request;
         let namespace = self.namespace(&request.namespace)?;
+
         let size = page_size(request.maximum_page_size);
         let page = self
             .service

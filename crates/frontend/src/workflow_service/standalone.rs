@@ -23,12 +23,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(wait) = wait else {
             return Ok(read(Duration::ZERO).await?);
         };
-        Ok(self
-            .closing
-            .unless(read(wait))
-            .await
-            .transpose()?
-            .unwrap_or_default())
+
+        match self.closing.unless(read(wait)).await {
+            Some(result) => Ok(result?),
+            None => Ok(T::default()),
+        }
     }
 
     /// The rows of a page, with search attributes as clients see them, and the token of the next page.
@@ -44,6 +43,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .service
             .list_rows(kind, namespace, filter, page_size(size), token.into())
             .await?;
+
         let mut rows: Vec<_> = page.rows.into_iter().filter_map(|read| read.row).collect();
         for row in &mut rows {
             row.search_attributes = row.search_attributes.take().map(mainstay_visibility::shown);

@@ -18,26 +18,29 @@ use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, standalone_activity};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Refuses a call if standalone activities are switched off in the namespace, or not all nodes know them.
     pub(super) fn require_standalone_activities(&self, namespace: &Namespace) -> CallResult<()> {
-        let why = match (
-            self.switches(namespace).standalone_activities,
-            self.config
-                .switches_of(&namespace.name)
-                .standalone_activities,
-        ) {
-            (true, _) => return Ok(()),
-            (false, true) => {
-                "Standalone activities are available once all nodes of the cluster are upgraded"
-            }
-            (false, false) => "Standalone activity is disabled",
+        if self.switches(namespace).standalone_activities {
+            return Ok(());
+        }
+
+        let is_configured = self
+            .config
+            .switches_of(&namespace.name)
+            .standalone_activities;
+        let why = if is_configured {
+            "Standalone activities are available once all nodes of the cluster are upgraded"
+        } else {
+            "Standalone activity is disabled"
         };
         Err(Error::Unimplemented(why.into()).into())
     }
 
+    /// The namespace that a request names, if it may have standalone activities.
     fn namespace_of_activities(&self, name: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
-        self.require_standalone_activities(&namespace)
-            .map(|()| namespace)
+        self.require_standalone_activities(&namespace)?;
+        Ok(namespace)
     }
 
     pub(super) async fn start_activity_execution(
@@ -47,6 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace_for_start(&request.namespace)?;
         self.require_standalone_activities(&namespace)?;
+
         let listed_attributes =
             standalone_activity::normalise_start(&mut request, &namespace, self.blobs(&namespace))?;
         standalone_activity::normalise_attachments(
@@ -56,6 +60,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &self.service,
         )?;
         validate::request_id::<R>(&mut request.request_id)?;
+
         let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         let op = Op::StartStandaloneActivity(StartStandaloneActivity {
             request: Some(request),
@@ -68,6 +73,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             Ok(Some(reply::Reply::StartStandaloneActivity(response))) => Ok(response),
             Ok(other) => unexpected(other),
+            // SDKs expect another error detail here than for a workflow.
             Err(Refusal::Error(Error::AlreadyStarted {
                 message,
                 start_request_id,
@@ -83,7 +89,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// Empty if the activity has not come far enough in time.
+    /// Reads an activity, as a long poll if `read` waits for its close or its next change. The result is empty if that
+    /// does not come in time.
     async fn read_activity(
         &self,
         read: ReadActivity,
@@ -96,36 +103,38 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
     }
 
-    /// The long poll token is the read that waits for the next change.
+    /// Describes an activity. The long poll token of the response is a sealed read that waits for the next change.
     pub(super) async fn describe_activity_execution(
         &self,
         call: Call<DescribeActivityExecutionRequest>,
     ) -> CallResult<DescribeActivityExecutionResponse> {
         let is_read_only = call.is_read_only_in(&call.request.namespace);
-        let r = call.request;
-        let namespace_id = self.namespace_of_activities(&r.namespace)?.id.clone();
-        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        let request = call.request;
+        let namespace_id = self.namespace_of_activities(&request.namespace)?.id.clone();
+        standalone_activity::ids(&request.activity_id, &request.run_id)?;
+
         let mut read = ReadActivity {
             namespace_id,
-            activity_id: r.activity_id,
-            run_id: r.run_id,
-            with_input: r.include_input,
+            activity_id: request.activity_id,
+            run_id: request.run_id,
+            with_input: request.include_input,
             ..Default::default()
         };
-        if !r.long_poll_token.is_empty() {
+        if !request.long_poll_token.is_empty() {
             if read.run_id.is_empty() {
                 return Err(invalid(
                     "run id is required when long poll token is provided",
                 ));
             }
             let token = self
-                .open_token::<ReadActivity>(&r.long_poll_token)
+                .open_token::<ReadActivity>(&request.long_poll_token)
                 .ok_or_else(|| invalid("invalid long poll token"))?;
             if !token.run_id.eq_ignore_ascii_case(&read.run_id) {
                 return Err(invalid("long poll token does not match execution"));
             }
             read.after_transitions = token.after_transitions;
         }
+
         let ActivityRead {
             record: Some(record),
             blocked_callbacks,
@@ -135,18 +144,19 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         else {
             return Ok(DescribeActivityExecutionResponse::default());
         };
+
         let next = ReadActivity {
             run_id: record.run_id.clone(),
             after_transitions: record.transitions,
             ..Default::default()
         };
-        let shown = DescribeOptions {
-            outcome: r.include_outcome,
-            heartbeat_details: r.include_heartbeat_details,
-            last_failure: r.include_last_failure,
+        let options = DescribeOptions {
+            outcome: request.include_outcome,
+            heartbeat_details: request.include_heartbeat_details,
+            last_failure: request.include_last_failure,
             blocked_callbacks: &blocked_callbacks,
         };
-        let mut described = description(record, shown).map_err(unreadable)?;
+        let mut described = description(record, options).map_err(unreadable)?;
         if is_read_only {
             redaction::activity(&mut described);
         }
@@ -167,6 +177,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         } = call.request;
         let namespace_id = self.namespace_of_activities(&namespace)?.id.clone();
         standalone_activity::ids(&activity_id, &run_id)?;
+
         let read = ReadActivity {
             namespace_id,
             activity_id,
@@ -181,7 +192,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         else {
             return Ok(PollActivityExecutionResponse::default());
         };
-        let shown = DescribeOptions {
+
+        let options = DescribeOptions {
             outcome: true,
             heartbeat_details: false,
             last_failure: false,
@@ -189,7 +201,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         };
         let DescribeActivityExecutionResponse {
             run_id, outcome, ..
-        } = description(record, shown).map_err(unreadable)?;
+        } = description(record, options).map_err(unreadable)?;
         Ok(PollActivityExecutionResponse { run_id, outcome })
     }
 
@@ -197,15 +209,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<RequestCancelActivityExecutionRequest>,
     ) -> CallResult<RequestCancelActivityExecutionResponse> {
-        let mut r = call.request;
-        let namespace = self.namespace_of_activities(&r.namespace)?;
-        standalone_activity::ids(&r.activity_id, &r.run_id)?;
-        standalone_activity::change(&r.request_id, &r.identity)?;
-        validate::request_id::<R>(&mut r.request_id)?;
+        let mut request = call.request;
+        let namespace = self.namespace_of_activities(&request.namespace)?;
+        standalone_activity::ids(&request.activity_id, &request.run_id)?;
+        standalone_activity::change(&request.request_id, &request.identity)?;
+        validate::request_id::<R>(&mut request.request_id)?;
+
+        let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         self.execute(
             &namespace,
-            &EntityKind::Activity.entity_id(&r.activity_id),
-            Op::CancelStandaloneActivity(r),
+            &entity_id,
+            Op::CancelStandaloneActivity(request),
         )
         .await?;
         Ok(RequestCancelActivityExecutionResponse::default())
@@ -215,15 +229,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<TerminateActivityExecutionRequest>,
     ) -> CallResult<TerminateActivityExecutionResponse> {
-        let mut r = call.request;
-        let namespace = self.namespace_of_activities(&r.namespace)?;
-        standalone_activity::ids(&r.activity_id, &r.run_id)?;
-        standalone_activity::change(&r.request_id, &r.identity)?;
-        validate::request_id::<R>(&mut r.request_id)?;
+        let mut request = call.request;
+        let namespace = self.namespace_of_activities(&request.namespace)?;
+        standalone_activity::ids(&request.activity_id, &request.run_id)?;
+        standalone_activity::change(&request.request_id, &request.identity)?;
+        validate::request_id::<R>(&mut request.request_id)?;
+
+        let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         self.execute(
             &namespace,
-            &EntityKind::Activity.entity_id(&r.activity_id),
-            Op::TerminateStandaloneActivity(r),
+            &entity_id,
+            Op::TerminateStandaloneActivity(request),
         )
         .await?;
         Ok(TerminateActivityExecutionResponse::default())
@@ -233,13 +249,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DeleteActivityExecutionRequest>,
     ) -> CallResult<DeleteActivityExecutionResponse> {
-        let r = call.request;
-        let namespace = self.namespace_of_activities(&r.namespace)?;
-        standalone_activity::ids(&r.activity_id, &r.run_id)?;
+        let request = call.request;
+        let namespace = self.namespace_of_activities(&request.namespace)?;
+        standalone_activity::ids(&request.activity_id, &request.run_id)?;
+
+        let entity_id = EntityKind::Activity.entity_id(&request.activity_id);
         self.execute(
             &namespace,
-            &EntityKind::Activity.entity_id(&r.activity_id),
-            Op::DeleteStandaloneActivity(r),
+            &entity_id,
+            Op::DeleteStandaloneActivity(request),
         )
         .await?;
         Ok(DeleteActivityExecutionResponse::default())
@@ -249,15 +267,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListActivityExecutionsRequest>,
     ) -> CallResult<ListActivityExecutionsResponse> {
-        let r = call.request;
-        let namespace = self.namespace_of_activities(&r.namespace)?;
+        let request = call.request;
+        let namespace = self.namespace_of_activities(&request.namespace)?;
         let (rows, next_page_token) = self
             .standalone_page(
                 EntityKind::Activity,
                 namespace,
-                r.query,
-                r.page_size,
-                r.next_page_token,
+                request.query,
+                request.page_size,
+                request.next_page_token,
             )
             .await?;
         Ok(ListActivityExecutionsResponse {
@@ -278,9 +296,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .service
             .count(EntityKind::Activity, namespace, call.request.query)
             .await?;
-        let groups = counted.groups.into_iter().map(|it| AggregationGroup {
-            group_values: it.group_values,
-            count: it.count,
+
+        let groups = counted.groups.into_iter().map(|group| AggregationGroup {
+            group_values: group.group_values,
+            count: group.count,
         });
         Ok(CountActivityExecutionsResponse {
             count: counted.count,

@@ -1,4 +1,4 @@
-//! What begins workflows: StartWorkflowExecution and SignalWithStartWorkflowExecution.
+//! The calls that start workflows: StartWorkflowExecution and SignalWithStartWorkflowExecution.
 
 use mainstay_api::log::{StartWorkflow, command::Op, reply};
 use mainstay_api::record::NamespaceRecord;
@@ -32,12 +32,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             &self.service,
         )?;
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
-        let workflow_id = request.workflow_id.clone();
-        request.request_eager_execution &= !self
+        if self
             .config
             .switches_of(&namespace.name)
             .disabled
-            .eager_starts;
+            .eager_starts
+        {
+            request.request_eager_execution = false;
+        }
+
+        let workflow_id = request.workflow_id.clone();
         let op = Op::StartWorkflow(StartWorkflow {
             request: Some(request),
         });
@@ -46,6 +50,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Some(reply::Reply::StartWorkflow(response)) => response,
             other => return unexpected(other),
         };
+
         if let Some(started) = reply.eager_workflow_task {
             let task = self.service.complete_task(namespace, *started).await?;
             response.eager_workflow_task = Some(Box::new(with_token(self.seal(), task)));
@@ -66,107 +71,107 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.service.feature_level(),
         )?;
         self.check_skipping(&namespace, request.time_skipping_config.as_ref())?;
+
         let workflow_id = request.workflow_id.clone();
-        match self
-            .execute(&namespace, &workflow_id, Op::SignalWithStart(request))
-            .await?
-            .reply
-        {
+        let op = Op::SignalWithStart(request);
+        match self.execute(&namespace, &workflow_id, op).await?.reply {
             Some(reply::Reply::SignalWithStart(response)) => Ok(response),
             other => unexpected(other),
         }
     }
 }
 
+/// Validates the start of a workflow, and fills in its defaults. The order of the checks decides which error a client sees.
 pub(super) fn normalise_start<R: Runtime>(
-    r: &mut StartWorkflowExecutionRequest,
+    request: &mut StartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
     service: &impl Service,
 ) -> CallResult<()> {
-    validate::workflow_id(&r.workflow_id)?;
-    start::retry_policy(&mut r.retry_policy)?;
-    start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
-    start::cron(service.feature_level(), &r.cron_schedule)?;
+    validate::workflow_id(&request.workflow_id)?;
+    start::retry_policy(&mut request.retry_policy)?;
+    start::delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
+    start::cron(service.feature_level(), &request.cron_schedule)?;
     start::workflow_type(
-        r.workflow_type.as_ref(),
+        request.workflow_type.as_ref(),
         "WorkflowType is not set on request.",
     )?;
-    task_queue::normalise_target(&mut r.task_queue)?;
-    let (execution, run, task) = (
-        &mut r.workflow_execution_timeout,
-        &mut r.workflow_run_timeout,
-        &mut r.workflow_task_timeout,
-    );
+    task_queue::normalise_target(&mut request.task_queue)?;
+
     start::Timeouts {
-        execution,
-        run,
-        task,
+        execution: &mut request.workflow_execution_timeout,
+        run: &mut request.workflow_run_timeout,
+        task: &mut request.workflow_task_timeout,
     }
     .normalise()?;
-    validate::length("Identity", &r.identity)?;
-    validate::request_id::<R>(&mut r.request_id)?;
+
+    validate::length("Identity", &request.identity)?;
+    validate::request_id::<R>(&mut request.request_id)?;
     start::policies(
-        r.workflow_id_reuse_policy(),
-        r.workflow_id_conflict_policy(),
+        request.workflow_id_reuse_policy(),
+        request.workflow_id_conflict_policy(),
     )?;
-    callbacks::normalise(r, &namespace.id, service)?;
-    blobs.check(r.input.as_ref())?;
-    blobs.check(r.header.as_ref())?;
-    blobs.check(r.last_completion_result.as_ref())?;
-    blobs.check(r.continued_failure.as_ref())?;
-    sizes::memo(r.memo.as_ref())?;
-    priority::check(r.priority.as_ref())?;
-    versioning::at_start(r.versioning_override.as_ref())?;
-    search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
+    callbacks::normalise(request, &namespace.id, service)?;
+
+    blobs.check(request.input.as_ref())?;
+    blobs.check(request.header.as_ref())?;
+    blobs.check(request.last_completion_result.as_ref())?;
+    blobs.check(request.continued_failure.as_ref())?;
+    sizes::memo(request.memo.as_ref())?;
+
+    priority::check(request.priority.as_ref())?;
+    versioning::at_start(request.versioning_override.as_ref())?;
+    search_attributes::normalise(&mut request.search_attributes, namespace, blobs)
 }
 
+/// Validates a signal-with-start, and fills in its defaults. Its checks come in another order than those of a start, and
+/// some have other texts.
 pub(super) fn normalise_signal_with_start<R: Runtime>(
-    r: &mut SignalWithStartWorkflowExecutionRequest,
+    request: &mut SignalWithStartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
     blobs: Blobs,
     level: u32,
 ) -> CallResult<()> {
-    validate::workflow_id(&r.workflow_id)?;
-    if r.signal_name.is_empty() {
+    validate::workflow_id(&request.workflow_id)?;
+    if request.signal_name.is_empty() {
         return Err(invalid("signal not set"));
     }
-    validate::length("SignalName", &r.signal_name)?;
-    start::workflow_type(r.workflow_type.as_ref(), "workflow type not set")?;
-    task_queue::normalise_target(&mut r.task_queue)?;
-    validate::length("Identity", &r.identity)?;
-    validate::request_id::<R>(&mut r.request_id)?;
-    let (execution, run, task) = (
-        &mut r.workflow_execution_timeout,
-        &mut r.workflow_run_timeout,
-        &mut r.workflow_task_timeout,
-    );
+    validate::length("SignalName", &request.signal_name)?;
+    start::workflow_type(request.workflow_type.as_ref(), "workflow type not set")?;
+    task_queue::normalise_target(&mut request.task_queue)?;
+    validate::length("Identity", &request.identity)?;
+    validate::request_id::<R>(&mut request.request_id)?;
+
     start::Timeouts {
-        execution,
-        run,
-        task,
+        execution: &mut request.workflow_execution_timeout,
+        run: &mut request.workflow_run_timeout,
+        task: &mut request.workflow_task_timeout,
     }
     .normalise()?;
+
     start::policies(
-        r.workflow_id_reuse_policy(),
-        r.workflow_id_conflict_policy(),
+        request.workflow_id_reuse_policy(),
+        request.workflow_id_conflict_policy(),
     )?;
-    if r.workflow_id_conflict_policy() == Conflict::Fail {
+    if request.workflow_id_conflict_policy() == Conflict::Fail {
         let name = Conflict::Fail.as_str_name();
         let text = format!(
             "Invalid WorkflowIDConflictPolicy: {name} is not supported for this operation."
         );
         return Err(invalid(text));
     }
-    start::retry_policy(&mut r.retry_policy)?;
-    start::delay(&r.cron_schedule, &mut r.workflow_start_delay)?;
-    start::cron(level, &r.cron_schedule)?;
-    sizes::links(&r.links)?;
-    blobs.check(r.input.as_ref())?;
-    blobs.check(r.signal_input.as_ref())?;
-    blobs.check(r.header.as_ref())?;
-    sizes::memo(r.memo.as_ref())?;
-    priority::check(r.priority.as_ref())?;
-    versioning::at_start(r.versioning_override.as_ref())?;
-    search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
+
+    start::retry_policy(&mut request.retry_policy)?;
+    start::delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
+    start::cron(level, &request.cron_schedule)?;
+
+    sizes::links(&request.links)?;
+    blobs.check(request.input.as_ref())?;
+    blobs.check(request.signal_input.as_ref())?;
+    blobs.check(request.header.as_ref())?;
+    sizes::memo(request.memo.as_ref())?;
+
+    priority::check(request.priority.as_ref())?;
+    versioning::at_start(request.versioning_override.as_ref())?;
+    search_attributes::normalise(&mut request.search_attributes, namespace, blobs)
 }

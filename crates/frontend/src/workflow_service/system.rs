@@ -83,17 +83,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// The built-in search attributes, and the columns that Temporal lists among them. Custom ones belong to namespaces.
     pub(super) async fn get_search_attributes(
         &self,
         _: Call<GetSearchAttributesRequest>,
     ) -> CallResult<GetSearchAttributesResponse> {
-        let named = SYSTEM
+        let built_in = SYSTEM
             .iter()
             .chain(&PREDEFINED)
             .map(|(name, kind)| (name.to_string(), *kind as i32));
         let columns = columns().map(|(name, kind): (String, Type)| (name, kind as i32));
         Ok(GetSearchAttributesResponse {
-            keys: named.chain(columns).collect(),
+            keys: built_in.chain(columns).collect(),
         })
     }
 }

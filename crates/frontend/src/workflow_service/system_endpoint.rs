@@ -15,33 +15,40 @@ use super::start::normalise_signal_with_start;
 use crate::status::{CallResult, status_of};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    /// Replaces the inputs by their normal form. Returns the first that is invalid, for which the workflow task fails.
+    /// Validates the inputs of all commands to the system endpoint, and replaces them by their normal form. It stops at
+    /// the first invalid one and returns that, for which the workflow task fails.
     pub(super) fn normalise_system_commands(
         &self,
         namespace: &Namespace,
         commands: &mut [Command],
     ) -> CallResult<Vec<InvalidInput>> {
-        for (command, given) in (0..).zip(commands) {
+        for (index, command) in (0..).zip(commands) {
             let Some(Attributes::ScheduleNexusOperationCommandAttributes(scheduled)) =
-                &mut given.attributes
+                &mut command.attributes
             else {
                 continue;
             };
             if scheduled.endpoint != system::ENDPOINT {
                 continue;
             }
+
             if !self.service.nexus_settings().has_system_endpoint
                 || self.service.feature_level() < features::NEXUS
             {
                 return Err(Error::Unimplemented(system::DISABLED.into()).into());
             }
             if let Err(reason) = self.normalise_system_input(namespace, scheduled) {
-                return Ok(vec![InvalidInput { command, reason }]);
+                return Ok(vec![InvalidInput {
+                    command: index,
+                    reason,
+                }]);
             }
         }
         Ok(Vec::new())
     }
 
+    /// Validates one command's input, which is a signal-with-start, and replaces it by its normal form. The error is the
+    /// reason for the failure of the workflow task.
     fn normalise_system_input(
         &self,
         namespace: &Namespace,
@@ -54,13 +61,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 system::ENDPOINT
             ));
         }
+
         let mut request = system::read_input(
             &scheduled.service,
             &scheduled.operation,
             scheduled.input.as_ref(),
         )?;
         if !request.namespace.is_empty() && request.namespace != namespace.name {
-            let (given, own) = (&request.namespace, &namespace.name);
+            let given = &request.namespace;
+            let own = &namespace.name;
             return Err(format!(
                 "Namespace in request {given:?} does not match namespace in context {own:?}"
             ));
@@ -73,6 +82,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 return Err(format!("{field} should not be set on the request"));
             }
         }
+
         normalise_signal_with_start::<R>(
             &mut request,
             namespace,
@@ -81,7 +91,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )
         .and_then(|()| self.check_skipping(namespace, request.time_skipping_config.as_ref()))
         .map_err(|refusal| status_of(&refusal).message().to_owned())?;
-        // It will be the operation's.
+
+        // Normalising has drawn a request id. The request will get that of the operation instead.
         request.request_id.clear();
         scheduled.input = Some(system::payload_of(&request));
         Ok(())

@@ -1,4 +1,4 @@
-//! Task queues as people see them and configure them.
+//! Task queues: describe, list partitions, configure.
 
 use mainstay_api::temporal::enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType};
 use mainstay_api::temporal::taskqueue::v1::{
@@ -16,8 +16,9 @@ use super::{Call, Frontend};
 use crate::status::{CallResult, invalid};
 use crate::validate::{self, priority, task_queue};
 
-/// Partitions that Temporal names for a queue; tools poll or describe each of them.
+/// How many partitions Temporal names for a queue; tools poll or describe each of them.
 const PARTITIONS: u32 = 4;
+/// The longest reason for the change of a rate limit, in bytes.
 const REASON_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
@@ -29,9 +30,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
         task_queue::normalise_any(&mut request.task_queue)?;
+
         let is_enhanced = request.api_mode() == DescribeTaskQueueMode::Enhanced;
         let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-        // That form shows whole queues only.
+        // The enhanced form shows only whole queues, and no partitions.
         if is_enhanced {
             task_queue::unreserved(name)?;
         } else if task_queue::is_partition(name)? && request.report_stats {
@@ -39,21 +41,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "DescribeTaskQueue stats are only supported for the root partition",
             ));
         }
-        let sticky = request
+
+        let is_sticky = request
             .task_queue
             .as_ref()
             .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
-        if sticky && is_enhanced {
+        if is_sticky && is_enhanced {
             let text = "Enhanced DescribeTaskQueue is not valid for a sticky queue, use api_mode=UNSPECIFIED or a normal queue.";
             return Err(invalid(text));
         }
+
         if request.task_queue_type == TaskQueueType::Unspecified as i32 {
             request.task_queue_type = TaskQueueType::Workflow as i32;
         }
         Ok(self.service.describe_task_queue(namespace, request).await?)
     }
 
-    /// A queue is one whole here; the names are those that Temporal gives its parts.
+    /// Queues have no partitions here. This lists the names that Temporal would give them, all with the queue's owner.
     pub(super) async fn list_task_queue_partitions(
         &self,
         call: Call<ListTaskQueuePartitionsRequest>,
@@ -62,6 +66,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace(&request.namespace)?;
         task_queue::normalise(&mut request.task_queue)?;
         let name = request.task_queue.unwrap_or_default().name;
+
         let key = |part: u32| {
             if part == 0 {
                 name.clone()
@@ -78,6 +83,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             };
             (0..PARTITIONS).map(partition).collect()
         };
+
         Ok(ListTaskQueuePartitionsResponse {
             activity_task_queue_partitions: partitions(TaskQueueType::Activity),
             workflow_task_queue_partitions: partitions(TaskQueueType::Workflow),
@@ -131,6 +137,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
+/// Validates an update of a task queue's rate limits and fairness weights.
 fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
     if request.task_queue_type() == TaskQueueType::Workflow {
         if request.update_queue_rate_limit.is_some() {
@@ -138,7 +145,7 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
                 "Setting rate limit on workflow task queues is not allowed.",
             ));
         }
-        // Taking one away is harmless.
+        // Removing such a limit is allowed, since that is harmless.
         if request
             .update_fairness_key_rate_limit_default
             .as_ref()
@@ -149,6 +156,7 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
             ));
         }
     }
+
     if task_queue::is_partition(&request.task_queue)? {
         let name = &request.task_queue;
         return Err(invalid(format!(
@@ -157,6 +165,7 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
     }
     validate::length("TaskQueue", &request.task_queue)?;
     validate::length("Identity", &request.identity)?;
+
     check_rate(
         "UpdateQueueRateLimit",
         request.update_queue_rate_limit.as_ref(),
@@ -165,6 +174,7 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
         "UpdateFairnessKeyRateLimitDefault",
         request.update_fairness_key_rate_limit_default.as_ref(),
     )?;
+
     for (key, weight) in &request.set_fairness_weight_overrides {
         priority::fairness_key(key)?;
         if *weight <= 0.0 || weight.is_nan() {
@@ -180,14 +190,16 @@ fn check_config(request: &UpdateTaskQueueConfigRequest) -> CallResult<()> {
             return Err(invalid(text));
         }
     }
-    request
-        .unset_fairness_weight_overrides
-        .iter()
-        .try_for_each(|key| priority::fairness_key(key))
+    for key in &request.unset_fairness_weight_overrides {
+        priority::fairness_key(key)?;
+    }
+    Ok(())
 }
 
+/// Validates the update of one rate limit. `what` is the field's name for the error.
 fn check_rate(what: &str, update: Option<&RateLimitUpdate>) -> CallResult<()> {
     let Some(update) = update else { return Ok(()) };
+
     let rate = update
         .rate_limit
         .as_ref()

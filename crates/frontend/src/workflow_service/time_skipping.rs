@@ -31,7 +31,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )
     }
 
-    /// With the feature off any configuration is refused, also an empty one, as by Temporal.
+    /// Validates a configuration of time skipping. As by Temporal, even an empty one is refused if the feature is off.
     pub(super) fn check_skipping(
         &self,
         namespace: &NamespaceRecord,
@@ -39,6 +39,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<()> {
         let Some(config) = config else { return Ok(()) };
         self.require_time_skipping(namespace)?;
+
         let Some(forward) = &config.fast_forward_config else {
             return Ok(());
         };
@@ -50,10 +51,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if forward.id.is_empty() {
             return Err(invalid(NO_ID));
         }
-        if forward
-            .duration
-            .is_none_or(|it| it.seconds < 0 || it.nanos < 0 || (it.seconds, it.nanos) == (0, 0))
-        {
+        let is_positive = |duration: prost_types::Duration| {
+            let is_zero = duration.seconds == 0 && duration.nanos == 0;
+            duration.seconds >= 0 && duration.nanos >= 0 && !is_zero
+        };
+        if !forward.duration.is_some_and(is_positive) {
             return Err(invalid(
                 "Time skipping config invalid: fast_forward duration must be positive",
             ));
@@ -61,6 +63,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         validate::length("FastForwardId", &forward.id)
     }
 
+    /// Validates the configuration of time skipping among a workflow's options.
     pub(super) fn check_skipping_in(
         &self,
         namespace: &NamespaceRecord,
@@ -72,19 +75,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )
     }
 
+    /// Validates the configurations of time skipping among the operations that follow a reset.
     pub(super) fn check_skipping_after_reset(
         &self,
         namespace: &NamespaceRecord,
         operations: &[PostResetOperation],
     ) -> CallResult<()> {
-        operations
-            .iter()
-            .try_for_each(|operation| match &operation.variant {
-                Some(Variant::UpdateWorkflowOptions(it)) => {
-                    self.check_skipping_in(namespace, it.workflow_execution_options.as_ref())
-                }
-                _ => Ok(()),
-            })
+        for operation in operations {
+            if let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant {
+                self.check_skipping_in(namespace, update.workflow_execution_options.as_ref())?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn poll_workflow_execution_time_skipping(
@@ -98,7 +100,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if request.fast_forward_id.is_empty() {
             return Err(invalid(NO_ID));
         }
-        let asked = AwaitFastForward {
+
+        let wait = AwaitFastForward {
             namespace_id: namespace.id.clone(),
             execution,
             fast_forward_id: request.fast_forward_id,
@@ -106,13 +109,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = call
             .budget
             .within(self.config.history_timeout.min(call.valid_for));
-        let again = || PollWorkflowExecutionTimeSkippingResponse {
+        let timed_out = || PollWorkflowExecutionTimeSkippingResponse {
             fast_forward_polling_result: Polled::PollTimeout as i32,
             ..Default::default()
         };
         Ok(self
             .closing
-            .long_poll(self.service.await_fast_forward(asked, timeout), again)
+            .long_poll(self.service.await_fast_forward(wait, timeout), timed_out)
             .await?)
     }
 }

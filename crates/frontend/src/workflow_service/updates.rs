@@ -31,11 +31,12 @@ use crate::status::{CallResult, Operation as Part, Refusal, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, times};
 
-/// The completion callbacks of an update, until it is accepted.
+/// The completion callbacks of an update, which are attached to it once it is accepted.
 struct Attachment {
     callbacks: Vec<Callback>,
     update_id: String,
     request_id: String,
+    /// Whether the caller waits for the completion of the update, and not only for its acceptance.
     awaits_outcome: bool,
 }
 
@@ -49,7 +50,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         normalise_update::<R>(&mut request)?;
         let attachment = self.callbacks_of(&namespace, &mut request)?;
         let attachment = self.unless_complete(&namespace, attachment, &request).await;
-        let patience = self.patience(call.budget, call.valid_for);
+        let wait_limit = self.wait_limit(call.budget, call.valid_for);
+
         let meta = request
             .request
             .as_ref()
@@ -59,36 +61,47 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             workflow_execution: request.workflow_execution.clone(),
             update_id,
         });
-        // Without a stage, which tells the caller to send the update again.
+        // The answer at a shutdown has no stage, which tells the caller to send the update again.
         let empty = || UpdateWorkflowExecutionResponse {
             update_ref: update_ref.clone(),
             ..Default::default()
         };
         let send = |request| {
             self.closing.long_poll(
-                self.service.update(namespace.clone(), request, patience),
+                self.service.update(namespace.clone(), request, wait_limit),
                 empty,
             )
         };
-        // Callbacks are attached before the wait for the outcome, which the caller may give up.
-        let second = attachment
+
+        // Callbacks are attached before the wait for the outcome, which the caller may give up. So such an update is sent
+        // twice: first it waits for its acceptance, and then, as the caller sent it, for its outcome.
+        let is_sent_twice = attachment
             .as_ref()
-            .is_some_and(|it| it.awaits_outcome)
-            .then(|| request.clone());
-        if second.is_some() {
+            .is_some_and(|attachment| attachment.awaits_outcome);
+        let mut for_outcome = None;
+        if is_sent_twice {
+            for_outcome = Some(request.clone());
             request.wait_policy = Some(WaitPolicy {
                 lifecycle_stage: Stage::Accepted as i32,
             });
         }
+
         let mut response = send(request).await?;
         self.attach(&namespace, attachment, &mut response).await?;
-        let Some(second) = second.filter(|_| response.stage() == Stage::Accepted) else {
+        let Some(for_outcome) = for_outcome else {
             return Ok(response);
         };
-        let workflow_execution = response.update_ref.and_then(|it| it.workflow_execution);
+        if response.stage() != Stage::Accepted {
+            return Ok(response);
+        }
+
+        // The second request names the run that has accepted the update.
+        let workflow_execution = response
+            .update_ref
+            .and_then(|update_ref| update_ref.workflow_execution);
         let outcome = Box::pin(send(UpdateWorkflowExecutionRequest {
             workflow_execution,
-            ..second
+            ..for_outcome
         }))
         .await?;
         Ok(outcome)
@@ -106,7 +119,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         reference.workflow_execution = Some(validate::loaded_execution(
             reference.workflow_execution.as_ref(),
         )?);
-        let patience = self.patience(call.budget, call.valid_for);
+
+        let wait_limit = self.wait_limit(call.budget, call.valid_for);
         let update_ref = request.update_ref.clone();
         let empty = || PollWorkflowExecutionUpdateResponse {
             update_ref,
@@ -115,12 +129,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(self
             .closing
             .long_poll(
-                self.service.poll_update(namespace, request, patience),
+                self.service.poll_update(namespace, request, wait_limit),
                 empty,
             )
             .await?)
     }
 
+    /// Carries out an update-with-start.
     pub(super) async fn execute_multi_operation(
         &self,
         call: Call<ExecuteMultiOperationRequest>,
@@ -128,7 +143,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let namespace = self.namespace_for_start(&call.request.namespace)?;
         let (mut start, mut update) = start_and_update(call.request)?;
         start.namespace.clone_from(&namespace.name);
-        let begins = normalise_start_part::<R>(
+
+        // Both operations are validated, since the error has a status for each.
+        let valid_start = normalise_start_part::<R>(
             &mut start,
             &namespace,
             self.blobs(&namespace),
@@ -136,29 +153,33 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         )
         .and_then(|()| self.check_skipping(&namespace, start.time_skipping_config.as_ref()))
         .map(|()| start.workflow_id.clone());
-        let updates = normalise_update_part::<R>(&mut update, begins.as_ref().ok());
-        let updates = updates.and_then(|()| self.callbacks_of(&namespace, &mut update));
+        let valid_update = normalise_update_part::<R>(&mut update, valid_start.as_ref().ok());
+        let valid_update = valid_update.and_then(|()| self.callbacks_of(&namespace, &mut update));
         let part = |refused: Option<Refusal>| refused.map_or(Part::Aborted, Part::Refused);
-        if begins.is_err() || updates.is_err() {
+        if valid_start.is_err() || valid_update.is_err() {
             return Err(Refusal::MultiOperation(vec![
-                part(begins.err()),
-                part(updates.err()),
+                part(valid_start.err()),
+                part(valid_update.err()),
             ]));
         }
-        let patience = self.patience(call.budget, call.valid_for);
-        let attachment = self.unless_complete(&namespace, updates?, &update).await;
-        let ask = |limit| {
+
+        let wait_limit = self.wait_limit(call.budget, call.valid_for);
+        let attachment = self
+            .unless_complete(&namespace, valid_update?, &update)
+            .await;
+        let send = |limit| {
             self.service
                 .update_with_start(namespace.clone(), start.clone(), update.clone(), limit)
         };
         let is_late = self.closing.has_begun();
-        let done = match self.closing.unless(ask(patience)).await {
-            Some(done) => done,
+        let result = match self.closing.unless(send(wait_limit)).await {
+            Some(result) => result,
             None if is_late => Err(MultiError::Whole(stopping())),
             // The response must name the run, so it cannot be empty like that of other long polls. The ids make this a retry.
-            None => Box::pin(ask(WaitLimit::of_server(Duration::ZERO))).await,
+            None => Box::pin(send(WaitLimit::of_server(Duration::ZERO))).await,
         };
-        let (started, mut updated) = match done {
+
+        let (started, mut updated) = match result {
             Ok(both) => both,
             Err(MultiError::Start(error)) => {
                 return Err(parts(Part::Refused(error.into()), Part::Aborted));
@@ -172,20 +193,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Err(MultiError::Whole(error)) => return Err(error.into()),
         };
         self.attach(&namespace, attachment, &mut updated).await?;
+
         let responses = [
             response::Response::StartWorkflow(started),
             response::Response::UpdateWorkflow(updated),
         ];
         let responses = responses
             .into_iter()
-            .map(|one| Response {
-                response: Some(one),
+            .map(|response| Response {
+                response: Some(response),
             })
             .collect();
         Ok(ExecuteMultiOperationResponse { responses })
     }
 
-    /// Checks the completion callbacks of an update. Those of a request that joins an earlier one need an entry of their own.
+    /// Validates the completion callbacks of an update, and returns them to be attached, if it has any. That takes an entry
+    /// of its own, which a request needs that joins an earlier one. From a certain feature level on, they also stay in
+    /// the request.
     fn callbacks_of(
         &self,
         namespace: &NamespaceRecord,
@@ -207,12 +231,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "completion_callbacks of an update are not enabled: set history.enableUpdateCallbacks=true",
             ));
         }
+
         let mut callbacks = std::mem::take(&mut request.completion_callbacks);
         validate::length("RequestId", &request.request_id)?;
         validate::callbacks::normalise_all(&mut callbacks, &namespace.id, &self.service)?;
         if self.service.feature_level() >= features::CALLBACKS_COME_WITH_UPDATES {
             request.completion_callbacks.clone_from(&callbacks);
         }
+
         let update_id = request
             .meta
             .as_ref()
@@ -226,7 +252,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }))
     }
 
-    /// Who asks for the acceptance of an update that is complete already gets the outcome with the response, and no callback.
+    /// Drops the attachment if the update is complete already, and the caller waits only for its acceptance. That caller
+    /// gets the outcome with the response, and no callback.
     async fn unless_complete(
         &self,
         namespace: &Namespace,
@@ -242,14 +269,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             update_ref,
             ..Default::default()
         };
-        let known = Box::pin(self.service.poll_update(
+        let polled = Box::pin(self.service.poll_update(
             namespace.clone(),
             poll,
             WaitLimit::of_server(Duration::ZERO),
         ))
         .await;
-        (attachment.awaits_outcome || !known.is_ok_and(|known| known.outcome.is_some()))
-            .then_some(attachment)
+
+        let is_complete = polled.is_ok_and(|response| response.outcome.is_some());
+        if is_complete && !attachment.awaits_outcome {
+            return None;
+        }
+        Some(attachment)
     }
 
     /// Attaches callbacks to an update that was accepted. If this fails, the caller sends the update again, which attaches them once.
@@ -268,10 +299,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         else {
             return Ok(());
         };
+
         let execution = response
             .update_ref
             .clone()
-            .and_then(|it| it.workflow_execution)
+            .and_then(|update_ref| update_ref.workflow_execution)
             .unwrap_or_default();
         let attach = AttachUpdateCallbacks {
             run_id: execution.run_id,
@@ -279,6 +311,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             request_id,
             callbacks,
         };
+
         match Box::pin(self.execute(
             namespace,
             &execution.workflow_id,
@@ -286,20 +319,21 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         ))
         .await
         {
-            // It was rejected.
+            // The update was rejected, so there is nothing to attach to.
             Err(Refusal::Error(Error::NotFound(_))) if response.stage() == Stage::Completed => {}
             Err(refusal) => return Err(refusal),
             // The callback brings the outcome, also that of an update which one task has accepted and completed.
             Ok(_) if !awaits_outcome => {
-                (response.stage, response.outcome) = (Stage::Accepted as i32, None)
+                response.stage = Stage::Accepted as i32;
+                response.outcome = None;
             }
             Ok(_) => {}
         }
         Ok(())
     }
 
-    /// An update is waited for as long as the server lets calls wait, or shorter if the caller has less time.
-    fn patience(&self, budget: Budget, valid_for: Duration) -> WaitLimit {
+    /// How long an update is waited for: as long as the server lets calls wait, or until the caller's deadline if that is earlier.
+    fn wait_limit(&self, budget: Budget, valid_for: Duration) -> WaitLimit {
         let longest = self.config.update_timeout.min(valid_for);
         match budget.0 {
             Some(given) if given <= longest => WaitLimit::of_caller(given),
@@ -308,11 +342,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
+/// The refusal of an update-with-start, from what became of its two operations.
 fn parts(start: Part, update: Part) -> Refusal {
     Refusal::MultiOperation(vec![start, update])
 }
 
-/// The one sequence of operations that there is.
+/// Takes a request apart into a start and an update, which is the only sequence of operations that is allowed. Both must
+/// be in the request's namespace.
 fn start_and_update(
     request: ExecuteMultiOperationRequest,
 ) -> CallResult<(
@@ -347,6 +383,7 @@ fn start_and_update(
     }
 }
 
+/// Validates the start of an update-with-start, which allows less than a plain start.
 fn normalise_start_part<R: Runtime>(
     start: &mut StartWorkflowExecutionRequest,
     namespace: &NamespaceRecord,
@@ -354,6 +391,7 @@ fn normalise_start_part<R: Runtime>(
     service: &impl Service,
 ) -> CallResult<()> {
     normalise_start::<R>(start, namespace, blobs, service)?;
+
     if !start.cron_schedule.is_empty() {
         return Err(invalid("CronSchedule is not allowed."));
     }
@@ -366,12 +404,13 @@ fn normalise_start_part<R: Runtime>(
     Ok(())
 }
 
-/// `started` is the workflow id of the operation before, if that one is well formed.
+/// Validates the update of an update-with-start. `started` is the start's workflow id, if the start is valid.
 fn normalise_update_part<R: Runtime>(
     update: &mut UpdateWorkflowExecutionRequest,
     started: Option<&String>,
 ) -> CallResult<()> {
     normalise_update::<R>(update)?;
+
     if !update.first_execution_run_id.is_empty() {
         return Err(invalid("FirstExecutionRunId is not allowed."));
     }
@@ -387,10 +426,12 @@ fn normalise_update_part<R: Runtime>(
     Ok(())
 }
 
+/// Validates an update, and fills in its id and the stage to wait for.
 fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> CallResult<()> {
     update.workflow_execution = Some(validate::execution_by_id(
         update.workflow_execution.as_ref(),
     )?);
+
     let request = update.request.get_or_insert_default();
     let Some(meta) = request.meta.as_mut() else {
         return Err(invalid("Update meta is not set on request."));
@@ -400,12 +441,14 @@ fn normalise_update<R: Runtime>(update: &mut UpdateWorkflowExecutionRequest) -> 
     if meta.update_id.is_empty() {
         meta.update_id = RunId::from_random(R::random()).to_string();
     }
+
     let Some(input) = request.input.as_ref() else {
         return Err(invalid("Update input is not set on request."));
     };
     if input.name.is_empty() {
         return Err(invalid("Update name is not set on request."));
     }
+
     let policy = update.wait_policy.get_or_insert_with(WaitPolicy::default);
     match policy.lifecycle_stage() {
         Stage::Unspecified => policy.set_lifecycle_stage(Stage::Completed),

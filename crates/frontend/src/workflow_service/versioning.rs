@@ -1,5 +1,5 @@
-//! The two ways of versioning workers that came before deployments. Temporal has them switched off unless its operators want them, and so
-//! they are here, for good.
+//! The two ways of versioning workers that came before deployments. Temporal has them switched off by default. Here they
+//! are always off.
 
 use mainstay_api::temporal::workflowservice::v1::{
     GetWorkerBuildIdCompatibilityRequest, GetWorkerBuildIdCompatibilityResponse,
@@ -18,6 +18,7 @@ const SETS: &str = "v0.1 (Version Set-based, deprecated)";
 const RULES: &str = "v0.2 (Rules-based, deprecated)";
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// Refuses a call of one of the two, with the error that Temporal gives when it is off.
     fn versioning_is_off<T>(&self, namespace: &str, which: &str) -> CallResult<T> {
         self.namespace(namespace)?;
         Err(Refusal::PermissionDenied(format!(

@@ -20,6 +20,7 @@ use crate::status::{CallResult, invalid};
 const PAGE_SIZE_MAX: usize = 1_000;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// One page of the workflows that match a filter, in the namespace with this name.
     async fn list(
         &self,
         namespace: &str,
@@ -43,21 +44,31 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListWorkflowExecutionsRequest>,
     ) -> CallResult<ListWorkflowExecutionsResponse> {
-        let r = call.request;
-        self.list(&r.namespace, r.query, r.page_size, &r.next_page_token)
-            .await
+        let request = call.request;
+        self.list(
+            &request.namespace,
+            request.query,
+            request.page_size,
+            &request.next_page_token,
+        )
+        .await
     }
 
     pub(super) async fn scan_workflow_executions(
         &self,
         call: Call<ScanWorkflowExecutionsRequest>,
     ) -> CallResult<ScanWorkflowExecutionsResponse> {
-        let r = call.request;
+        let request = call.request;
         let ListPage {
             executions,
             next_page_token,
         } = self
-            .list(&r.namespace, r.query, r.page_size, &r.next_page_token)
+            .list(
+                &request.namespace,
+                request.query,
+                request.page_size,
+                &request.next_page_token,
+            )
             .await?;
         Ok(ScanWorkflowExecutionsResponse {
             executions,
@@ -69,11 +80,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListOpenWorkflowExecutionsRequest>,
     ) -> CallResult<ListOpenWorkflowExecutionsResponse> {
-        let r = call.request;
-        self.namespace(&r.namespace)?;
+        let request = call.request;
+        self.namespace(&request.namespace)?;
+
         let mut terms = vec!["ExecutionStatus = 'Running'".to_string()];
-        terms.extend(time_terms("StartTime", r.start_time_filter.as_ref())?);
-        match &r.filters {
+        terms.extend(time_terms("StartTime", request.start_time_filter.as_ref())?);
+        match &request.filters {
             Some(OpenFilters::ExecutionFilter(filter)) => {
                 terms.push(equals("WorkflowId", &filter.workflow_id))
             }
@@ -82,12 +94,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             None => {}
         }
+
         let page = self
             .list(
-                &r.namespace,
+                &request.namespace,
                 terms.join(" AND "),
-                r.maximum_page_size,
-                &r.next_page_token,
+                request.maximum_page_size,
+                &request.next_page_token,
             )
             .await?;
         let ListPage {
@@ -104,11 +117,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<ListClosedWorkflowExecutionsRequest>,
     ) -> CallResult<ListClosedWorkflowExecutionsResponse> {
-        let r = call.request;
-        self.namespace(&r.namespace)?;
+        let request = call.request;
+        self.namespace(&request.namespace)?;
+
         let mut terms = vec!["ExecutionStatus != 'Running'".to_string()];
-        terms.extend(time_terms("CloseTime", r.start_time_filter.as_ref())?);
-        match &r.filters {
+        // Despite its name, this filter bounds the time of the close here.
+        terms.extend(time_terms("CloseTime", request.start_time_filter.as_ref())?);
+        match &request.filters {
             Some(ClosedFilters::ExecutionFilter(filter)) => {
                 terms.push(equals("WorkflowId", &filter.workflow_id))
             }
@@ -129,12 +144,13 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             None => {}
         }
+
         let page = self
             .list(
-                &r.namespace,
+                &request.namespace,
                 terms.join(" AND "),
-                r.maximum_page_size,
-                &r.next_page_token,
+                request.maximum_page_size,
+                &request.next_page_token,
             )
             .await?;
         let ListPage {
@@ -159,7 +175,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// The entries of a list whose rows come with what clients see of them.
+/// Decodes the entries of a page, for lists whose rows carry the encoded message that clients see.
 pub(super) fn entries<M: prost::Message + Default>(page: RowsRead) -> Result<Vec<M>, Error> {
     let entries: Result<_, _> = page
         .rows
@@ -170,26 +186,22 @@ pub(super) fn entries<M: prost::Message + Default>(page: RowsRead) -> Result<Vec
         .map_err(|error| Error::Internal(format!("an entry of the list cannot be read: {error}")))
 }
 
-/// The size of a page: what was asked for, where that makes sense.
-pub(super) fn page_size(asked: i32) -> usize {
-    usize::try_from(asked)
+/// The size of a page: as requested, or the maximum if the request is out of range.
+pub(super) fn page_size(requested: i32) -> usize {
+    usize::try_from(requested)
         .ok()
         .filter(|size| (1..=PAGE_SIZE_MAX).contains(size))
         .unwrap_or(PAGE_SIZE_MAX)
 }
 
-/// The bounds of a time filter, as far as they are given.
+/// The terms of a query that bound `field` by the times that a filter gives.
 fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> CallResult<Vec<String>> {
     let Some(filter) = filter else {
         return Ok(Vec::new());
     };
-    let at = |time: Option<&prost_types::Timestamp>| {
-        time.map(|t| Timestamp::from_parts(t.seconds, t.nanos))
-    };
-    let (earliest, latest) = (
-        at(filter.earliest_time.as_ref()),
-        at(filter.latest_time.as_ref()),
-    );
+    let convert = |time: prost_types::Timestamp| Timestamp::from_parts(time.seconds, time.nanos);
+    let earliest = filter.earliest_time.map(convert);
+    let latest = filter.latest_time.map(convert);
     if let (Some(earliest), Some(latest)) = (earliest, latest)
         && earliest > latest
     {
@@ -197,15 +209,17 @@ fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> CallResult<Vec<S
             "EarliestTime in StartTimeFilter should not be larger than LatestTime.",
         ));
     }
-    let term =
-        |operator: &str, time: Timestamp| format!("{field} {operator} '{}'", rfc3339_nanos(time));
-    Ok(earliest
-        .map(|time| term(">=", time))
-        .into_iter()
-        .chain(latest.map(|time| term("<=", time)))
-        .collect())
+
+    let mut terms = Vec::new();
+    for (operator, bound) in [(">=", earliest), ("<=", latest)] {
+        if let Some(time) = bound {
+            terms.push(format!("{field} {operator} '{}'", rfc3339_nanos(time)));
+        }
+    }
+    Ok(terms)
 }
 
+/// The term of a query that compares `field` with a text, which is quoted and escaped.
 fn equals(field: &str, value: &str) -> String {
     format!(
         "{field} = '{}'",

@@ -1,4 +1,4 @@
-//! Workers that report about themselves, and who looks at them.
+//! Workers' heartbeats and shutdowns, and the calls that describe, list and count workers.
 
 use mainstay_api::temporal::worker::v1::WorkerHeartbeat;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -22,11 +22,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> CallResult<ShutdownWorkerResponse> {
         let mut request = call.request;
         let namespace = self.namespace(&request.namespace)?;
-        // A refusal would leave the worker's polls waiting. Of its last heartbeat only this much is needed.
-        if let Some(heartbeat) = request
-            .worker_heartbeat
-            .as_mut()
-            .filter(|it| it.encoded_len() > WORKER_HEARTBEAT_SIZE_MAX)
+
+        // A heartbeat that is too large is cut to what is needed, since a refusal would leave the worker's polls waiting.
+        if let Some(heartbeat) = &mut request.worker_heartbeat
+            && heartbeat.encoded_len() > WORKER_HEARTBEAT_SIZE_MAX
         {
             let worker_instance_key = std::mem::take(&mut heartbeat.worker_instance_key);
             *heartbeat = WorkerHeartbeat {
@@ -35,6 +34,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ..WorkerHeartbeat::default()
             };
         }
+
         Ok(self.service.shutdown_worker(namespace, request).await?)
     }
 
@@ -65,6 +65,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(RecordWorkerHeartbeatResponse::default())
     }
 
+    /// Records heartbeats of workers. If one is too large, all are refused.
     pub(super) async fn record_heartbeats(
         &self,
         namespace: &Namespace,
@@ -78,6 +79,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 WORKER_HEARTBEAT_SIZE_MAX,
             )?;
         }
+
         Ok(self
             .service
             .record_workers(namespace.clone(), heartbeats)

@@ -15,6 +15,7 @@ use crate::status::{CallResult, invalid};
 use crate::validate;
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
+    /// The namespace that a request names, if it may have workflow rules. `method` is named in the error.
     fn namespace_of_rules(&self, name: &str, method: &str) -> CallResult<Namespace> {
         let namespace = self.namespace(name)?;
         if !self.config.switches_of(name).workflow_rules {
@@ -23,10 +24,12 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             );
             return Err(Error::Unimplemented(text).into());
         }
-        self.require_activity_controls("a workflow rule")
-            .map(|()| namespace)
+
+        self.require_activity_controls("a workflow rule")?;
+        Ok(namespace)
     }
 
+    /// Changes the rules in a namespace's record, and tries to bring the new record to all shards.
     async fn change_rules(
         &self,
         name: &str,
@@ -42,41 +45,43 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<CreateWorkflowRuleRequest>,
     ) -> CallResult<CreateWorkflowRuleResponse> {
-        let r = call.request;
-        self.namespace_of_rules(&r.namespace, "CreateWorkflowRule")?;
-        let spec = r
+        let request = call.request;
+        self.namespace_of_rules(&request.namespace, "CreateWorkflowRule")?;
+        let spec = request
             .spec
             .ok_or_else(|| invalid("Rule Specification is not set."))?;
         check_id(&spec.id)?;
         validate::at_most(
             "the workflow rule",
-            spec.encoded_len() + r.identity.len() + r.description.len(),
+            spec.encoded_len() + request.identity.len() + request.description.len(),
             "bytes",
             WORKFLOW_RULE_SIZE_MAX,
         )?;
+
         let condition = condition_of(&spec);
         if let Err(why) = &condition {
             // Temporal accepts such a rule, and programs rely on that.
             tracing::warn!(
                 component = "frontend",
-                namespace = r.namespace,
+                namespace = request.namespace,
                 rule = spec.id,
                 reason = why,
                 "this workflow rule will never pause an activity"
             );
         }
+
         let (seconds, nanos) = R::wall_clock().to_parts();
         let rule = Some(WorkflowRule {
             create_time: Some(prost_types::Timestamp { seconds, nanos }),
             spec: Some(spec),
-            created_by_identity: r.identity,
-            description: r.description,
+            created_by_identity: request.identity,
+            description: request.description,
         });
         let record = RuleRecord {
             rule: rule.clone(),
             condition: condition.ok(),
         };
-        self.change_rules(&r.namespace, |namespace| add(namespace, &record))
+        self.change_rules(&request.namespace, |namespace| add(namespace, &record))
             .await?;
         Ok(CreateWorkflowRuleResponse {
             rule,
@@ -99,12 +104,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         &self,
         call: Call<DeleteWorkflowRuleRequest>,
     ) -> CallResult<DeleteWorkflowRuleResponse> {
-        let r = call.request;
-        self.namespace_of_rules(&r.namespace, "DeleteWorkflowRule")?;
+        let request = call.request;
+        self.namespace_of_rules(&request.namespace, "DeleteWorkflowRule")?;
+
         let remove = |namespace: &mut NamespaceRecord| {
-            position(namespace, &r.rule_id).map(|at| drop(namespace.rules.remove(at)))
+            let at = position(namespace, &request.rule_id)?;
+            namespace.rules.remove(at);
+            Ok(())
         };
-        self.change_rules(&r.namespace, remove).await?;
+        self.change_rules(&request.namespace, remove).await?;
         Ok(DeleteWorkflowRuleResponse::default())
     }
 
@@ -137,16 +145,17 @@ fn spec_of(record: &RuleRecord) -> Option<&WorkflowRuleSpec> {
     record.rule.as_ref()?.spec.as_ref()
 }
 
+/// The index of the rule with this id among a namespace's rules.
 fn position(namespace: &NamespaceRecord, id: &str) -> CallResult<usize> {
     check_id(id)?;
-    let found = namespace
+    let index = namespace
         .rules
         .iter()
         .position(|record| spec_of(record).is_some_and(|spec| spec.id == id));
-    found.ok_or_else(|| invalid("Workflow Rule with this ID not Found."))
+    index.ok_or_else(|| invalid("Workflow Rule with this ID not Found."))
 }
 
-/// If there is no room, the rule that expires first gives way, even if its time has not come.
+/// Adds a rule to a namespace. If there is no room, the rule that expires first gives way, even if its time has not come.
 fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> CallResult<()> {
     // An earlier try has stored it, and its answer was lost.
     if namespace.rules.contains(new) {
@@ -155,14 +164,15 @@ fn add(namespace: &mut NamespaceRecord, new: &RuleRecord) -> CallResult<()> {
     if spec_of(new).is_some_and(|spec| position(namespace, &spec.id).is_ok()) {
         return Err(invalid("Workflow Rule with this ID already exists."));
     }
+
     if namespace.rules.len() >= WORKFLOW_RULES_MAX {
         let expiry = |(at, record)| {
             spec_of(record)?
                 .expiration_time
                 .map(|time| (time.seconds, time.nanos, at))
         };
-        let first = namespace.rules.iter().enumerate().filter_map(expiry).min();
-        let (.., at) = first.ok_or_else(|| {
+        let expires_first = namespace.rules.iter().enumerate().filter_map(expiry).min();
+        let (.., at) = expires_first.ok_or_else(|| {
             invalid(format!(
                 "Workflow Rule limit exceeded. Max: {WORKFLOW_RULES_MAX}"
             ))

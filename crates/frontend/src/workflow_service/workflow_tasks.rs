@@ -1,8 +1,7 @@
 //! A worker's side of workflow tasks: poll, complete, fail.
 
-use mainstay_api::log::{
-    ActivityTaskStarted, FailWorkflowTask, TaskToken, command::Op, task_token::Kind,
-};
+use mainstay_api::log::{ActivityTaskStarted, FailWorkflowTask, command::Op, task_token::Kind};
+use mainstay_api::temporal::command::v1::Command;
 use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::enums::v1::{QueryResultType, TaskQueueType};
 use mainstay_api::temporal::query::v1::WorkflowQueryResult;
@@ -32,6 +31,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let timeout = self.poll_timeout(call.budget, call.valid_for)?;
         validate::length("Identity", &request.identity)?;
         task_queue::normalise(&mut request.task_queue)?;
+
         let worker = (
             request.deployment_options.as_ref(),
             request.worker_version_capabilities.as_ref(),
@@ -43,6 +43,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             TaskQueueType::Workflow,
         )
         .await?;
+
         let task = self
             .poll(self.service.poll_workflow_task(namespace, request, timeout))
             .await?;
@@ -59,6 +60,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let sealed = std::mem::take(&mut request.task_token);
         let (namespace, token) =
             self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
+
         validate::length("Identity", &request.identity)?;
         validate::versioning::completed(&request)?;
         if !self.switches(&namespace).completion_pages {
@@ -67,19 +69,14 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             return Err(crate::status::invalid("page_number must not be negative"));
         }
         sizes::commands(&request.commands)?;
+
         if self
             .config
             .switches_of(&namespace.name)
             .disabled
             .eager_activities
         {
-            for command in &mut request.commands {
-                if let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) =
-                    &mut command.attributes
-                {
-                    activity.request_eager_execution = false;
-                }
-            }
+            forbid_eager_activities(&mut request.commands);
         }
         self.normalise_worker(
             &namespace,
@@ -89,21 +86,23 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let invalid_inputs = self.normalise_system_commands(&namespace, &mut request.commands)?;
         request.namespace = namespace.name.clone();
         let blobs = self.blobs(&namespace);
-        request
-            .query_results
-            .values_mut()
-            .for_each(|result| bound_query_result(result, blobs));
+        for result in request.query_results.values_mut() {
+            bound_query_result(result, blobs);
+        }
+
+        // The request is moved, so what the metrics need is copied first.
         let kinds: Vec<_> = request
             .commands
             .iter()
             .map(|command| command.command_type())
             .collect();
-        let name = request.namespace.clone();
+        let namespace_name = request.namespace.clone();
         let completion = self
             .service
             .complete_workflow_task(namespace, token, request, invalid_inputs)
             .await?;
-        self.calls.commands(&self.service, &name, &kinds);
+        self.calls.commands(&self.service, &namespace_name, &kinds);
+
         let seal = self.seal();
         let mut response = completion.response;
         response.workflow_task = completion
@@ -127,6 +126,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             self.namespace_of_token(&request.namespace, &sealed, Kind::WorkflowTask)?;
         validate::length("Identity", &request.identity)?;
         request.namespace = namespace.name.clone();
+
+        // A failure that is too large is cut and not refused, since the worker would only send it again.
         if self
             .blobs(&namespace)
             .is_too_large(request.failure.as_ref())
@@ -136,6 +137,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .as_ref()
                 .map(mainstay_engine::failures::truncated);
         }
+
         let workflow_id = token.workflow_id.clone();
         let op = Op::FailWorkflowTask(FailWorkflowTask {
             token: Some(token),
@@ -146,7 +148,18 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     }
 }
 
-/// A query result over the limit is a failed query.
+/// Makes all activities that these commands schedule go through their task queues.
+fn forbid_eager_activities(commands: &mut [Command]) {
+    for command in commands {
+        if let Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)) =
+            &mut command.attributes
+        {
+            activity.request_eager_execution = false;
+        }
+    }
+}
+
+/// Turns a query's result into a failure if it is over the blob limit.
 fn bound_query_result(result: &mut WorkflowQueryResult, blobs: Blobs) {
     if blobs.is_too_large(result.answer.as_ref()) || blobs.is_too_large(result.failure.as_ref()) {
         *result = WorkflowQueryResult {
@@ -157,7 +170,7 @@ fn bound_query_result(result: &mut WorkflowQueryResult, blobs: Blobs) {
     }
 }
 
-/// The answer to a poll, complete with what the worker sends back.
+/// The response that gives a workflow task to a worker, with its sealed task token and page token.
 pub(super) fn with_token(seal: Seal, task: WorkflowTask) -> PollWorkflowTaskQueueResponse {
     let WorkflowTask {
         token,
@@ -169,20 +182,19 @@ pub(super) fn with_token(seal: Seal, task: WorkflowTask) -> PollWorkflowTaskQueu
     response
 }
 
-/// The same for an activity.
+/// The response that gives an activity task to a worker, with its sealed task token.
 pub(super) fn activity_with_token(
     seal: Seal,
     released_ns: i64,
     task: ActivityTaskStarted,
 ) -> PollActivityTaskQueueResponse {
     let mut response = *task.response.unwrap_or_default();
-    let sealed = |token: TaskToken| {
-        seal.activity(
-            &token,
-            released_ns,
-            token.started_ns.saturating_sub(task.skipped_ns),
-        )
-    };
-    response.task_token = task.token.map(sealed).unwrap_or_default();
+    if let Some(token) = &task.token {
+        // The fencing token has the real time of the start, without what the workflow has skipped.
+        let started_ns = token.started_ns.saturating_sub(task.skipped_ns);
+        response.task_token = seal.activity(token, released_ns, started_ns);
+    } else {
+        response.task_token = Default::default();
+    }
     response
 }
