@@ -13,43 +13,48 @@ use crate::types::Fairness;
 
 /// The stride of weight 1.
 const STRIDE: u64 = 1_000_000;
-/// With more keys than this, those are forgotten whose last pass was handed out already: they would start anew anyway.
+/// With more keys than this, those whose last pass was already dispatched are forgotten. Their next pass does not depend on it.
 const KEYS_KEPT: Knob<usize> = Knob::new("fairness: keys kept", 1_000, &[1]);
 
 /// The turns of one priority of one queue.
 #[derive(Default)]
 pub struct Turns {
-    /// The pass of the task that went last.
+    /// The highest pass that was dispatched.
     reached: u64,
-    /// The last pass given to each key.
-    last: BTreeMap<u64, u64>,
-    /// Whether a key was ever named.
-    used: bool,
+    /// The last pass assigned to each key.
+    last_passes: BTreeMap<u64, u64>,
+    /// Whether any task ever had a fairness key.
+    has_seen_key: bool,
 }
 
 impl Turns {
-    /// The pass of a new task.
+    /// Assigns the pass of a new task.
     pub fn next(&mut self, fairness: Fairness) -> u64 {
-        self.used |= fairness.key != 0;
-        if !self.used {
+        self.has_seen_key |= fairness.key != 0;
+        if !self.has_seen_key {
             return 0;
         }
-        if self.last.len() > KEYS_KEPT.get() {
+
+        if self.last_passes.len() > KEYS_KEPT.get() {
             sometimes!("fairness: idle keys forgotten");
             let reached = self.reached;
-            self.last.retain(|_, pass| *pass > reached);
+            self.last_passes.retain(|_, pass| *pass > reached);
         }
-        let last = self.last.entry(fairness.key).or_default();
-        let stride = STRIDE * 1_000 / u64::from(fairness.weight_thousandths.max(1));
+
+        let last_pass = self.last_passes.entry(fairness.key).or_default();
         sometimes!(
-            fairness.key != 0 && *last > self.reached,
+            fairness.key != 0 && *last_pass > self.reached,
             "fairness: task queued behind others of its key"
         );
-        *last = (*last).max(self.reached).saturating_add(stride.max(1));
-        *last
+
+        // A key that was idle starts where the queue is now, so it cannot save up turns.
+        let start = (*last_pass).max(self.reached);
+        let stride = STRIDE * 1_000 / u64::from(fairness.weight_thousandths.max(1));
+        *last_pass = start.saturating_add(stride.max(1));
+        *last_pass
     }
 
-    /// A task with this pass goes.
+    /// Records that the turn with this pass was dispatched.
     pub fn reach(&mut self, pass: u64) {
         self.reached = self.reached.max(pass);
     }

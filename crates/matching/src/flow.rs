@@ -1,4 +1,4 @@
-//! How fast tasks come to a queue and are taken, for the whole queue and for each version by itself.
+//! The rates at which tasks are added to a queue and dispatched, for the whole queue and for each worker version.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use mainstay_base::Timestamp;
 use crate::types::VersionKey;
 use crate::window::Window;
 
-/// Tasks that came, and tasks that a worker took.
+/// Counts added and dispatched tasks.
 pub struct Flow {
     added: Window,
     dispatched: Window,
@@ -35,13 +35,14 @@ impl Flow {
         }
     }
 
-    fn is_still(&self, now: Timestamp) -> bool {
+    /// Whether no task was added or dispatched in the last thirty seconds.
+    fn is_idle(&self, now: Timestamp) -> bool {
         let Rates { added, dispatched } = self.rates(now);
         added == 0.0 && dispatched == 0.0
     }
 }
 
-/// A queue's flow. Tasks without a version are counted for the whole queue alone.
+/// The counters of one queue. Unversioned tasks are counted only for the whole queue.
 pub struct Flows {
     all: Flow,
     of_versions: BTreeMap<VersionKey, Flow>,
@@ -55,41 +56,44 @@ impl Flows {
         }
     }
 
-    /// A task came.
+    /// Counts a task that was added.
     pub fn add(&mut self, version: VersionKey, now: Timestamp) {
         self.all.added.count(now);
-        if let Some(own) = self.own(version, now) {
-            own.added.count(now);
+        if let Some(flow) = self.open_version(version, now) {
+            flow.added.count(now);
         }
     }
 
-    /// A task was taken.
+    /// Counts a task that was dispatched.
     pub fn dispatch(&mut self, version: VersionKey, now: Timestamp) {
         self.all.dispatched.count(now);
-        if let Some(own) = self.own(version, now) {
-            own.dispatched.count(now);
+        if let Some(flow) = self.open_version(version, now) {
+            flow.dispatched.count(now);
         }
     }
 
-    /// Tasks without a version came and were taken at once.
-    pub fn pass(&mut self, tasks: u32, now: Timestamp) {
+    /// Counts unversioned tasks that were dispatched without ever waiting in the queue.
+    pub fn add_and_dispatch(&mut self, tasks: u32, now: Timestamp) {
         self.all.added.count_many(tasks, now);
         self.all.dispatched.count_many(tasks, now);
     }
 
-    fn own(&mut self, version: VersionKey, now: Timestamp) -> Option<&mut Flow> {
+    /// The counters of a version, which are created if necessary. Returns `None` for unversioned tasks.
+    fn open_version(&mut self, version: VersionKey, now: Timestamp) -> Option<&mut Flow> {
         if version == 0 {
             return None;
         }
+
+        // Each new version evicts the idle ones, so the map does not grow beyond the versions in use.
         if !self.of_versions.contains_key(&version) {
-            // So there are never more than versions in use.
-            self.of_versions.retain(|_, flow| !flow.is_still(now));
+            self.of_versions.retain(|_, flow| !flow.is_idle(now));
         }
-        Some(
-            self.of_versions
-                .entry(version)
-                .or_insert_with(|| Flow::new(now)),
-        )
+
+        let flow = self
+            .of_versions
+            .entry(version)
+            .or_insert_with(|| Flow::new(now));
+        Some(flow)
     }
 
     /// The rates of the whole queue.

@@ -1,7 +1,7 @@
-//! The first task of each fairness key and lane, for queues that limit their keys.
+//! An index of the first task of each fairness key and lane, for queues that limit their keys.
 //!
-//! A key that must wait does not hold up the others. So that its backlog is not stepped over at each match, only its first task is looked
-//! at, and not even that while the key is blocked.
+//! A key that must wait does not hold up the others. So that a match need not step over that key's whole backlog, it looks only at each key's
+//! first task, and not even at that while the key is blocked by its concurrency limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,11 @@ use crate::queue::Order;
 
 #[derive(Default)]
 pub struct KeyHeads {
+    /// All tasks, by fairness key and lane. No set is empty.
     tasks: BTreeMap<(u64, LaneNumber), BTreeSet<Order>>,
-    /// The first of each of those sets, with its key, unless that is blocked.
+    /// The first task of each set in `tasks`, with its key. Blocked keys are left out.
     firsts: BTreeMap<Order, u64>,
+    /// The keys that are at their concurrency limit.
     blocked: BTreeSet<u64>,
 }
 
@@ -25,6 +27,7 @@ impl KeyHeads {
         self.change(order.lane, key, |tasks| tasks.remove(order));
     }
 
+    /// Applies `change` to the tasks of one key and lane, and updates `firsts`. `change` returns whether it changed the set, which it must.
     fn change(
         &mut self,
         lane: LaneNumber,
@@ -35,28 +38,32 @@ impl KeyHeads {
         if let Some(first) = tasks.first() {
             self.firsts.remove(first);
         }
+
         let has_changed = change(tasks);
         debug_assert!(has_changed, "a task is listed under its key once");
-        match tasks.first() {
-            Some(_) if self.blocked.contains(&key) => {}
-            Some(first) => drop(self.firsts.insert(*first, key)),
-            None => drop(self.tasks.remove(&(key, lane))),
+
+        let Some(first) = tasks.first() else {
+            self.tasks.remove(&(key, lane));
+            return;
+        };
+        if !self.blocked.contains(&key) {
+            self.firsts.insert(*first, key);
         }
     }
 
+    /// Hides a key's tasks from [`Self::firsts`], in all lanes, or shows them again.
     pub fn set_blocked(&mut self, key: u64, is_blocked: bool) {
-        if !(if is_blocked {
+        let has_changed = if is_blocked {
             self.blocked.insert(key)
         } else {
             self.blocked.remove(&key)
-        }) {
+        };
+        if !has_changed {
             return;
         }
-        for first in self
-            .tasks
-            .range((key, 0)..=(key, LaneNumber::MAX))
-            .filter_map(|(_, tasks)| tasks.first())
-        {
+
+        let lanes_of_key = self.tasks.range((key, 0)..=(key, LaneNumber::MAX));
+        for first in lanes_of_key.filter_map(|(_, tasks)| tasks.first()) {
             if is_blocked {
                 self.firsts.remove(first);
             } else {
@@ -65,7 +72,7 @@ impl KeyHeads {
         }
     }
 
-    /// In the order in which they are to go.
+    /// The first task of each unblocked key and lane, with its key, in dispatch order.
     pub fn firsts(&self) -> impl Iterator<Item = (Order, u64)> {
         self.firsts.iter().map(|(order, key)| (*order, *key))
     }

@@ -1,6 +1,6 @@
-//! The tasks and pollers of a queue, apart by the version of the workers' code. A task only meets pollers of its own lane.
+//! The tasks and pollers of a queue, separated into a *lane* for each worker version. A task only meets pollers of its own lane.
 //!
-//! Most queues have one lane: that of workers without a version.
+//! Most queues have one lane: that of unversioned workers.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,18 @@ use mainstay_base::sometimes;
 use crate::queue::{Order, TaskTraits};
 use crate::types::{Poller, VersionKey};
 
-/// A lane's number within its queue. The first is that of workers without a version.
+/// A lane's index within its queue.
 pub type LaneNumber = u32;
+
+/// The lane of unversioned tasks and pollers, which every queue has.
+pub const UNVERSIONED_LANE: LaneNumber = 0;
 
 /// Where a waiting poller is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     pub lane: LaneNumber,
-    /// Lower numbers have waited longer.
-    pub number: u64,
+    /// The poller's arrival number. Lower numbers have waited longer.
+    pub arrival: u64,
 }
 
 /// One version's tasks and pollers.
@@ -25,6 +28,7 @@ pub struct Place {
 pub struct Lane {
     pub version: VersionKey,
     pub tasks: BTreeMap<Order, TaskTraits>,
+    /// The pollers, by arrival number.
     pub waiting: BTreeMap<u64, Poller>,
 }
 
@@ -35,73 +39,83 @@ impl Lane {
 }
 
 /// All lanes of a queue, by their numbers.
-pub struct Lanes(Vec<Lane>);
+pub struct Lanes {
+    lanes: Vec<Lane>,
+}
 
 impl Lanes {
     pub fn new() -> Self {
-        Self(vec![Lane::default()])
+        Self {
+            lanes: vec![Lane::default()],
+        }
     }
 
-    /// The lane of a version. One that nobody uses is given to the next version that needs one, so there are never more than versions in use.
+    /// Returns the lane of a version, and opens one if it has none.
+    ///
+    /// An idle lane is reused, so there are never more lanes than versions that were in use at once. The caller must therefore put its task or
+    /// poller into the lane before it opens another.
     pub fn open(&mut self, version: VersionKey) -> LaneNumber {
         if version == 0 {
-            return 0;
+            return UNVERSIONED_LANE;
         }
-        let of_others = || self.0.iter().enumerate().skip(1);
-        let own = of_others().find(|(_, lane)| lane.version == version && !lane.is_idle());
-        let at = own
-            .or_else(|| of_others().find(|(_, lane)| lane.is_idle()))
-            .map(|(at, _)| at);
-        let at = at.unwrap_or_else(|| {
+
+        let versioned = || self.lanes.iter().enumerate().skip(1);
+        let existing = versioned()
+            .find(|(_, lane)| lane.version == version && !lane.is_idle())
+            .or_else(|| versioned().find(|(_, lane)| lane.is_idle()));
+        let index = if let Some((index, _)) = existing {
+            index
+        } else {
             sometimes!("matching: lane opened for a version");
-            self.0.push(Lane::default());
-            self.0.len() - 1
-        });
-        self.0[at].version = version;
-        at as LaneNumber
+            self.lanes.push(Lane::default());
+            self.lanes.len() - 1
+        };
+
+        self.lanes[index].version = version;
+        index as LaneNumber
     }
 
-    /// The lane of a version, if anything waits there.
+    /// The lane of a version, if it has any task or poller.
     pub fn of(&self, version: VersionKey) -> Option<&Lane> {
-        self.0
+        self.lanes
             .iter()
             .find(|lane| lane.version == version && !lane.is_idle())
     }
 
     pub fn get_mut(&mut self, number: LaneNumber) -> Option<&mut Lane> {
-        self.0.get_mut(number as usize)
+        self.lanes.get_mut(number as usize)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Lane> {
-        self.0.iter()
+        self.lanes.iter()
     }
 
     pub fn has_tasks(&self) -> bool {
-        self.0.iter().any(|lane| !lane.tasks.is_empty())
+        self.lanes.iter().any(|lane| !lane.tasks.is_empty())
     }
 
     pub fn has_pollers(&self) -> bool {
-        self.0.iter().any(|lane| !lane.waiting.is_empty())
+        self.lanes.iter().any(|lane| !lane.waiting.is_empty())
     }
 
     pub fn has_pollers_in(&self, number: LaneNumber) -> bool {
-        self.0
+        self.lanes
             .get(number as usize)
             .is_some_and(|lane| !lane.waiting.is_empty())
     }
 
-    /// Of the tasks that a poller waits for, the one that goes first.
+    /// The first task of all lanes in which a poller waits. Limits are not considered.
     pub fn next_match(&self) -> Option<Order> {
-        let ready = self.0.iter().filter(|lane| !lane.waiting.is_empty());
+        let ready = self.lanes.iter().filter(|lane| !lane.waiting.is_empty());
         ready
             .filter_map(|lane| lane.tasks.first_key_value())
             .map(|(order, _)| *order)
             .min()
     }
 
-    /// Takes everybody who waits.
+    /// Removes the waiting pollers, lane by lane as the iterator advances.
     pub fn take_pollers(&mut self) -> impl Iterator<Item = Poller> {
-        self.0
+        self.lanes
             .iter_mut()
             .flat_map(|lane| std::mem::take(&mut lane.waiting).into_values())
     }

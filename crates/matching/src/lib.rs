@@ -1,14 +1,14 @@
-//! Matching: which waiting poller gets which task, of every task queue that one node serves.
+//! Matching: decides which waiting poller gets which task, for every task queue that one node serves.
 //!
 //! A pure state machine: events and the time go in, matches come out. It knows queues, priorities, limits, sticky queues
-//! and who polled lately. It does not know what a task is, where its row lives, or how a poller is answered: tasks and pollers
+//! and recent pollers. It does not know what a task is, where its row lives, or how a poller is answered: tasks and pollers
 //! are numbers that the caller chose. Nothing here is durable; after a restart the caller offers its tasks again.
 //!
-//! A task for a version of the workers' code only goes to pollers of that version, and one without a version to pollers without one. Which
-//! version that is the caller decides; it takes a task back and offers it anew if that changes.
+//! A task for a worker version only goes to pollers of that version, and an unversioned task only to unversioned pollers. The caller
+//! decides a task's version. If that changes, the caller retracts the task and offers it again.
 //!
-//! Tasks are handed out by priority (the lowest number first), then by fairness where tasks name keys, then by age, then by id. The poller
-//! that has waited longest is served first. An event takes O(log n) in the tasks and pollers held, for each match that it brings about.
+//! Tasks are dispatched by priority (the lowest number first), then by fairness where tasks name keys, then by age, then by id. The poller
+//! that has waited longest is served first. An event takes O(log n) in the tasks and pollers held, for each match that it causes.
 
 mod fairness;
 mod flow;
@@ -35,9 +35,9 @@ use mainstay_base::{Duration, Timestamp, sometimes};
 
 use lanes::Place;
 use limiter::Token;
-use queue::{Match, Order, Queue};
+use queue::{Order, Queue};
 
-/// A queue's number: short where its key would be copied into every index.
+/// A queue's number. The indexes hold it instead of the key, which is costly to copy.
 type QueueNumber = u64;
 
 /// A queue, its key, and its entry in [`Matching::due`], if it has one.
@@ -47,18 +47,21 @@ struct Slot {
     due: Option<Timestamp>,
 }
 
-/// A poller that was taken out of its line for a task which is about to be made. It goes back by [`Matching::release`], unless its
-/// poll has ended meanwhile.
+/// A poller that was taken out of its queue for a task which is about to be created.
+///
+/// Pass it to [`Matching::fulfil`] if it got the task. Otherwise pass it to [`Matching::release`], unless its poll has ended meanwhile.
 #[derive(Debug)]
 pub struct Reservation {
     queue: QueueKey,
-    number: u64,
+    /// The poller's arrival number, which restores its position on release.
+    arrival: u64,
     poller: Poller,
+    /// The rate-limit token that the reservation took.
     token: Token,
 }
 
 impl Reservation {
-    /// Who was reserved.
+    /// The reserved poller.
     pub fn poller(&self) -> &Poller {
         &self.poller
     }
@@ -71,19 +74,21 @@ pub struct Matching {
     slots: BTreeMap<QueueNumber, Slot>,
     /// Where each held task is.
     tasks: BTreeMap<TaskId, (QueueNumber, Order)>,
-    /// Where each waiting poller is: its queue, and its place in the line.
+    /// Where each waiting poller is: its queue, and its place there.
     pollers: BTreeMap<PollerId, (QueueNumber, Place)>,
-    /// Rates that people set; they outlive the queue's other memory.
+    /// The rate limits that operators set for whole queues. They remain when an idle queue is forgotten.
     rates: BTreeMap<QueueKey, f64>,
+    /// The rate limits that operators set for each fairness key of a queue. They remain too.
     key_rates: BTreeMap<QueueKey, f64>,
-    /// When each queue has to be looked at though no event comes, as [`Queue::deadline`] says; earliest first.
+    /// The [`Queue::deadline`] of each queue that has one, earliest first.
     due: BTreeSet<(Timestamp, QueueNumber)>,
     next_number: QueueNumber,
-    next_poller: u64,
+    /// The arrival number of the next poller. Pollers with lower numbers have waited longer.
+    next_arrival: u64,
 }
 
 impl Matching {
-    /// No queues yet: a queue begins with its first task or poller.
+    /// Starts without queues. A queue is created by its first task or poller.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -95,14 +100,15 @@ impl Matching {
             key_rates: BTreeMap::new(),
             due: BTreeSet::new(),
             next_number: 0,
-            next_poller: 0,
+            next_arrival: 0,
         }
     }
 
-    /// Applies one event. What was due by `now` happens first, whatever the event is.
+    /// Applies one event, and returns what the caller must do. Deadlines that have passed by `now` are handled first, whatever the event is.
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Output> {
         let mut out = Vec::new();
         self.run_due(now, &mut out);
+
         match event {
             Event::Offer { queue, task } => self.offer(queue, task, now, &mut out),
             Event::Retract { task } => self.retract(task, now, &mut out),
@@ -123,6 +129,7 @@ impl Matching {
             }
             Event::Tick => {}
         }
+
         assert_eq!(
             self.numbers.len(),
             self.slots.len(),
@@ -135,29 +142,31 @@ impl Matching {
         out
     }
 
-    /// The caller's clock was stepped forward, which must not refill the buckets of rate limits.
+    /// Reports that the caller's clock was stepped forward, so that the step does not refill the token buckets of rate limits.
     pub fn clock_stepped(&mut self, by: Duration) {
-        self.slots
-            .values_mut()
-            .for_each(|slot| slot.queue.clock_stepped(by));
+        for slot in self.slots.values_mut() {
+            slot.queue.clock_stepped(by);
+        }
     }
 
-    /// Takes the poller without a version that has waited longest out of its line, for a task without one that is about to be made; none if
-    /// no such poller waits, if tasks wait before that one, or if a rate limit might hold that one back.
+    /// Reserves the longest-waiting unversioned poller for an unversioned task that is about to be created.
+    ///
+    /// Returns `None` if no such poller waits, if the task would overtake waiting ones, or if a rate or concurrency limit might hold it back.
     pub fn reserve(&mut self, queue: &QueueKey, now: Timestamp) -> Option<Reservation> {
         let number = *self.numbers.get(queue)?;
         let slot = self.slots.get_mut(&number)?;
-        let (line, poller, token) = slot.queue.take_poller(&self.limits, now)?;
-        self.pollers.remove(&poller.id);
+        let reserved = slot.queue.reserve_poller(&self.limits, now)?;
+
+        self.pollers.remove(&reserved.poller.id);
         Some(Reservation {
             queue: queue.clone(),
-            number: line,
-            poller,
-            token,
+            arrival: reserved.arrival,
+            poller: reserved.poller,
+            token: reserved.token,
         })
     }
 
-    /// A reserved poller was given its task.
+    /// Records that a reserved poller got its task, which counts in the queue's rates.
     pub fn fulfil(&mut self, reservation: &Reservation, now: Timestamp) {
         let number = self.open(reservation.queue.clone(), now);
         if let Some(slot) = self.slots.get_mut(&number) {
@@ -166,60 +175,60 @@ impl Matching {
         self.settle(number, now, &mut Vec::new());
     }
 
-    /// Counts tasks of a queue that met their pollers elsewhere.
+    /// Adds tasks that were matched on other nodes to a queue's rates. Does nothing if the queue is not in memory.
     pub fn count_matches(&mut self, queue: &QueueKey, tasks: u32, now: Timestamp) {
-        if let Some(slot) = self
-            .numbers
-            .get(queue)
-            .and_then(|number| self.slots.get_mut(number))
-        {
+        if let Some(slot) = self.find_mut(queue) {
             slot.queue.count_matches(tasks, now);
         }
     }
 
-    /// Tasks that left a queue in a second, lately.
+    /// The tasks that a queue dispatched per second, over the last 30 s.
     pub fn dispatch_rate(&self, queue: &QueueKey, now: Timestamp) -> f64 {
         self.find(queue)
             .map_or(0.0, |slot| slot.queue.dispatch_rate(now))
     }
 
-    /// There is no task for a reserved poller: it has its old place again, and the rate limit its token.
+    /// Undoes a reservation that got no task: the poller returns to its old position, and the rate-limit token is refunded.
     pub fn release(&mut self, reservation: Reservation, now: Timestamp) -> Vec<Output> {
-        let mut out = Vec::new();
         let Reservation {
             queue,
-            number: line,
+            arrival,
             poller,
             token,
         } = reservation;
+
         let number = self.open(queue, now);
         if let Some(slot) = self.slots.get_mut(&number) {
-            slot.queue.return_token(&token, now);
+            slot.queue.refund_token(&token, now);
+
             let id = poller.id;
             debug_assert!(
                 !self.pollers.contains_key(&id),
                 "a reserved poller does not wait elsewhere"
             );
-            self.pollers
-                .insert(id, (number, slot.queue.return_poller(line, poller)));
+            let place = slot.queue.insert_poller(arrival, poller);
+            self.pollers.insert(id, (number, place));
         }
+
+        // A task may have arrived while the poller was reserved.
+        let mut out = Vec::new();
         self.settle(number, now, &mut out);
         out
     }
 
-    /// When [`Event::Tick`] is next of use; `None` until another event comes.
+    /// When the caller must send the next [`Event::Tick`]. Any other event may change the answer.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// What is known of a queue; all zero for a queue that is not held.
+    /// A queue's pollers, backlog and rates. All is zero or empty for a queue that is not in memory.
     pub fn describe(&self, queue: &QueueKey, now: Timestamp) -> QueueInfo {
         self.find(queue)
             .map(|slot| slot.queue.describe(&self.limits, now))
             .unwrap_or_default()
     }
 
-    /// The backlog of a queue that waits for workers of one version.
+    /// The backlog and rates of a queue's tasks for one worker version. Takes linear time in that backlog.
     pub fn describe_version(
         &self,
         queue: &QueueKey,
@@ -249,7 +258,7 @@ impl Matching {
             .flat_map(|slot| slot.queue.waiting())
     }
 
-    /// Whether a poller waits now, or was there in the sticky window (10 s).
+    /// Whether a poller waits now, or was seen within [`Limits::sticky_window`].
     pub fn has_recent_poller(&self, queue: &QueueKey, now: Timestamp) -> bool {
         self.find(queue)
             .is_some_and(|slot| slot.queue.has_recent_poller(&self.limits, now))
@@ -272,58 +281,51 @@ impl Matching {
 
     /// Leaves a worker out of a queue's description until it polls again.
     pub fn forget_poller(&mut self, queue: &QueueKey, identity: &str) {
-        if let Some(slot) = self
-            .numbers
-            .get(queue)
-            .and_then(|number| self.slots.get_mut(number))
-        {
+        if let Some(slot) = self.find_mut(queue) {
             slot.queue.forget_poller(identity);
         }
     }
 
-    /// By how many polls a worker should change what it does, after one of its polls was answered that waited this long.
+    /// The poller scaling decision for a poll that was answered after `waited`: −1, 0 or 1 concurrent polls for its worker.
     pub fn advise(&mut self, queue: &QueueKey, waited: Duration, now: Timestamp) -> i32 {
-        let slot = self
-            .numbers
-            .get(queue)
-            .and_then(|number| self.slots.get_mut(number));
-        slot.map_or(0, |slot| slot.queue.advise(waited, now))
+        self.find_mut(queue)
+            .map_or(0, |slot| slot.queue.advise(waited, now))
     }
 
-    /// Tasks that wait in a queue, queries not counted. Cheaper than [`Self::describe`].
+    /// The number of tasks that wait in a queue, without queries. Cheaper than [`Self::describe`].
     pub fn backlog_count(&self, queue: &QueueKey) -> usize {
         self.find(queue)
             .map_or(0, |slot| slot.queue.backlog_count())
     }
 
-    /// Age of the oldest of them; zero if there is none.
+    /// The age of the oldest task in a queue's backlog, or zero without a backlog.
     pub fn backlog_age(&self, queue: &QueueKey, now: Timestamp) -> Duration {
         self.find(queue)
             .map_or(Duration::ZERO, |slot| slot.queue.backlog_age(now))
     }
 
-    /// Fairness keys of a queue that are at their concurrency limit.
+    /// The number of a queue's fairness keys that are at their concurrency limit.
     pub fn full_key_count(&self, queue: &QueueKey) -> usize {
         self.find(queue)
             .map_or(0, |slot| slot.queue.full_key_count())
     }
 
-    /// Tasks held in all queues.
+    /// The number of tasks in all queues.
     pub fn task_count(&self) -> usize {
         self.tasks.len()
     }
 
-    /// Pollers waiting at all queues.
+    /// The number of pollers that wait in all queues.
     pub fn poller_count(&self) -> usize {
         self.pollers.len()
     }
 
-    /// Queues held in memory.
+    /// The number of queues in memory.
     pub fn queue_count(&self) -> usize {
         self.slots.len()
     }
 
-    /// Their keys.
+    /// The keys of the queues in memory.
     pub fn queue_keys(&self) -> impl Iterator<Item = &QueueKey> {
         self.numbers.keys()
     }
@@ -334,13 +336,21 @@ impl Matching {
             .and_then(|number| self.slots.get(number))
     }
 
+    fn find_mut(&mut self, key: &QueueKey) -> Option<&mut Slot> {
+        let number = self.numbers.get(key)?;
+        self.slots.get_mut(number)
+    }
+
+    /// Returns a queue's number. A queue that is not in memory is created, with the operator's rate limits.
     fn open(&mut self, key: QueueKey, now: Timestamp) -> QueueNumber {
         if let Some(number) = self.numbers.get(&key) {
             return *number;
         }
+
         let number = self.next_number;
         self.next_number += 1;
         self.numbers.insert(key.clone(), number);
+
         let mut queue = Queue::new(key.kind, now);
         queue.set_rate(self.rates.get(&key).copied(), now);
         queue.set_key_rate(self.key_rates.get(&key).copied());
@@ -363,6 +373,7 @@ impl Matching {
         let Some(slot) = self.slots.get_mut(&number) else {
             return;
         };
+
         let id = task.id;
         let order = slot.queue.add_task(task, now);
         self.tasks.insert(id, (number, order));
@@ -374,6 +385,7 @@ impl Matching {
             return;
         };
         sometimes!("matching: queued task retracted");
+
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.remove_task(&order, now);
         }
@@ -388,15 +400,13 @@ impl Matching {
         let Some(slot) = self.slots.get_mut(&number) else {
             return;
         };
-        let (id, line) = (poller.id, self.next_poller);
-        self.next_poller += 1;
-        self.pollers.insert(
-            id,
-            (
-                number,
-                slot.queue.add_poller(line, poller, &self.limits, now),
-            ),
-        );
+
+        let arrival = self.next_arrival;
+        self.next_arrival += 1;
+
+        let id = poller.id;
+        let place = slot.queue.add_poller(arrival, poller, &self.limits, now);
+        self.pollers.insert(id, (number, place));
         self.settle(number, now, out);
     }
 
@@ -417,12 +427,16 @@ impl Matching {
         let Some(slot) = self.slots.get_mut(&number) else {
             return;
         };
+
         for poller in slot.queue.forget_pollers(now) {
             self.pollers.remove(&poller);
         }
+
+        // The queue has no recent poller any more, so this returns its sticky tasks.
         self.settle(number, now, out);
     }
 
+    /// Stores or removes the operator's rate limit of a queue. A queue that is not in memory gets the limit when it is created.
     fn set_rate(
         &mut self,
         key: QueueKey,
@@ -435,6 +449,7 @@ impl Matching {
             Some(rate) => self.rates.insert(key, rate),
             None => self.rates.remove(&key),
         };
+
         let Some(number) = number else { return };
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.set_rate(per_second, now);
@@ -442,6 +457,7 @@ impl Matching {
         self.settle(number, now, out);
     }
 
+    /// Like [`Self::set_rate`], for the rate limit of each fairness key.
     fn set_key_rate(
         &mut self,
         key: QueueKey,
@@ -454,6 +470,7 @@ impl Matching {
             Some(rate) => self.key_rates.insert(key, rate),
             None => self.key_rates.remove(&key),
         };
+
         let Some(number) = number else { return };
         if let Some(slot) = self.slots.get_mut(&number) {
             slot.queue.set_key_rate(per_second);
@@ -461,6 +478,7 @@ impl Matching {
         self.settle(number, now, out);
     }
 
+    /// Applies `change` to a queue, which is created if necessary, and settles it.
     fn change(
         &mut self,
         key: QueueKey,
@@ -475,16 +493,19 @@ impl Matching {
         self.settle(number, now, out);
     }
 
+    /// Handles every queue whose deadline has passed: an idle queue is forgotten, and any other is settled.
     fn run_due(&mut self, now: Timestamp, out: &mut Vec<Output>) {
-        while let Some(&(at, number)) = self.due.first() {
-            if at > now {
+        while let Some(&(deadline, number)) = self.due.first() {
+            if deadline > now {
                 break;
             }
+
             self.due.pop_first();
             let Some(slot) = self.slots.get_mut(&number) else {
                 continue;
             };
             slot.due = None;
+
             if slot.queue.is_forgettable(&self.limits, now) {
                 assert_eq!(
                     slot.queue.backlog_count(),
@@ -500,30 +521,36 @@ impl Matching {
         }
     }
 
-    /// To be called after every change of a queue: hands out tasks that can go now, returns sticky tasks whose worker is gone, and notes when
-    /// the queue has to be looked at next.
+    /// Dispatches the tasks that can go now, returns sticky tasks whose worker is gone, and updates the queue's deadline.
+    ///
+    /// Call it after every change of a queue.
     fn settle(&mut self, number: QueueNumber, now: Timestamp, out: &mut Vec<Output>) {
         let Some(slot) = self.slots.get_mut(&number) else {
             return;
         };
-        while let Some(Match {
-            task,
-            poller,
-            postponed,
-        }) = slot.queue.take_match(&self.limits, now)
-        {
-            self.tasks
-                .extend(postponed.map(|order| (order.id, (number, order))));
-            let (queued, waiting) = (self.tasks.remove(&task), self.pollers.remove(&poller));
+
+        while let Some(matched) = slot.queue.take_match(&self.limits, now) {
+            // A task that gave its turn to an older one has a new position in the queue.
+            if let Some(order) = matched.postponed {
+                self.tasks.insert(order.id, (number, order));
+            }
+
+            let queued = self.tasks.remove(&matched.task);
+            let waiting = self.pollers.remove(&matched.poller);
             assert!(queued.is_some(), "a task is handed out once");
             debug_assert!(waiting.is_some(), "a poller is given one task");
-            out.push(Output::Match { task, poller });
+            out.push(Output::Match {
+                task: matched.task,
+                poller: matched.poller,
+            });
         }
+
         while let Some(task) = slot.queue.take_unavailable(&self.limits, now) {
             let queued = self.tasks.remove(&task);
             assert!(queued.is_some(), "a sticky task is returned once");
             out.push(Output::StickyUnavailable { task });
         }
+
         let due = slot.queue.deadline(&self.limits, now);
         if slot.due != due {
             if let Some(old) = slot.due {

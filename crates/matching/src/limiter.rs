@@ -6,22 +6,23 @@
 use mainstay_base::time::NANOS_PER_SECOND as SECOND;
 use mainstay_base::{Duration, Timestamp};
 
-/// Threads read the clock before they take their turn, so their times are a little out of order.
+/// How far the caller's times may be out of order. Threads read the clock before they take the lock, so a little disorder is normal.
 const SKEW_MAX_NS: i64 = 10 * SECOND;
 
-/// What the last poller asked for.
+/// A rate limit in the form that the bucket computes with.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Rate {
     Unlimited,
     Paused,
-    /// Nanoseconds for one task, and how far ahead of now tokens may be spent.
     Every {
+        /// The nanoseconds that one token takes to refill.
         interval: i64,
+        /// A task may go while `spent_until` is at most this many nanoseconds ahead of now. This allows a burst.
         ahead: i64,
     },
 }
 
-/// When a task may go. Sooner is less.
+/// When the next task may go. An earlier time compares as less.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ready {
     Now,
@@ -30,40 +31,43 @@ pub enum Ready {
     Never,
 }
 
-/// A token that was taken for a task which may not come.
+/// A token that was spent for a reservation. [`Limiter::refund`] takes it back if the task never comes.
 #[derive(Debug)]
 pub struct Token {
     rate: Rate,
     taken: Timestamp,
 }
 
+/// A token bucket. It is unlimited until [`Self::set`] gives it a rate.
 pub struct Limiter {
-    asked: Option<f64>,
+    per_second: Option<f64>,
     rate: Rate,
+    /// The time at which the bucket is full again.
     spent_until: Timestamp,
 }
 
 impl Limiter {
     pub fn new() -> Self {
         Self {
-            asked: None,
+            per_second: None,
             rate: Rate::Unlimited,
             spent_until: Timestamp::from_nanos(i64::MIN),
         }
     }
 
-    /// The rate in force, as it was asked for.
-    pub fn asked(&self) -> Option<f64> {
-        self.asked
+    /// The rate in force, in tasks per second.
+    pub fn per_second(&self) -> Option<f64> {
+        self.per_second
     }
 
-    /// Sets the rate. A rate that is no number, or negative, counts as none.
+    /// Sets the rate in tasks per second. Zero pauses, and NaN or a negative rate counts as no limit.
     pub fn set(&mut self, per_second: Option<f64>, now: Timestamp) {
         let per_second = per_second.filter(|rate| *rate >= 0.0);
-        if per_second == self.asked {
+        if per_second == self.per_second {
             return;
         }
-        self.asked = per_second;
+
+        self.per_second = per_second;
         self.rate = match per_second {
             None => Rate::Unlimited,
             Some(0.0) => Rate::Paused,
@@ -75,37 +79,42 @@ impl Limiter {
                 }
             }
         };
-        self.clip(now);
+        self.cap_debt(now);
     }
 
+    /// When the next token is available.
     pub fn ready(&self, now: Timestamp) -> Ready {
         match self.rate {
             Rate::Unlimited => Ready::Now,
             Rate::Paused => Ready::Never,
             Rate::Every { interval, ahead } => {
-                let at = self.spent_until + Duration::from_nanos(-ahead);
-                // No task can leave a debt beyond one interval, so the clock went back or a step of it was counted twice.
+                let next_token = self.spent_until + Duration::from_nanos(-ahead);
+
+                // Spending never causes a wait of more than one interval. A longer one means that the clock went back, or that a step of it
+                // was counted twice. So the wait is capped, and a debt far beyond the cap is ignored.
                 let latest = now + Duration::from_nanos(interval);
-                let is_void = (at - latest).as_nanos() > SKEW_MAX_NS;
-                let at = at.min(latest);
-                if at <= now || is_void {
+                let is_debt_void = (next_token - latest).as_nanos() > SKEW_MAX_NS;
+                let next_token = next_token.min(latest);
+
+                if next_token <= now || is_debt_void {
                     Ready::Now
                 } else {
-                    Ready::At(at)
+                    Ready::At(next_token)
                 }
             }
         }
     }
 
+    /// Whether all spent tokens have been refilled.
     pub fn is_full(&self, now: Timestamp) -> bool {
         self.spent_until <= now
     }
 
-    /// Spends one token.
+    /// Spends one token, without checking that one is available.
     pub fn spend(&mut self, now: Timestamp) {
         if let Rate::Every { interval, .. } = self.rate {
             self.spent_until = self.spent_until.max(now) + Duration::from_nanos(interval);
-            self.clip(now);
+            self.cap_debt(now);
         }
     }
 
@@ -121,8 +130,10 @@ impl Limiter {
         })
     }
 
-    /// Returns a token, less what has been refilled since it was taken: the bucket might have had no room for both.
-    pub fn give_back(&mut self, token: &Token, now: Timestamp) {
+    /// Refunds a token, less what has been refilled since it was taken: the bucket might have had no room for both.
+    ///
+    /// A token that was taken at another rate is not refunded.
+    pub fn refund(&mut self, token: &Token, now: Timestamp) {
         if let Rate::Every { interval, .. } = self.rate
             && self.rate == token.rate
         {
@@ -131,17 +142,16 @@ impl Limiter {
         }
     }
 
-    /// The clock was stepped forward. No time has passed, so the bucket does not refill.
+    /// Accounts for a forward step of the clock. No time has passed, so the bucket does not refill.
     pub fn clock_stepped(&mut self, by: Duration) {
         self.spent_until = self.spent_until + by;
     }
 
-    /// Never owes more than one interval beyond the bucket: a slow rate from before must not delay a fast one.
-    fn clip(&mut self, now: Timestamp) {
+    /// Caps the debt at an empty bucket, so that tokens spent at a slow rate do not delay tasks after a change to a fast one.
+    fn cap_debt(&mut self, now: Timestamp) {
         if let Rate::Every { interval, ahead } = self.rate {
-            self.spent_until = self
-                .spent_until
-                .min(now + Duration::from_nanos(ahead.saturating_add(interval)));
+            let capacity = Duration::from_nanos(ahead.saturating_add(interval));
+            self.spent_until = self.spent_until.min(now + capacity);
         }
     }
 }

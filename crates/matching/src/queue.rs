@@ -1,8 +1,8 @@
-//! One queue: its tasks in order, its pollers in line, and what is remembered of both.
+//! One task queue: its ordered tasks, its waiting pollers, its limits and its statistics.
 //!
-//! It does nothing by itself. [`crate::Matching`] knows in which queue each task and poller is, and after every change takes out the pairs that
-//! can be matched. So a queue holds tasks and pollers at the same time only if a limit makes the tasks wait, or if they are for workers
-//! of other versions (`lanes`).
+//! A queue does nothing by itself. [`crate::Matching`] knows in which queue each task and poller is, and after every change takes out the pairs
+//! that can be matched. So a queue holds tasks and pollers at the same time only if a limit makes the tasks wait, or if they are for
+//! other worker versions (`lanes`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::fairness::Turns;
 use crate::flow::Flows;
 use crate::key_heads::KeyHeads;
 use crate::key_limits::KeyLimits;
-use crate::lanes::{LaneNumber, Lanes, Place};
+use crate::lanes::{LaneNumber, Lanes, Place, UNVERSIONED_LANE};
 use crate::limiter::{Limiter, Ready, Token};
 use crate::permits::Permits;
 use crate::pollers::PollerHistory;
@@ -22,16 +22,16 @@ use crate::types::{
     Concurrency, Fairness, Limits, Poller, PollerId, QueueInfo, QueueKind, Task, TaskId, VersionKey,
 };
 
-/// As long as the window of the rates beside it.
+/// How long a queue reports that it is rate limited after it last held back a task. It equals the window of the reported rates.
 const LIMITING_SHOWN: Knob<Duration> = Knob::new(
     "matching queue: limiting shown",
     Duration::from_secs(30),
     &[Duration::from_secs(5)],
 );
-/// The rate that workers of Go's SDK ask for if their user has set none.
+/// The rate that workers of the Go SDK request if their user has set none.
 const UNLIMITED_RATE: f64 = 100_000.0;
 
-/// The priority of a task that asks for this one, where there are so many levels. 0 asks for the middle one.
+/// Clamps a requested priority to `1..=levels`. A request for 0 gets the middle level.
 #[must_use]
 pub fn effective_priority(asked: i32, levels: i32) -> i32 {
     if asked == 0 {
@@ -41,10 +41,13 @@ pub fn effective_priority(asked: i32, levels: i32) -> i32 {
     }
 }
 
-/// A task's place in its queue: priority, then turn, then age, then id. Its lane decides nothing, since ids are unique.
+/// A task's position in its queue. The fields are compared in their order, and the lowest position is dispatched first.
+///
+/// The lane decides nothing, since ids are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Order {
     priority: u8,
+    /// The task's fair turn within its priority (`fairness`).
     pass: u64,
     created: Timestamp,
     sequence: u64,
@@ -53,7 +56,9 @@ pub struct Order {
 }
 
 impl Order {
+    /// Assigns a new task its position, which uses up a turn of its fairness key.
     fn of(task: &Task, lane: LaneNumber, turns: &mut BTreeMap<u8, Turns>) -> Self {
+        // Priority 0 means the middle of the default levels. Any other is clamped only to the most levels that an operator can configure.
         let levels = if task.priority == 0 {
             PRIORITY_LEVELS
         } else {
@@ -61,6 +66,7 @@ impl Order {
         };
         let priority = effective_priority(task.priority, levels) as u8;
         let pass = turns.entry(priority).or_default().next(task.fairness);
+
         Self {
             priority,
             pass,
@@ -71,22 +77,31 @@ impl Order {
         }
     }
 
+    /// The task's position among the tasks of its fairness key, which ignores the pass.
     fn in_key(&self, key: u64) -> KeyOrder {
         (key, self.lane, Self { pass: 0, ..*self })
     }
 }
 
-/// A task's place among those of its fairness key and lane: priority, then age.
+/// A fairness key, a lane, and a task's position among their tasks: by priority, then by age.
 type KeyOrder = (u64, LaneNumber, Order);
 
+/// A task and the poller that gets it. Both have left the queue.
 pub struct Match {
     pub task: TaskId,
     pub poller: PollerId,
-    /// The new place of a task that has given its turn to an older one of its key.
+    /// The new position of a task that gave its turn to `task`, an older one of the same fairness key.
     pub postponed: Option<Order>,
 }
 
-/// What a queue must know of a task beyond its place.
+/// A poller that [`Queue::reserve_poller`] took out of the queue, with what is needed to undo that.
+pub struct ReservedPoller {
+    pub arrival: u64,
+    pub poller: Poller,
+    pub token: Token,
+}
+
+/// What a queue must know of a task beyond its position.
 #[derive(Clone, Copy)]
 pub struct TaskTraits {
     sticky: bool,
@@ -94,29 +109,42 @@ pub struct TaskTraits {
     fairness: Fairness,
 }
 
+/// The state of one task queue.
 pub struct Queue {
     kind: QueueKind,
+
+    /// The tasks and the waiting pollers.
     lanes: Lanes,
+    /// The fair turns of each priority.
     turns: BTreeMap<u8, Turns>,
-    /// The pass of each task.
+    /// An index of the tasks by fairness key, with the pass of each.
     by_key: BTreeMap<KeyOrder, u64>,
-    /// The tasks that may become unavailable.
+    /// An index of the sticky tasks, which are returned to the caller when their worker is gone.
     sticky: BTreeSet<Order>,
-    /// Tasks of each priority that are no queries, oldest first.
+    /// An index of each priority's tasks, without queries, oldest first.
     backlog: BTreeMap<u8, BTreeSet<(Timestamp, TaskId)>>,
+
     history: PollerHistory,
+    /// When a poll last began, ended or was matched.
     last_poller: Option<Timestamp>,
+    /// When the queue's idle time began.
     last_used: Timestamp,
+
+    /// Enforces `operator_rate`, or else `worker_rate`.
     limiter: Limiter,
-    /// The rate that an operator set. It counts instead of the one that workers ask for.
-    own_rate: Option<f64>,
-    asked_rate: Option<f64>,
+    /// The rate limit that an operator set.
+    operator_rate: Option<f64>,
+    /// The rate limit that the latest poll requested. Only activity queues have one.
+    worker_rate: Option<f64>,
+    /// The rate limit of each fairness key, if there is one.
     key_limits: Option<KeyLimits>,
+    /// The concurrency limit, if there is one.
     permits: Option<Permits>,
-    /// Only while keys have a limit of either kind.
+    /// The first task of each fairness key. It exists only while keys have a rate or concurrency limit.
     heads: Option<KeyHeads>,
     /// When a rate limit last kept a task from a waiting poller.
     last_limited: Option<Timestamp>,
+
     advisor: Advisor,
     flows: Flows,
 }
@@ -134,8 +162,8 @@ impl Queue {
             last_poller: None,
             last_used: now,
             limiter: Limiter::new(),
-            own_rate: None,
-            asked_rate: None,
+            operator_rate: None,
+            worker_rate: None,
             key_limits: None,
             permits: None,
             heads: None,
@@ -145,17 +173,17 @@ impl Queue {
         }
     }
 
+    /// Queues a new task. Returns its position, which [`Self::remove_task`] needs.
     pub fn add_task(&mut self, task: Task, now: Timestamp) -> Order {
         let lane = self.lanes.open(task.version);
         let order = Order::of(&task, lane, &mut self.turns);
-        self.insert_task(
-            order,
-            TaskTraits {
-                sticky: task.sticky,
-                query: task.query,
-                fairness: task.fairness,
-            },
-        );
+        let traits = TaskTraits {
+            sticky: task.sticky,
+            query: task.query,
+            fairness: task.fairness,
+        };
+        self.insert_task(order, traits);
+
         if !task.query {
             self.flows.add(task.version, now);
         }
@@ -163,157 +191,171 @@ impl Queue {
         order
     }
 
+    /// Puts a task into its lane and into all indexes.
     fn insert_task(&mut self, order: Order, task: TaskTraits) {
         let replaced = self
             .lanes
             .get_mut(order.lane)
             .and_then(|lane| lane.tasks.insert(order, task));
         assert!(replaced.is_none(), "a task is queued once");
+
         if task.sticky {
             self.sticky.insert(order);
         }
         if !task.query {
-            self.backlog
-                .entry(order.priority)
-                .or_default()
-                .insert((order.created, order.id));
+            let backlog = self.backlog.entry(order.priority).or_default();
+            backlog.insert((order.created, order.id));
         }
         self.by_key
             .insert(order.in_key(task.fairness.key), order.pass);
-        self.heads
-            .iter_mut()
-            .for_each(|heads| heads.add(order, task.fairness.key));
+        if let Some(heads) = &mut self.heads {
+            heads.add(order, task.fairness.key);
+        }
     }
 
-    /// Passes are given in the order of offers, and shards offer their tasks one after the other. So a turn is for a key, not for a task.
+    /// The position of the oldest task with this fairness key and the lane and priority of `turn`, if it is older than the task at `turn`.
     fn older_of_key(&self, turn: &Order, key: u64) -> Option<Order> {
-        let first = Order {
+        let earliest_possible = Order {
             created: Timestamp::from_nanos(i64::MIN),
             sequence: 0,
             id: 0,
             ..*turn
         };
-        let ((.., oldest), pass) = self
-            .by_key
-            .range(first.in_key(key)..turn.in_key(key))
-            .next()?;
+        let older_tasks = earliest_possible.in_key(key)..turn.in_key(key);
+        let ((_, _, oldest), pass) = self.by_key.range(older_tasks).next()?;
+
+        // The index holds the pass apart from the rest of the position.
         Some(Order {
             pass: *pass,
             ..*oldest
         })
     }
 
+    /// Removes a retracted task. Panics if no task is at that position.
     pub fn remove_task(&mut self, order: &Order, now: Timestamp) {
         self.last_used = now;
         let removed = self.drop_task(order);
         assert!(removed.is_some(), "a task is where the index of tasks says");
     }
 
+    /// Takes a task out of its lane and out of all indexes. Returns `None` if no task is at that position.
     fn drop_task(&mut self, order: &Order) -> Option<TaskTraits> {
-        let held = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
-        self.by_key.remove(&order.in_key(held.fairness.key));
-        if held.sticky {
+        let task = self.lanes.get_mut(order.lane)?.tasks.remove(order)?;
+
+        self.by_key.remove(&order.in_key(task.fairness.key));
+        if task.sticky {
             let was_listed = self.sticky.remove(order);
             assert!(was_listed, "every sticky task is in the sticky set");
         }
-        if !held.query {
-            let was_counted = self
-                .backlog
-                .entry(order.priority)
-                .or_default()
-                .remove(&(order.created, order.id));
+        if !task.query {
+            let backlog = self.backlog.entry(order.priority).or_default();
+            let was_counted = backlog.remove(&(order.created, order.id));
             assert!(
                 was_counted,
                 "the backlog counts every task that is not a query"
             );
         }
-        self.heads
-            .iter_mut()
-            .for_each(|heads| heads.remove(order, held.fairness.key));
-        Some(held)
+        if let Some(heads) = &mut self.heads {
+            heads.remove(order, task.fairness.key);
+        }
+        Some(task)
     }
 
-    /// `number`: lower ones have waited longer.
+    /// Adds a new poller. Pollers with a lower `arrival` are served first.
     pub fn add_poller(
         &mut self,
-        number: u64,
+        arrival: u64,
         poller: Poller,
         limits: &Limits,
         now: Timestamp,
     ) -> Place {
+        // The latest poll decides the workers' rate limit, even if it requests none.
         if self.kind == QueueKind::Activity {
-            self.asked_rate = poller.rate_per_second;
-            self.limiter.set(self.own_rate.or(self.asked_rate), now);
+            self.worker_rate = poller.rate_per_second;
+            self.limiter
+                .set(self.operator_rate.or(self.worker_rate), now);
         }
-        self.note(&poller, limits, now);
-        self.return_poller(number, poller)
+
+        self.record_poller(&poller, limits, now);
+        self.insert_poller(arrival, poller)
     }
 
-    /// Takes the poller without a version that has waited longest, if a task without one that came now would be given to it at once.
-    /// That takes a token of the rate limit. Limits of fairness keys rule it out, since the task's key is not known, and so does a concurrency limit.
-    pub fn take_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<(u64, Poller, Token)> {
-        let lane = self.lanes.get_mut(0)?;
-        if !lane.tasks.is_empty()
-            || lane.waiting.is_empty()
-            || self.key_limits.is_some()
-            || self.permits.is_some()
-        {
+    /// Takes the longest-waiting unversioned poller and a rate-limit token, if a new unversioned task would be given to that poller at once.
+    pub fn reserve_poller(&mut self, limits: &Limits, now: Timestamp) -> Option<ReservedPoller> {
+        let lane = self.lanes.get_mut(UNVERSIONED_LANE)?;
+        if !lane.tasks.is_empty() || lane.waiting.is_empty() {
             return None;
         }
+        // The task's fairness key is not known yet, so neither its key's token nor a permit can be taken.
+        if self.key_limits.is_some() || self.permits.is_some() {
+            return None;
+        }
+
         let token = self.limiter.take(now)?;
-        let (number, poller) = lane.waiting.pop_first()?;
-        self.note(&poller, limits, now);
-        Some((number, poller, token))
+        let (arrival, poller) = lane.waiting.pop_first()?;
+        self.record_poller(&poller, limits, now);
+        Some(ReservedPoller {
+            arrival,
+            poller,
+            token,
+        })
     }
 
-    /// The token of a poller that was taken for nothing.
-    pub fn return_token(&mut self, token: &Token, now: Timestamp) {
-        self.limiter.give_back(token, now);
+    /// Refunds the rate-limit token of an unused reservation.
+    pub fn refund_token(&mut self, token: &Token, now: Timestamp) {
+        self.limiter.refund(token, now);
     }
 
-    /// A poller that was taken for nothing waits again.
-    pub fn return_poller(&mut self, number: u64, poller: Poller) -> Place {
+    /// Puts a poller into the lane of its version. A poller whose reservation was unused passes its old `arrival`, and so keeps its position.
+    pub fn insert_poller(&mut self, arrival: u64, poller: Poller) -> Place {
         let lane = self.lanes.open(poller.version());
         if let Some(lane) = self.lanes.get_mut(lane) {
-            let replaced = lane.waiting.insert(number, poller);
+            let replaced = lane.waiting.insert(arrival, poller);
             assert!(replaced.is_none(), "each poller has its own place in line");
         }
-        Place { lane, number }
+        Place { lane, arrival }
     }
 
-    /// Counts a task that went to a reserved poller and was never in the queue.
+    /// Counts tasks that were never in the queue, because they went to a reserved poller or were matched on another node.
     pub fn count_matches(&mut self, tasks: u32, now: Timestamp) {
-        self.flows.pass(tasks, now);
+        self.flows.add_and_dispatch(tasks, now);
         self.last_used = now;
     }
 
+    /// The tasks dispatched per second, over the last 30 s.
     pub fn dispatch_rate(&self, now: Timestamp) -> f64 {
         self.flows.rates(now).dispatched
     }
 
-    /// Sets the rate that people want, or lets workers decide again.
+    /// Sets the operator's rate limit. With `None`, the rate that workers request applies again.
     pub fn set_rate(&mut self, per_second: Option<f64>, now: Timestamp) {
-        self.own_rate = per_second;
-        self.limiter.set(self.own_rate.or(self.asked_rate), now);
+        self.operator_rate = per_second;
+        self.limiter
+            .set(self.operator_rate.or(self.worker_rate), now);
     }
 
+    /// Keeps a forward step of the clock from refilling the token buckets.
     pub fn clock_stepped(&mut self, by: Duration) {
         self.limiter.clock_stepped(by);
-        self.key_limits
-            .iter_mut()
-            .for_each(|limits| limits.clock_stepped(by));
+        if let Some(key_limits) = &mut self.key_limits {
+            key_limits.clock_stepped(by);
+        }
     }
 
-    /// Sets the rate of each fairness key of weight 1, or removes that limit.
+    /// Sets the rate limit of a fairness key of weight 1, or removes that limit.
     pub fn set_key_rate(&mut self, per_second: Option<f64>) {
+        // New limits start with full buckets, so an unchanged rate must keep the old ones.
         if per_second == self.key_limits.as_ref().map(KeyLimits::per_second) {
             return;
         }
+
         self.key_limits = per_second.map(KeyLimits::new);
-        self.index_keys();
+        self.rebuild_key_heads();
     }
 
-    /// Sets how many tasks may run at once, or removes that limit. `held`: the keys of all permits in use, if they are to be counted anew.
+    /// Sets how many tasks may run at once, or removes that limit.
+    ///
+    /// `held` has the fairness key of each permit in use, and replaces the counts. With `None` the counts stay.
     pub fn set_concurrency(
         &mut self,
         limit: Option<Concurrency>,
@@ -321,69 +363,87 @@ impl Queue {
         now: Timestamp,
     ) {
         self.last_used = now;
-        self.permits = limit.map(|limit| {
-            let mut permits = self.permits.take().unwrap_or_default();
+
+        if let Some(limit) = limit {
+            let permits = self.permits.get_or_insert_default();
             permits.limit = limit;
-            held.into_iter().for_each(|keys| permits.recount(keys));
-            permits
-        });
-        self.index_keys();
+            if let Some(keys) = held {
+                permits.recount(keys);
+            }
+        } else {
+            self.permits = None;
+        }
+
+        self.rebuild_key_heads();
     }
 
+    /// Returns the permit of a task with this fairness key that no longer runs.
     pub fn return_permit(&mut self, key: u64) {
         self.change_permits(key, |permits| permits.give_back(key));
     }
 
+    /// Applies `change` to the permits, if there is a concurrency limit. Then blocks or unblocks `key`, depending on whether it is at its limit.
     fn change_permits(&mut self, key: u64, change: impl FnOnce(&mut Permits)) {
-        if let Some(permits) = &mut self.permits {
-            change(permits);
-            self.heads
-                .iter_mut()
-                .for_each(|heads| heads.set_blocked(key, permits.is_full(key)));
+        let Some(permits) = &mut self.permits else {
+            return;
+        };
+
+        change(permits);
+        if let Some(heads) = &mut self.heads {
+            heads.set_blocked(key, permits.is_full(key));
         }
     }
 
-    /// Fairness keys that have all their permits.
+    /// The number of fairness keys that are at their concurrency limit.
     pub fn full_key_count(&self) -> usize {
         self.permits.iter().flat_map(Permits::full_keys).count()
     }
 
-    fn index_keys(&mut self) {
-        let is_limited = self.key_limits.is_some()
-            || self
-                .permits
-                .as_ref()
-                .is_some_and(|it| it.limit.per_key.is_some());
-        self.heads = is_limited.then(|| {
-            let mut heads = KeyHeads::default();
-            self.permits
-                .iter()
-                .flat_map(Permits::full_keys)
-                .for_each(|key| heads.set_blocked(key, true));
-            self.lanes
-                .iter()
-                .flat_map(|lane| &lane.tasks)
-                .for_each(|(order, held)| heads.add(*order, held.fairness.key));
-            heads
-        });
+    /// Rebuilds the index of each fairness key's first task after a limit has changed, or drops it if keys have no limit.
+    fn rebuild_key_heads(&mut self) {
+        let has_key_concurrency = self
+            .permits
+            .as_ref()
+            .is_some_and(|permits| permits.limit.per_key.is_some());
+        if self.key_limits.is_none() && !has_key_concurrency {
+            self.heads = None;
+            return;
+        }
+
+        let mut heads = KeyHeads::default();
+        if let Some(permits) = &self.permits {
+            for key in permits.full_keys() {
+                heads.set_blocked(key, true);
+            }
+        }
+        for lane in self.lanes.iter() {
+            for (order, task) in &lane.tasks {
+                heads.add(*order, task.fairness.key);
+            }
+        }
+        self.heads = Some(heads);
     }
 
+    /// Whether the queue or its fairness keys have a rate limit. A worker's rate of [`UNLIMITED_RATE`] or more is no limit.
     pub fn is_rate_limited(&self) -> bool {
-        let is_limit = |rate: f64| self.own_rate.is_some() || rate < UNLIMITED_RATE;
-        self.limiter.asked().is_some_and(is_limit) || self.key_limits.is_some()
+        let is_limit = |rate: f64| self.operator_rate.is_some() || rate < UNLIMITED_RATE;
+        self.limiter.per_second().is_some_and(is_limit) || self.key_limits.is_some()
     }
 
+    /// The poller scaling decision for a poll that was answered after `waited`: −1, 0 or 1.
     pub fn advise(&mut self, waited: Duration, now: Timestamp) -> i32 {
+        let mut backlog_age = self.backlog_age(now);
+
+        // Nexus tasks have no rows, so they are no part of the backlog. The first task of each lane stands in for it.
+        if self.kind == QueueKind::Nexus {
+            for lane in self.lanes.iter() {
+                if let Some(first) = lane.tasks.keys().next() {
+                    backlog_age = backlog_age.max(now - first.created);
+                }
+            }
+        }
+
         let rates = self.flows.rates(now);
-        // Nexus tasks have no rows, so they are no part of the backlog.
-        let firsts = self
-            .lanes
-            .iter()
-            .filter(|_| self.kind == QueueKind::Nexus)
-            .filter_map(|lane| lane.tasks.keys().next());
-        let backlog_age = firsts
-            .map(|first| now - first.created)
-            .fold(self.backlog_age(now), Duration::max);
         let pressure = Pressure {
             backlog_age,
             add_rate: rates.added,
@@ -392,27 +452,30 @@ impl Queue {
         self.advisor.advise(waited, &pressure, now)
     }
 
+    /// Removes a poller whose poll ended without a task.
     pub fn remove_poller(&mut self, place: Place, limits: &Limits, now: Timestamp) {
         let poller = self
             .lanes
             .get_mut(place.lane)
-            .and_then(|lane| lane.waiting.remove(&place.number));
+            .and_then(|lane| lane.waiting.remove(&place.arrival));
         debug_assert!(
             poller.is_some(),
             "a poller is where the index of pollers says"
         );
+
         if let Some(poller) = poller {
-            self.note(&poller, limits, now);
+            self.record_poller(&poller, limits, now);
         }
     }
 
-    fn note(&mut self, poller: &Poller, limits: &Limits, now: Timestamp) {
-        self.history.note(poller, limits, now);
+    /// Records that a poller was seen now.
+    fn record_poller(&mut self, poller: &Poller, limits: &Limits, now: Timestamp) {
+        self.history.record(poller, limits, now);
         self.last_poller = Some(now);
         self.last_used = now;
     }
 
-    /// Forgets who polled; returns those that still waited.
+    /// Clears the poller history and removes all waiting pollers, whose ids it returns.
     pub fn forget_pollers(&mut self, now: Timestamp) -> Vec<PollerId> {
         self.history.clear();
         self.last_poller = None;
@@ -425,32 +488,42 @@ impl Queue {
         self.history.forget(identity);
     }
 
-    /// The task that goes now, or when the rate limits let one go. None if no poller waits for any task that can have a permit.
+    /// Finds the task to dispatch next, without changing anything.
+    ///
+    /// - `Some(Ok(_))`: this task can go now.
+    /// - `Some(Err(_))`: a rate limit holds all tasks back until then.
+    /// - `None`: no poller waits for any task that can get a permit.
     fn next_match(&self, now: Timestamp) -> Option<Result<Order, Ready>> {
         let first = self.lanes.next_match()?;
-        if self
+
+        let is_out_of_permits = self
             .permits
             .as_ref()
-            .is_some_and(|permits| !permits.has_room())
-        {
+            .is_some_and(|permits| !permits.has_room());
+        if is_out_of_permits {
             return None;
         }
-        match (self.limiter.ready(now), &self.heads) {
-            (Ready::Now, None) => Some(Ok(first)),
-            (Ready::Now, Some(heads)) => {
-                let mut firsts = heads
-                    .firsts()
-                    .filter(|(order, _)| self.lanes.has_pollers_in(order.lane));
-                match &self.key_limits {
-                    Some(limits) => limits.next(firsts, now),
-                    None => firsts.next().map(|(order, _)| Ok(order)),
-                }
-            }
-            (later, _) => Some(Err(later)),
+
+        let ready = self.limiter.ready(now);
+        if ready != Ready::Now {
+            return Some(Err(ready));
+        }
+
+        let Some(heads) = &self.heads else {
+            return Some(Ok(first));
+        };
+
+        // Fairness keys have limits, so `first` may have to wait. Choose among the first tasks of the keys that have a permit left.
+        let mut candidates = heads
+            .firsts()
+            .filter(|(order, _)| self.lanes.has_pollers_in(order.lane));
+        match &self.key_limits {
+            Some(key_limits) => key_limits.first_ready(candidates, now),
+            None => candidates.next().map(|(order, _)| Ok(order)),
         }
     }
 
-    /// The next pair, if there is one and the rate allows it.
+    /// Takes the next task and its poller out of the queue, if there is such a pair and the limits allow it.
     pub fn take_match(&mut self, limits: &Limits, now: Timestamp) -> Option<Match> {
         let Ok(order) = self.next_match(now)? else {
             sometimes!("matching: task held back by the rate limit");
@@ -463,58 +536,78 @@ impl Queue {
                 .any(|(_, tasks)| !tasks.is_empty()),
             "matching: task overtakes a lower priority"
         );
+
         let lane = self.lanes.get_mut(order.lane)?;
-        let (version, (_, poller)) = (lane.version, lane.waiting.pop_first()?);
+        let version = lane.version;
+        let (_, poller) = lane.waiting.pop_first()?;
         debug_assert_eq!(
             poller.version(),
             version,
             "a task only goes to a poller of its version"
         );
-        let mut held = self.drop_task(&order)?;
-        let older = self.older_of_key(&order, held.fairness.key);
-        let postponed = older.map(|older| Order {
-            pass: older.pass,
-            ..order
-        });
-        if let Some((older, postponed)) = older.zip(postponed) {
+
+        let mut task_id = order.id;
+        let mut task = self.drop_task(&order)?;
+
+        // Passes are assigned in the order of offers, and shards offer their tasks one after the other. So a turn belongs to a key, not to a
+        // task: the key's oldest task goes now, and the task whose turn it was returns to the queue with that one's pass.
+        let mut postponed = None;
+        if let Some(older) = self.older_of_key(&order, task.fairness.key) {
             sometimes!("fairness: turn given to an older task of its key");
-            self.insert_task(postponed, held);
-            held = self.drop_task(&older)?;
+            let new_order = Order {
+                pass: older.pass,
+                ..order
+            };
+            self.insert_task(new_order, task);
+            postponed = Some(new_order);
+
+            task_id = older.id;
+            task = self.drop_task(&older)?;
         }
+
         if let Some(turns) = self.turns.get_mut(&order.priority) {
             turns.reach(order.pass);
         }
-        if !held.query {
+        if !task.query {
             self.flows.dispatch(version, now);
         }
-        self.limiter.spend(now);
-        self.key_limits
-            .iter_mut()
-            .for_each(|limits| limits.spend(held.fairness, now));
-        self.change_permits(held.fairness.key, |permits| permits.take(held.fairness.key));
-        self.note(&poller, limits, now);
+        self.charge_limits(task.fairness, now);
+        self.record_poller(&poller, limits, now);
+
         Some(Match {
-            task: older.unwrap_or(order).id,
+            task: task_id,
             poller: poller.id,
             postponed,
         })
     }
 
-    /// The next sticky task whose worker is gone.
+    /// Charges a dispatched task to the queue's rate limit, to that of its fairness key, and to the concurrency limit.
+    fn charge_limits(&mut self, fairness: Fairness, now: Timestamp) {
+        self.limiter.spend(now);
+        if let Some(key_limits) = &mut self.key_limits {
+            key_limits.spend(fairness, now);
+        }
+        self.change_permits(fairness.key, |permits| permits.take(fairness.key));
+    }
+
+    /// Takes the first sticky task out of the queue, if the queue's worker is gone.
     pub fn take_unavailable(&mut self, limits: &Limits, now: Timestamp) -> Option<TaskId> {
         let order = *self.sticky.first()?;
         if self.has_recent_poller(limits, now) {
             return None;
         }
+
         sometimes!("matching: sticky queue has no poller");
         self.drop_task(&order);
         Some(order.id)
     }
 
+    /// The pollers that wait, in all lanes.
     pub fn waiting(&self) -> impl Iterator<Item = &Poller> {
         self.lanes.iter().flat_map(|lane| lane.waiting.values())
     }
 
+    /// Whether a poller waits now, or was seen within the sticky window.
     pub fn has_recent_poller(&self, limits: &Limits, now: Timestamp) -> bool {
         self.lanes.has_pollers()
             || self
@@ -522,14 +615,16 @@ impl Queue {
                 .is_some_and(|at| at + limits.sticky_window > now)
     }
 
-    /// The next time at which something changes here though no event comes: the rate limit lets a task go, a sticky worker counts as gone, or
-    /// the empty queue can be forgotten.
+    /// The next time at which the queue changes by itself, without an event.
     pub fn deadline(&self, limits: &Limits, now: Timestamp) -> Option<Timestamp> {
         match (self.lanes.has_tasks(), self.lanes.has_pollers()) {
+            // The empty queue can be forgotten, unless it counts permits.
             (false, false) if self.permits.is_none() => Some(self.last_used + limits.queue_idle),
+            // The worker of the sticky tasks counts as gone.
             (true, false) if !self.sticky.is_empty() => {
                 self.last_poller.map(|at| at + limits.sticky_window)
             }
+            // A rate limit lets the next task go.
             (true, true) => match self.next_match(now)? {
                 Err(Ready::At(at)) => Some(at),
                 Ok(_) | Err(Ready::Now | Ready::Never) => None,
@@ -538,6 +633,7 @@ impl Queue {
         }
     }
 
+    /// Whether the queue has been empty and unused for long enough to be dropped. One with a concurrency limit stays, to keep its counts.
     pub fn is_forgettable(&self, limits: &Limits, now: Timestamp) -> bool {
         self.permits.is_none()
             && !self.lanes.has_tasks()
@@ -545,10 +641,12 @@ impl Queue {
             && self.last_used + limits.queue_idle <= now
     }
 
+    /// The number of waiting tasks, without queries.
     pub fn backlog_count(&self) -> usize {
         self.backlog.values().map(BTreeSet::len).sum()
     }
 
+    /// The queue's recent pollers, backlog, rates and rate limit.
     pub fn describe(&self, limits: &Limits, now: Timestamp) -> QueueInfo {
         let rates = self.flows.rates(now);
         QueueInfo {
@@ -558,33 +656,34 @@ impl Queue {
             backlog_by_priority: self.backlog_by_priority(now),
             add_rate: rates.added,
             dispatch_rate: rates.dispatched,
-            rate_limit: self.limiter.asked(),
-            rate_set_by_people: self.own_rate.is_some(),
+            rate_limit: self.limiter.per_second(),
+            rate_set_by_people: self.operator_rate.is_some(),
             is_limiting: self.is_limiting(now),
         }
     }
 
-    /// The backlog of one version's workers, its rates, and nothing else. Looks at each task.
+    /// The backlog and rates of one worker version, without pollers and the rate limit. Visits each task of that version.
     pub fn describe_version(&self, version: VersionKey, now: Timestamp) -> QueueInfo {
-        let mut waiting: BTreeMap<i32, (i64, Duration)> = BTreeMap::new();
-        let tasks = self
-            .lanes
-            .of(version)
-            .into_iter()
-            .flat_map(|lane| &lane.tasks);
-        for (order, _) in tasks.filter(|(_, held)| !held.query) {
-            let (count, age) = waiting.entry(i32::from(order.priority)).or_default();
-            (*count, *age) = (*count + 1, (*age).max(now - order.created));
+        // The number of tasks and the age of the oldest, by priority.
+        let mut backlog: BTreeMap<i32, (i64, Duration)> = BTreeMap::new();
+        if let Some(lane) = self.lanes.of(version) {
+            for (order, task) in &lane.tasks {
+                if task.query {
+                    continue;
+                }
+                let (count, age) = backlog.entry(i32::from(order.priority)).or_default();
+                *count += 1;
+                *age = (*age).max(now - order.created);
+            }
         }
+
+        let backlog_count = backlog.values().map(|(count, _)| count).sum();
+        let backlog_age = backlog.values().map(|(_, age)| *age).max();
         let rates = self.flows.rates_of(version, now);
         QueueInfo {
-            backlog_count: waiting.values().map(|(count, _)| count).sum(),
-            backlog_age: waiting
-                .values()
-                .map(|(_, age)| *age)
-                .max()
-                .unwrap_or_default(),
-            backlog_by_priority: waiting
+            backlog_count,
+            backlog_age: backlog_age.unwrap_or_default(),
+            backlog_by_priority: backlog
                 .into_iter()
                 .map(|(priority, (count, age))| (priority, count, age))
                 .collect(),
@@ -595,30 +694,39 @@ impl Queue {
         }
     }
 
+    /// Whether a rate limit keeps a task from a waiting poller now, or did so within [`LIMITING_SHOWN`].
     fn is_limiting(&self, now: Timestamp) -> bool {
         self.last_limited
             .is_some_and(|at| now - at < LIMITING_SHOWN.get())
             || matches!(self.next_match(now), Some(Err(_)))
     }
 
+    /// The age of the oldest waiting task that is not a query, or zero if there is none.
     pub fn backlog_age(&self, now: Timestamp) -> Duration {
         self.backlog
             .values()
-            .map(|tasks| age(tasks, now))
+            .map(|tasks| oldest_age(tasks, now))
             .max()
             .unwrap_or_default()
     }
 
+    /// Each priority that has a backlog, with the number of its tasks and the age of the oldest.
     fn backlog_by_priority(&self, now: Timestamp) -> Vec<(i32, i64, Duration)> {
         let levels = self.backlog.iter().filter(|(_, tasks)| !tasks.is_empty());
         levels
-            .map(|(priority, tasks)| (i32::from(*priority), tasks.len() as i64, age(tasks, now)))
+            .map(|(priority, tasks)| {
+                (
+                    i32::from(*priority),
+                    tasks.len() as i64,
+                    oldest_age(tasks, now),
+                )
+            })
             .collect()
     }
 }
 
-/// Of the oldest task.
-fn age(tasks: &BTreeSet<(Timestamp, TaskId)>, now: Timestamp) -> Duration {
+/// The age of the oldest of `tasks`. It is zero if there is none, and never negative.
+fn oldest_age(tasks: &BTreeSet<(Timestamp, TaskId)>, now: Timestamp) -> Duration {
     tasks.first().map_or(Duration::ZERO, |(created, _)| {
         (now - *created).max(Duration::ZERO)
     })

@@ -1,4 +1,4 @@
-//! Advice to workers that scale their polls: one fewer after a long wait, one more while tasks wait or come faster than they go.
+//! Poller scaling decisions for workers: one poll fewer after a long wait, one more while tasks wait or arrive faster than they are dispatched.
 
 use mainstay_base::{Duration, Knob, Timestamp};
 
@@ -16,40 +16,46 @@ const BACKLOG_AGE: Knob<Duration> = Knob::new(
     Duration::from_nanos(200_000_000),
     &[Duration::from_millis(20)],
 );
-/// The same if tasks come faster than they are handed out by this factor.
+/// If tasks arrive faster than they are dispatched by more than this factor, the worker is told to poll more.
 const ADD_FACTOR: f64 = 1.2;
-/// Advice to poll more is given at most this often.
+/// A queue advises workers to poll more at most this many times a second.
 const PER_SECOND: f64 = 10.0;
 
-/// What a queue looks like when one of its polls is answered.
+/// A queue's load at the moment when one of its polls is answered.
 pub struct Pressure {
     pub backlog_age: Duration,
     pub add_rate: f64,
     pub dispatch_rate: f64,
 }
 
-/// Keeps advice from coming too fast.
-pub struct Advisor(Limiter);
+/// Makes the scaling decisions of one queue.
+pub struct Advisor {
+    /// Limits how often workers are told to poll more.
+    limiter: Limiter,
+}
 
 impl Advisor {
     pub fn new(now: Timestamp) -> Self {
         let mut limiter = Limiter::new();
         limiter.set(Some(PER_SECOND), now);
-        Self(limiter)
+        Self { limiter }
     }
 
-    /// By how many polls a worker should change what it does: −1, 0 or 1.
+    /// By how much a worker should change its number of concurrent polls, after one was answered that `waited` this long: −1, 0 or 1.
     pub fn advise(&mut self, waited: Duration, pressure: &Pressure, now: Timestamp) -> i32 {
         if waited >= IDLE.get() {
             return -1;
         }
-        let growing =
+
+        let is_backlog_old = pressure.backlog_age > BACKLOG_AGE.get();
+        let is_backlog_growing =
             pressure.dispatch_rate > 0.0 && pressure.add_rate > ADD_FACTOR * pressure.dispatch_rate;
-        if !(pressure.backlog_age > BACKLOG_AGE.get() || growing) || self.0.ready(now) != Ready::Now
-        {
+        let needs_more_polls = is_backlog_old || is_backlog_growing;
+        if !needs_more_polls || self.limiter.ready(now) != Ready::Now {
             return 0;
         }
-        self.0.spend(now);
+
+        self.limiter.spend(now);
         1
     }
 }

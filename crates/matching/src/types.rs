@@ -1,4 +1,4 @@
-//! The words in which callers speak to [`crate::Matching`]: queues, tasks, pollers, events, outputs.
+//! The types in the interface of [`crate::Matching`]: queues, tasks, pollers, events and outputs.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -9,10 +9,10 @@ pub type TaskId = u64;
 /// A poller's number: unique among all pollers waiting, chosen by the caller.
 pub type PollerId = u64;
 
-/// Stands for a version of the workers' code. 0: none.
+/// The hash of a worker deployment version. 0 means unversioned.
 pub type VersionKey = u64;
 
-/// The key of a version.
+/// Hashes a deployment name and a build id. The result is never 0.
 #[must_use]
 pub fn version_key(deployment: &str, build: &str) -> VersionKey {
     let mut hasher = DefaultHasher::new();
@@ -42,33 +42,33 @@ pub struct QueueKey {
     pub kind: QueueKind,
 }
 
-/// Something a poller can be given.
+/// A task that waits for a poller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Task {
     /// The task's number.
     pub id: TaskId,
-    /// 1 is first, and 0 means the default of 3.
+    /// 1 is the highest priority, and 0 means the default of 3.
     pub priority: i32,
-    /// When it was created: its place among tasks of one priority.
+    /// When the task was created. Older tasks go first within a priority and a fair turn.
     pub created: Timestamp,
-    /// Its place among tasks that were created together. Unlike the id, it is the same when the task is offered again.
+    /// Orders tasks that were created at the same time. Unlike the id, it is the same when the task is offered again.
     pub sequence: u64,
-    /// Its queue is one worker's sticky queue: it must not wait for a worker that is gone.
+    /// Whether the task is in a worker's sticky queue, where it must not wait for a worker that is gone.
     pub sticky: bool,
-    /// A query: it has no row, so it is no part of the backlog.
+    /// Whether the task is a query. A query has no row, so it is no part of the backlog.
     pub query: bool,
-    /// Whose turn it takes among tasks of one priority.
+    /// The key and weight by which the task takes turns within its priority.
     pub fairness: Fairness,
-    /// The version whose workers may have it. 0: workers without one.
+    /// The worker version that may get the task. 0 means unversioned workers.
     pub version: VersionKey,
 }
 
-/// Among whom a queue is shared fairly.
+/// A task's fairness key and weight. Keys share a queue in proportion to their weights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fairness {
     /// The key's hash; 0 is no key.
     pub key: u64,
-    /// The key's share, in thousandths of the usual one.
+    /// The key's weight in thousandths; the default weight is 1,000.
     pub weight_thousandths: u32,
 }
 
@@ -86,24 +86,24 @@ impl Default for Fairness {
 pub struct Poller {
     /// The poll's number.
     pub id: PollerId,
-    /// The worker's identity, as shown to people.
+    /// The worker's identity, for `DescribeTaskQueue`.
     pub identity: String,
-    /// The rate that the worker asks for the whole queue; the last poll decides, and 0 means pause.
+    /// The rate limit that the worker requests for the whole queue. The latest poll decides, and 0 pauses the queue.
     pub rate_per_second: Option<f64>,
-    /// The worker's build id, as shown to people.
+    /// The worker's build id, for `DescribeTaskQueue`.
     pub build_id: Option<String>,
-    /// The deployment that the worker is of, if it tells one.
+    /// The worker's deployment, if it reports one.
     pub deployed: Option<WorkerDeployment>,
-    /// Only kept for the caller, who may start a task for the poll.
+    /// Not used by matching. The caller needs it to start a task for the poll.
     pub worker: Option<Box<WorkerDetails>>,
 }
 
 /// What else a poll for activities says about its worker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerDetails {
-    /// The key of its heartbeats.
+    /// The key that identifies the worker in its heartbeats.
     pub instance_key: String,
-    /// Where it polls for commands.
+    /// The task queue on which the worker polls for commands.
     pub control_queue: String,
     /// The name of its SDK.
     pub sdk_name: String,
@@ -114,49 +114,48 @@ pub struct WorkerDetails {
 /// How many tasks of a queue may run at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Concurrency {
-    /// In all. Without it no permits are counted.
+    /// The limit of the whole queue. Without it no permits are counted, so `per_key` has no effect.
     pub total: Option<u32>,
-    /// For each fairness key.
+    /// The limit of each fairness key.
     pub per_key: Option<u32>,
-    /// No task is handed out.
+    /// Whether the queue dispatches no task at all.
     pub is_stopped: bool,
 }
 
 impl Poller {
-    /// The version whose tasks it takes.
+    /// The version whose tasks the poller takes, or 0 if it is unversioned.
     pub(crate) fn version(&self) -> VersionKey {
-        let versioned = self
-            .deployed
-            .as_ref()
-            .filter(|deployed| deployed.is_versioned);
-        versioned.map_or(0, |deployed| {
-            version_key(&deployed.deployment, &deployed.build)
-        })
+        match &self.deployed {
+            Some(deployed) if deployed.is_versioned => {
+                version_key(&deployed.deployment, &deployed.build)
+            }
+            _ => 0,
+        }
     }
 }
 
-/// What a worker tells of its deployment.
+/// What a worker reports about its deployment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerDeployment {
     /// The deployment's name.
     pub deployment: String,
     /// The id of the build.
     pub build: String,
-    /// It takes tasks of this version only. Otherwise the names are just shown, and it takes tasks without a version.
+    /// Whether the worker takes only tasks of this version. Otherwise the names are only displayed, and it takes unversioned tasks.
     pub is_versioned: bool,
 }
 
-/// What happened.
+/// An input of [`crate::Matching::handle`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
-    /// A task wants a poller. A task that is already held is ignored.
+    /// Queues a task. A task that is already queued is ignored.
     Offer {
         /// The queue.
         queue: QueueKey,
         /// The task.
         task: Task,
     },
-    /// A task no longer wants a poller. Unknown tasks are ignored.
+    /// Removes a task from its queue. Unknown tasks are ignored.
     Retract {
         /// The task.
         task: TaskId,
@@ -173,35 +172,35 @@ pub enum Event {
         /// The poller.
         poller: PollerId,
     },
-    /// The queue's worker shut down: its pollers and their traces are forgotten, its sticky tasks become unavailable.
+    /// The queue's worker shut down: its pollers and their history are forgotten, and its sticky tasks become unavailable.
     Unload {
         /// The queue.
         queue: QueueKey,
     },
-    /// The queue's rate was set by people, or is no longer: then that of its workers counts.
+    /// An operator set or removed the queue's rate limit. Without one, the rate that its workers request applies.
     SetRate {
         /// The queue.
         queue: QueueKey,
         /// Tasks per second; 0 means pause.
         per_second: Option<f64>,
     },
-    /// The rate of each fairness key was set, or is no longer.
+    /// An operator set or removed the rate limit of each fairness key.
     SetKeyRate {
         /// The queue.
         queue: QueueKey,
         /// Tasks per second of a key of weight 1; 0 means pause.
         per_second: Option<f64>,
     },
-    /// The queue has a concurrency limit, or no longer. From now on each match takes a permit, and the queue is not forgotten.
+    /// Sets or removes the queue's concurrency limit. While it has one, each match takes a permit, and the queue is not forgotten.
     SetConcurrency {
         /// The queue.
         queue: QueueKey,
         /// The limit.
         limit: Option<Concurrency>,
-        /// The fairness keys of all permits in use, if they replace what was counted.
+        /// The fairness key of each permit in use, which replaces the counts. With `None` the counts stay.
         held: Option<Vec<u64>>,
     },
-    /// A task that was handed out runs no more.
+    /// A dispatched task no longer runs, so its permit is free.
     ReturnPermit {
         /// The queue.
         queue: QueueKey,
@@ -229,20 +228,20 @@ pub enum Output {
     },
 }
 
-/// How long things are remembered. [`Default`] is Temporal's choice.
+/// How long pollers and idle queues are remembered. [`Default`] has Temporal's values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// A sticky queue whose last poller left longer ago than this is unavailable.
     pub sticky_window: Duration,
-    /// A poller is described this long after its last poll.
+    /// A poller stays in the queue's description this long after its last poll.
     pub poller_history: Duration,
     /// An empty queue without pollers is forgotten after this.
     pub queue_idle: Duration,
-    /// Identities remembered for one queue; the oldest is dropped first.
+    /// The most worker identities that one queue remembers. The oldest is dropped first.
     pub identities_max: usize,
 }
 
-/// Longer than the sticky window: a queue that is forgotten has no recent poller.
+/// The default of [`Limits::queue_idle`]. It must exceed the sticky window, because a forgotten queue has no recent poller.
 const QUEUE_IDLE: Knob<Duration> = Knob::new(
     "matching: idle time before a queue is forgotten",
     Duration::from_secs(300),
@@ -260,14 +259,14 @@ impl Default for Limits {
     }
 }
 
-/// One worker identity that polled a queue, with workers of one version.
+/// A recent poller of a queue. There is one for each worker identity and version.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PollerInfo {
     /// The worker's identity.
     pub identity: String,
-    /// When it last began, ended or was answered a poll.
+    /// When one of its polls last began, ended or was answered.
     pub last_access: Timestamp,
-    /// The rate it last asked for.
+    /// The rate limit that it last requested.
     pub rate_per_second: Option<f64>,
     /// Its build id.
     pub build_id: Option<String>,
@@ -275,16 +274,16 @@ pub struct PollerInfo {
     pub deployed: Option<WorkerDeployment>,
 }
 
-/// A queue as shown to people.
+/// A queue's state, for `DescribeTaskQueue`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct QueueInfo {
-    /// Who polled in the last five minutes, latest first.
+    /// The pollers of the last five minutes, latest first.
     pub pollers: Vec<PollerInfo>,
-    /// Tasks waiting, without queries.
+    /// The number of waiting tasks, without queries.
     pub backlog_count: i64,
-    /// Age of the oldest of them; zero without backlog.
+    /// The age of the oldest task in the backlog, or zero without a backlog.
     pub backlog_age: Duration,
-    /// Count and age of the backlog of each priority that has one.
+    /// Each priority that has a backlog, with the number of its tasks and the age of the oldest.
     pub backlog_by_priority: Vec<(i32, i64, Duration)>,
     /// Tasks offered per second, over the last 30 s.
     pub add_rate: f64,
@@ -292,7 +291,7 @@ pub struct QueueInfo {
     pub dispatch_rate: f64,
     /// The rate limit in force.
     pub rate_limit: Option<f64>,
-    /// Whether people set it; else the last worker did.
+    /// Whether an operator set the rate limit. Otherwise it is that of the latest poll.
     pub rate_set_by_people: bool,
     /// Whether a rate limit has kept a task from a poller in the last 30 s.
     pub is_limiting: bool,

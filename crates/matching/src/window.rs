@@ -1,4 +1,4 @@
-//! How many events there were per second, over the last thirty seconds, in six buckets of five.
+//! A sliding window that measures events per second over the last thirty seconds, in six buckets of five seconds.
 
 use mainstay_base::Timestamp;
 
@@ -8,17 +8,18 @@ const SECOND: f64 = 1e9;
 
 /// Counts events into buckets of time; old buckets are reused.
 pub struct Window {
-    since: Timestamp,
-    /// The newest bucket's number: time divided by its width.
+    created: Timestamp,
+    /// The number of the newest bucket that was counted into.
     newest: i64,
+    /// A ring of buckets, indexed by [`ring_index`].
     counts: [u64; BUCKETS as usize],
 }
 
 impl Window {
     pub fn new(now: Timestamp) -> Self {
         Self {
-            since: now,
-            newest: number(now),
+            created: now,
+            newest: bucket_number(now),
             counts: [0; BUCKETS as usize],
         }
     }
@@ -27,32 +28,43 @@ impl Window {
         self.count_many(1, now);
     }
 
+    /// Counts events at `now`. If the clock went back, they go into the newest bucket.
     pub fn count_many(&mut self, events: u32, now: Timestamp) {
-        let number = number(now).max(self.newest);
-        for old in (self.newest + 1)..=number.min(self.newest + BUCKETS) {
-            self.counts[slot(old)] = 0;
+        let current = bucket_number(now).max(self.newest);
+
+        // Clear the buckets that are reused. After a long pause, one round of the ring clears them all.
+        let last_to_clear = current.min(self.newest + BUCKETS);
+        for reused in (self.newest + 1)..=last_to_clear {
+            self.counts[ring_index(reused)] = 0;
         }
-        // A jump past all buckets cleared all of them; which one is the newest only matters modulo their number.
-        self.newest = number;
-        self.counts[slot(number)] += u64::from(events);
+
+        self.newest = current;
+        self.counts[ring_index(current)] += u64::from(events);
     }
 
-    /// Events per second; a window younger than thirty seconds is measured over its life, but at least a second.
+    /// Events per second. A window younger than thirty seconds divides by its age, but by at least one second.
     pub fn rate(&self, now: Timestamp) -> f64 {
-        let number = number(now).max(self.newest);
-        let live = (self.newest - BUCKETS + 1).max(number - BUCKETS + 1)..=self.newest;
-        let total: u64 = live.map(|bucket| self.counts[slot(bucket)]).sum();
-        let age = (now - self.since).as_nanos() as f64 / SECOND;
-        total as f64 / age.clamp(1.0, (BUCKET_NANOS * BUCKETS) as f64 / SECOND)
+        // Buckets after `newest` had no events, and their places in the ring still hold expired counts.
+        let current = bucket_number(now).max(self.newest);
+        let live_buckets = (current - BUCKETS + 1)..=self.newest;
+        let total: u64 = live_buckets
+            .map(|bucket| self.counts[ring_index(bucket)])
+            .sum();
+
+        let age_seconds = (now - self.created).as_nanos() as f64 / SECOND;
+        let window_seconds = (BUCKET_NANOS * BUCKETS) as f64 / SECOND;
+        total as f64 / age_seconds.clamp(1.0, window_seconds)
     }
 }
 
-fn number(at: Timestamp) -> i64 {
+/// The number of the bucket that contains a time, counted from the epoch.
+fn bucket_number(at: Timestamp) -> i64 {
     at.as_nanos().div_euclid(BUCKET_NANOS)
 }
 
-fn slot(number: i64) -> usize {
-    number.rem_euclid(BUCKETS) as usize
+/// A bucket's index in [`Window::counts`].
+fn ring_index(bucket: i64) -> usize {
+    bucket.rem_euclid(BUCKETS) as usize
 }
 
 #[cfg(test)]
