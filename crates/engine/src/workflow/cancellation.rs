@@ -1,4 +1,4 @@
-//! How clients stop a workflow: cancel asks, terminate ends, delete forgets.
+//! The calls by which clients stop a workflow: cancel asks its code to end, terminate closes it at once, and delete also erases it.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Cancel, terminate and delete".)
 
@@ -26,64 +26,67 @@ use crate::workflow::lifecycle::{self, Termination};
 use crate::workflow::salvage;
 use crate::{ApplyResult, empty};
 
+/// The reason of a termination whose request gives none.
 const TERMINATE_REASON: &str = "terminated by user via frontend";
+/// The identity of a termination whose request gives none.
 const TERMINATE_IDENTITY: &str = "frontend-service";
 
-/// The run that a request means. One that names the first run of a chain means the chain's current run, whatever run it names; that
-/// it is of this chain matters only while it is open.
-fn meant(
+/// Loads the run that a cancel or terminate request addresses.
+///
+/// A request with a `first_execution_run_id` addresses the current run, whatever run id it names. If that run is open, it must belong to
+/// that chain.
+fn load_target(
     tx: &Transaction<'_>,
     execution: Option<&WorkflowExecution>,
     first_execution_run_id: &str,
 ) -> ApplyResult<Run> {
-    let run_id = execution.map_or("", |execution| execution.run_id.as_str());
-    let run = Run::load(
-        tx,
-        if first_execution_run_id.is_empty() {
-            run_id
-        } else {
-            ""
-        },
-    )?;
+    let run_id = match execution {
+        Some(execution) if first_execution_run_id.is_empty() => execution.run_id.as_str(),
+        _ => "",
+    };
+
+    let run = Run::load(tx, run_id)?;
     if run.is_open() {
         lifecycle::check_first_run(tx, &run, first_execution_run_id)?;
     }
     Ok(run)
 }
 
-/// Cancelling a closed run, or one that was asked before, is a success without effect. A call that is repeated does not reach a run
-/// that began since.
+/// Handles RequestCancelWorkflowExecution. It succeeds without effect if the run is closed or its cancellation was already requested.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &RequestCancelWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let mut run = meant(
+    let mut run = load_target(
         tx,
         request.workflow_execution.as_ref(),
         &request.first_execution_run_id,
     )?;
-    if requests::run_of(tx, Kind::Cancel, &request.request_id)?.is_some() {
+
+    // A retried request must not cancel a run that began after its first attempt.
+    let is_repeated = requests::run_of(tx, Kind::Cancel, &request.request_id)?.is_some();
+    if is_repeated || !run.is_open() {
         return Ok(empty());
     }
-    let attributes = WorkflowExecutionCancelRequestedEventAttributes {
-        cause: request.reason.clone(),
-        identity: request.identity.clone(),
-        ..WorkflowExecutionCancelRequestedEventAttributes::default()
-    };
-    let (request_id, links) = (request.request_id.clone(), request.links.clone());
+
     let cancel = CancelRequest {
-        attributes,
-        request_id,
-        links,
+        attributes: WorkflowExecutionCancelRequestedEventAttributes {
+            cause: request.reason.clone(),
+            identity: request.identity.clone(),
+            ..WorkflowExecutionCancelRequestedEventAttributes::default()
+        },
+        request_id: request.request_id.clone(),
+        links: request.links.clone(),
     };
-    if run.is_open() && add_request(tx, &mut run, cancel)? {
+    let was_added = add_request(tx, &mut run, cancel)?;
+    if was_added {
         requests::remember(tx, Kind::Cancel, &request.request_id, run.id);
         run.save(tx);
     }
     Ok(empty())
 }
 
-/// Who asks a run to cancel itself, and why.
+/// A request to cancel a run, from a client or from another workflow.
 pub(crate) struct CancelRequest {
     attributes: WorkflowExecutionCancelRequestedEventAttributes,
     request_id: String,
@@ -91,9 +94,9 @@ pub(crate) struct CancelRequest {
 }
 
 impl CancelRequest {
-    /// From the workflow that sent a message.
+    /// The cancel request of the workflow that sent `message`.
     pub(crate) fn of_workflow(message: &EntityMessage, reason: String, request_id: String) -> Self {
-        // The policy of a parent that closed has no request id, and no event caused it.
+        // A request that comes from a parent close policy has no request id, and no event of the parent initiated it.
         let by_command = !request_id.is_empty();
         let attributes = WorkflowExecutionCancelRequestedEventAttributes {
             cause: reason,
@@ -113,7 +116,9 @@ impl CancelRequest {
     }
 }
 
-/// Adds a cancel request to an open run; answers false if there was one before. The caller saves.
+/// Records a cancel request in an open run and schedules a workflow task, without waiting for a backoff. The caller saves the run.
+///
+/// Returns false, and changes nothing, if cancellation was already requested.
 pub(crate) fn add_request(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -122,42 +127,52 @@ pub(crate) fn add_request(
     if run.record.cancel_requested {
         return Ok(false);
     }
+
     run.record.cancel_requested = true;
     run.details_mut(tx).cancel_request_id = request.request_id;
     let event = NewEvent::from(Attributes::WorkflowExecutionCancelRequestedEventAttributes(
         request.attributes,
     ));
     run.add(tx, event.with_links(request.links));
+
     end_backoff(tx, run);
     workflow_task::wake(tx, run)?;
     Ok(true)
 }
 
+/// Handles TerminateWorkflowExecution.
 pub(crate) fn terminate(
     tx: &mut Transaction<'_>,
     request: &TerminateWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let mut run = open_run(tx, request)?;
+    let mut run = load_open_target(tx, request)?;
     lifecycle::terminate(tx, &mut run, termination(request))?;
     run.save(tx);
     Ok(empty())
 }
 
-/// Terminates a run that the usual way fails on.
+/// Terminates a run on which [`terminate`] fails, for example because some of its rows are damaged.
 pub(crate) fn terminate_by_force(
     tx: &mut Transaction<'_>,
     request: &TerminateWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let mut run = open_run(tx, request)?;
-    let activities = salvage::strip(tx, &mut run)?;
+    let mut run = load_open_target(tx, request)?;
+
+    // The activities are hidden only while the run closes. A closed run still shows them.
+    let activity_count = salvage::strip(tx, &mut run)?;
     lifecycle::terminate(tx, &mut run, termination(request))?;
-    run.record.activity_count = activities;
+    run.record.activity_count = activity_count;
+
     run.save(tx);
     Ok(empty())
 }
 
-fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> ApplyResult<Run> {
-    let run = meant(
+/// Loads the run that a terminate request addresses, and fails if it is closed.
+fn load_open_target(
+    tx: &Transaction<'_>,
+    request: &TerminateWorkflowExecutionRequest,
+) -> ApplyResult<Run> {
+    let run = load_target(
         tx,
         request.workflow_execution.as_ref(),
         &request.first_execution_run_id,
@@ -170,7 +185,7 @@ fn open_run(tx: &Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -
 }
 
 fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
-    let or = |text: &str, default: &str| {
+    let text_or = |text: &str, default: &str| {
         if text.is_empty() {
             default.to_string()
         } else {
@@ -178,23 +193,25 @@ fn termination(request: &TerminateWorkflowExecutionRequest) -> Termination {
         }
     };
     Termination {
-        reason: or(&request.reason, TERMINATE_REASON),
+        reason: text_or(&request.reason, TERMINATE_REASON),
         details: request.details.clone(),
-        identity: or(&request.identity, TERMINATE_IDENTITY),
+        identity: text_or(&request.identity, TERMINATE_IDENTITY),
         links: request.links.clone(),
         by_reset: false,
     }
 }
 
-/// A closed run is erased; an open one is terminated and then erased. Callbacks get some time first, or their callers would wait for ever. A
-/// second call does not wait for them.
+/// Handles DeleteWorkflowExecution: terminates the run if it is open, and erases it.
+///
+/// A run with undelivered callbacks stays for a limited time, or their receivers would wait for ever. A second call erases it at once.
 pub(crate) fn delete(
     tx: &mut Transaction<'_>,
     request: &DeleteWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
     let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
-    end(tx, &mut run)?;
+    terminate_if_open(tx, &mut run)?;
+
     if run.record.undelivered_callback_count == 0 || run.record.is_deleted {
         erase(tx, &run)?;
     } else {
@@ -203,32 +220,27 @@ pub(crate) fn delete(
     Ok(empty())
 }
 
-/// Keeps a closed run until its callbacks are delivered, for a limited time.
+/// Marks a closed run as deleted. It stays until its callbacks are delivered, or at most until its retention timer, which is moved, fires.
 fn erase_after_callbacks(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
+    // The caller's copy may predate the save that followed its termination.
     let mut run = Run::load(tx, &run.record.run_id)?;
-    if run.record.retention_timer_ns != 0 {
-        tx.remove_timer(timer(
-            tx,
-            &run,
-            timer_row::Kind::Retention,
-            run.record.retention_timer_ns,
-        ));
-    }
     run.record.is_deleted = true;
-    run.record.retention_timer_ns = tx
+
+    let old_due_ns = run.record.retention_timer_ns;
+    if old_due_ns != 0 {
+        tx.remove_timer(timer(tx, &run, timer_row::Kind::Retention, old_due_ns));
+    }
+    let due_ns = tx
         .now()
         .saturating_add(crate::nexus::callbacks::AFTER_DELETION_NS);
-    tx.add_timer(timer(
-        tx,
-        &run,
-        timer_row::Kind::Retention,
-        run.record.retention_timer_ns,
-    ));
+    run.record.retention_timer_ns = due_ns;
+    tx.add_timer(timer(tx, &run, timer_row::Kind::Retention, due_ns));
+
     run.save_uncounted(tx);
     Ok(())
 }
 
-/// Removes runs of a namespace that is being deleted. Those that are gone are skipped.
+/// Deletes runs of a namespace that is being deleted. They may belong to different workflows, and those that are already gone are skipped.
 pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> ApplyResult<Reply> {
     let namespace_id = tx.entity.namespace_id.clone();
     for execution in &command.executions {
@@ -236,29 +248,33 @@ pub(crate) fn erase_runs(tx: &mut Transaction<'_>, command: &log::EraseRuns) -> 
             namespace_id: namespace_id.clone(),
             workflow_id: execution.workflow_id.clone(),
         });
-        let id = execution.run_id.parse().ok();
-        if let Some(record) = id.map(|id| tx.run_record(id)).transpose()?.flatten() {
-            let mut run = Run::load(tx, &record.run_id)?;
-            end(tx, &mut run)?;
-            if run.record.undelivered_callback_count == 0
-                || !tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES)
-            {
-                erase(tx, &run)?;
-            } else if !run.record.is_deleted {
-                erase_after_callbacks(tx, &run)?;
-            }
+        let Ok(id) = execution.run_id.parse() else {
+            continue;
+        };
+        let Some(record) = tx.run_record(id)? else {
+            continue;
+        };
+
+        let mut run = Run::load(tx, &record.run_id)?;
+        terminate_if_open(tx, &mut run)?;
+
+        // Unlike in `delete`, a repeated command does not cut the wait for callbacks short.
+        let can_erase_now = run.record.undelivered_callback_count == 0
+            || !tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES);
+        if can_erase_now {
+            erase(tx, &run)?;
+        } else if !run.record.is_deleted {
+            erase_after_callbacks(tx, &run)?;
         }
     }
     Ok(empty())
 }
 
-fn end(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
+/// Terminates and saves a run that is about to be deleted, if it is open.
+fn terminate_if_open(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
     if run.is_open() {
-        lifecycle::terminate(
-            tx,
-            run,
-            Termination::by_history("Delete workflow execution"),
-        )?;
+        let termination = Termination::by_history("Delete workflow execution");
+        lifecycle::terminate(tx, run, termination)?;
         run.clone().save(tx);
     }
     Ok(())
@@ -266,7 +282,8 @@ fn end(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
 
 fn erase(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     lifecycle::erase(tx, run)?;
-    // A history that became too long by this is gone.
+
+    // The termination may have made the history too large, and `early_limits` must not look for the erased run.
     tx.oversized.clear();
     Ok(())
 }

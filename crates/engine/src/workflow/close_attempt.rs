@@ -1,10 +1,11 @@
-//! A run that tries to close a second time. Its worker sent a command that closes the run, but events had arrived that the worker had not
-//! seen, so it is given a task with them. While it has that task, signals and updates are refused: otherwise new events could keep the run
-//! from closing for ever.
+//! A run's second attempt to close.
 //!
-//! Temporal remembers this only in memory, beside the waiting updates, and forgets it whenever it refuses a call about the run. Refused
-//! signals do not count, nor completions and failures of a task that is no longer current. Clients can see the difference, so it is the
-//! same here.
+//! A worker sent a command that closes the run, but events had arrived that it had not seen, so it gets another workflow task with them.
+//! While it has that task, signals and updates are refused: otherwise new events could keep the run from closing for ever.
+//!
+//! Temporal remembers the attempt only in memory, beside the waiting updates, and drops that memory whenever it refuses a call about the run.
+//! Refused signals do not count, nor do completions and failures of a task that is no longer current. Clients can see the difference, so the
+//! engine stores the attempt in the run's record and clears it after the same refusals.
 
 use mainstay_api::log::{
     ActivityTarget, ForgetRun, Reply, TaskToken, activity_target::Target, command::Op,
@@ -19,7 +20,7 @@ use crate::state::updates;
 use crate::tasks::workflow_task;
 use crate::{ApplyResult, Error, Fault, Stop, empty};
 
-/// The calls about a run that differ in what their refusal does.
+/// The kinds of calls about a run, as far as they differ in what their refusal does: see [`Call::drops_memory`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     Signal,
@@ -28,15 +29,15 @@ pub enum Call {
     Other,
 }
 
-fn of(execution: &Option<WorkflowExecution>) -> &str {
+fn run_id_of_execution(execution: &Option<WorkflowExecution>) -> &str {
     execution.as_ref().map_or("", |execution| &execution.run_id)
 }
 
-fn by_token(token: &Option<TaskToken>) -> &str {
+fn run_id_of_token(token: &Option<TaskToken>) -> &str {
     token.as_ref().map_or("", |token| &token.run_id)
 }
 
-fn by_target(target: &Option<ActivityTarget>) -> &str {
+fn run_id_of_target(target: &Option<ActivityTarget>) -> &str {
     match target.as_ref().and_then(|target| target.target.as_ref()) {
         Some(Target::Token(token)) => &token.run_id,
         Some(Target::ById(by_id)) => &by_id.run_id,
@@ -44,29 +45,29 @@ fn by_target(target: &Option<ActivityTarget>) -> &str {
     }
 }
 
-/// The kind of a client's or worker's call about one run, and which run; empty: the current one.
+/// If an operation is a client's or worker's call about one run, returns its kind and the run id. An empty id means the current run.
 #[must_use]
 pub fn subject(op: &Op) -> Option<(Call, &str)> {
     Some(match op {
-        Op::SignalWorkflow(c) => (Call::Signal, of(&c.workflow_execution)),
+        Op::SignalWorkflow(c) => (Call::Signal, run_id_of_execution(&c.workflow_execution)),
         Op::SignalWithStart(_) => (Call::Signal, ""),
-        Op::CompleteWorkflowTask(c) => (Call::TaskCompletion, by_token(&c.token)),
-        Op::FailWorkflowTask(c) => (Call::TaskFailure, by_token(&c.token)),
-        Op::RequestCancel(c) => (Call::Other, of(&c.workflow_execution)),
-        Op::Terminate(c) => (Call::Other, of(&c.workflow_execution)),
-        Op::Reset(c) => (Call::Other, of(&c.workflow_execution)),
-        Op::CompleteActivity(c) => (Call::Other, by_target(&c.target)),
-        Op::FailActivity(c) => (Call::Other, by_target(&c.target)),
-        Op::CancelActivity(c) => (Call::Other, by_target(&c.target)),
-        Op::HeartbeatActivity(c) => (Call::Other, by_target(&c.target)),
+        Op::CompleteWorkflowTask(c) => (Call::TaskCompletion, run_id_of_token(&c.token)),
+        Op::FailWorkflowTask(c) => (Call::TaskFailure, run_id_of_token(&c.token)),
+        Op::RequestCancel(c) => (Call::Other, run_id_of_execution(&c.workflow_execution)),
+        Op::Terminate(c) => (Call::Other, run_id_of_execution(&c.workflow_execution)),
+        Op::Reset(c) => (Call::Other, run_id_of_execution(&c.workflow_execution)),
+        Op::CompleteActivity(c) => (Call::Other, run_id_of_target(&c.target)),
+        Op::FailActivity(c) => (Call::Other, run_id_of_target(&c.target)),
+        Op::CancelActivity(c) => (Call::Other, run_id_of_target(&c.target)),
+        Op::HeartbeatActivity(c) => (Call::Other, run_id_of_target(&c.target)),
         Op::OperateActivities(c) => (Call::Other, c.run_id.as_str()),
-        Op::UpdateOptions(c) => (Call::Other, of(&c.workflow_execution)),
+        Op::UpdateOptions(c) => (Call::Other, run_id_of_execution(&c.workflow_execution)),
         _ => return None,
     })
 }
 
 impl Call {
-    /// Whether this refusal drops what is kept of the run in memory.
+    /// Whether Temporal drops its in-memory state of the run when it refuses such a call with `refusal`.
     #[must_use]
     pub fn drops_memory(self, refusal: &Error) -> bool {
         match self {
@@ -77,7 +78,7 @@ impl Call {
     }
 }
 
-/// The answer to what must not come between a run and its second attempt to close.
+/// The refusal of a signal or update during a run's second attempt to close.
 #[must_use]
 pub fn closing() -> Error {
     let message = "workflow operation can not be applied because workflow is closing".into();
@@ -87,7 +88,7 @@ pub fn closing() -> Error {
     }
 }
 
-/// Refuses a signal to a run that tries to close again.
+/// Fails if a worker has the workflow task of the run's second attempt to close.
 pub(crate) fn refuse_signal(run: &Run) -> ApplyResult<()> {
     if run.record.close_attempted && run.task_started() {
         Err(closing().into())
@@ -96,28 +97,36 @@ pub(crate) fn refuse_signal(run: &Run) -> ApplyResult<()> {
     }
 }
 
-/// Whether a refusal would change a run.
+/// Whether the run has state that Temporal keeps only in memory, so that a refusal can change the run.
 #[must_use]
 pub fn remembers(record: &RunRecord) -> bool {
     record.close_attempted || record.brought_back() == BroughtBack::Seen
 }
 
-/// Updates are admitted in the leader's memory, and may be refused there.
+/// Handles `ForgetRun`, which the leader proposes after a refusal that never reached the log, such as that of an update.
 pub(crate) fn forget_run(tx: &mut Transaction<'_>, command: &ForgetRun) -> ApplyResult<Reply> {
     let run = Run::load_open(tx, &command.run_id)?;
     drop_memory(tx, run, true);
     Ok(empty())
 }
 
-/// The run has no second chance any more, and updates wait anew.
-fn drop_memory(tx: &mut Transaction<'_>, mut run: Run, ends_chance: bool) {
-    let attempted = ends_chance && std::mem::take(&mut run.record.close_attempted);
-    if updates::wait_anew(&mut run) || attempted {
+/// Resets what Temporal would lose with its in-memory state of the run, and saves the run if that changed it.
+///
+/// Updates that a reset reapplied wait for a workflow task again. The close attempt is cleared only with `clears_close_attempt`.
+fn drop_memory(tx: &mut Transaction<'_>, mut run: Run, clears_close_attempt: bool) {
+    let mut has_changed = false;
+    if clears_close_attempt && run.record.close_attempted {
+        run.record.close_attempted = false;
+        has_changed = true;
+    }
+    has_changed |= updates::wait_anew(&mut run);
+
+    if has_changed {
         run.save_uncounted(tx);
     }
 }
 
-/// After a refused command: forgets of its run what Temporal would have forgotten, if it forgets for this refusal.
+/// Call this after a command was refused. If Temporal would now drop its in-memory state of the command's run, does the same to the run.
 pub(crate) fn forget(tx: &mut Transaction<'_>, op: &Op, refusal: &Error) -> Result<(), Fault> {
     let Some((call, run_id)) = subject(op) else {
         return Ok(());
@@ -125,9 +134,10 @@ pub(crate) fn forget(tx: &mut Transaction<'_>, op: &Op, refusal: &Error) -> Resu
     if !call.drops_memory(refusal) {
         return Ok(());
     }
+
     match Run::load(tx, run_id) {
         Ok(run) => {
-            // A completion that failed its task has noted by itself whether the run tried to close.
+            // A completion that failed its own task has just recorded whether the run tried to close, and that must stay.
             let failed_task = call == Call::TaskCompletion && !run.task_started();
             drop_memory(tx, run, !failed_task);
             Ok(())

@@ -1,4 +1,4 @@
-//! What DescribeWorkflowExecution shows, read from rows. The one reader of the engine: it changes nothing.
+//! DescribeWorkflowExecution: builds a run's description from its rows, and changes nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +48,9 @@ const NEVER: ProtoTimestamp = ProtoTimestamp {
     nanos: 0,
 };
 
-/// Describes a run; an empty run id means the current one. `speculative` holds what the leader's memory adds to the rows.
+/// Describes a run; an empty run id means the current one.
+///
+/// `speculative` has the speculative workflow tasks, which exist only in the leader's memory.
 ///
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such run.
@@ -66,8 +68,11 @@ pub fn describe(
     let mut tx = Transaction::new(context, store, Arc::new(entity.clone()));
     tx.speculative = speculative;
     let described = response(&tx, run_id);
+
+    // This reports a failed read of the run's details, which the transaction has only noted so far.
     let changes = tx.into_changes()?;
     debug_assert!(changes.is_empty(), "who looks at a run would change it");
+
     match described {
         Ok(response) => Ok(Ok(response)),
         Err(Stop::Refused(error)) => Ok(Err(error)),
@@ -75,24 +80,26 @@ pub fn describe(
     }
 }
 
-/// The old form in which workers without a version are named.
+/// The deprecated version string of unversioned workers.
 const NO_VERSION: &str = "__unversioned__";
 
 fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowExecutionResponse> {
     let run = Run::load(tx, run_id)?;
     let started = lifecycle::started_attributes(tx, &run)?;
+
     let mut pending_activities = Vec::new();
     for activity in tx.scan_records::<ActivityRecord>(Table::Activity, run.id)? {
         pending_activities.push(activity_info(&run, &activity));
     }
     let children = tx.scan_records::<ChildRecord>(Table::Child, run.id)?;
+
     Ok(DescribeWorkflowExecutionResponse {
-        execution_config: Some(config(tx, &run, &started)),
-        workflow_execution_info: Some(info(tx, &run)),
+        execution_config: Some(execution_config(tx, &run, &started)),
+        workflow_execution_info: Some(execution_info(tx, &run)),
         pending_activities,
         pending_children: children.into_iter().map(child_info).collect(),
         pending_workflow_task: run.record.workflow_task.as_ref().map(task_info),
-        workflow_extended_info: Some(extended(tx, &run)?),
+        workflow_extended_info: Some(extended_info(tx, &run)?),
         pending_nexus_operations: in_workflow::all(tx, &run)?
             .into_iter()
             .map(operation_info)
@@ -104,17 +111,22 @@ fn response(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<DescribeWorkflowE
     })
 }
 
-fn config(tx: &Transaction<'_>, run: &Run, started: &StartedAttributes) -> WorkflowExecutionConfig {
-    let r = &run.record;
+fn execution_config(
+    tx: &Transaction<'_>,
+    run: &Run,
+    started: &StartedAttributes,
+) -> WorkflowExecutionConfig {
+    let record = &run.record;
     WorkflowExecutionConfig {
-        task_queue: normal_queue(&r.task_queue),
+        task_queue: normal_queue(&record.task_queue),
         workflow_execution_timeout: started.workflow_execution_timeout,
         workflow_run_timeout: started.workflow_run_timeout,
-        default_workflow_task_timeout: duration(r.task_timeout_ns),
+        default_workflow_task_timeout: duration(record.task_timeout_ns),
         user_metadata: run.details(tx).user_metadata.clone(),
     }
 }
 
+/// A workflow execution, or `None` for an empty workflow id, such as that of a parent that does not exist.
 fn execution(workflow_id: &str, run_id: &str) -> Option<WorkflowExecution> {
     if workflow_id.is_empty() {
         return None;
@@ -126,88 +138,99 @@ fn execution(workflow_id: &str, run_id: &str) -> Option<WorkflowExecution> {
 }
 
 #[allow(deprecated)]
-fn info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
-    let (r, details) = (&run.record, run.details(tx));
-    WorkflowExecutionInfo {
-        execution: execution(&tx.entity.workflow_id, &r.run_id),
-        r#type: Some(WorkflowType {
-            name: r.workflow_type.clone(),
+fn execution_info(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionInfo {
+    let record = &run.record;
+    let details = run.details(tx);
+
+    let execution_duration = if record.close_ns == 0 {
+        None
+    } else {
+        duration(record.close_ns - record.execution_ns)
+    };
+    let versioning_info = match (&record.versioning, &details.versioning_override) {
+        (Some(versioning), _) => Some(versioning_info(versioning)),
+        // Feature level 1 stores an override only in the details.
+        (None, Some(stored)) => Some(WorkflowExecutionVersioningInfo {
+            versioning_override: Some(versioning::shown(stored)),
+            ..WorkflowExecutionVersioningInfo::default()
         }),
-        start_time: time(r.start_ns),
-        close_time: time(r.close_ns),
-        status: r.status,
-        history_length: r.next_event_id - 1,
+        (None, None) => None,
+    };
+    let deployment_name = record
+        .versioning
+        .as_ref()
+        .map(|versioning| versioning.deployment_name.clone());
+
+    WorkflowExecutionInfo {
+        execution: execution(&tx.entity.workflow_id, &record.run_id),
+        r#type: Some(WorkflowType {
+            name: record.workflow_type.clone(),
+        }),
+        start_time: time(record.start_ns),
+        close_time: time(record.close_ns),
+        status: record.status,
+        history_length: record.next_event_id - 1,
         parent_namespace_id: details.parent_namespace_id.clone(),
         parent_execution: execution(&details.parent_workflow_id, &details.parent_run_id),
-        execution_time: time(r.execution_ns),
+        execution_time: time(record.execution_ns),
+        // These three are set even if they are empty, because clients read them without checking.
         memo: Some(details.memo.clone().unwrap_or_default()),
-        // There, if with nothing in them: clients read them without asking.
         search_attributes: Some(details.search_attributes.clone().unwrap_or_default()),
         auto_reset_points: Some(details.reset_points.clone().unwrap_or_default()),
-        task_queue: r.task_queue.clone(),
-        state_transition_count: r.state_transition_count,
-        history_size_bytes: r.history_size_bytes,
-        external_payload_count: r.external_payload_count,
-        external_payload_size_bytes: r.external_payload_bytes,
-        execution_duration: if r.close_ns == 0 {
-            None
-        } else {
-            duration(r.close_ns - r.execution_ns)
-        },
+        task_queue: record.task_queue.clone(),
+        state_transition_count: record.state_transition_count,
+        history_size_bytes: record.history_size_bytes,
+        external_payload_count: record.external_payload_count,
+        external_payload_size_bytes: record.external_payload_bytes,
+        execution_duration,
         root_execution: execution(&details.root_workflow_id, &details.root_run_id),
         first_run_id: details.first_execution_run_id.clone(),
-        priority: r.priority.clone(),
-        most_recent_worker_version_stamp: r.last_build.as_ref().and_then(stamp),
-        versioning_info: r.versioning.as_ref().map(versioning_info).or_else(|| {
-            details
-                .versioning_override
-                .as_ref()
-                .map(|kept| WorkflowExecutionVersioningInfo {
-                    versioning_override: Some(versioning::shown(kept)),
-                    ..WorkflowExecutionVersioningInfo::default()
-                })
-        }),
-        worker_deployment_name: r
-            .versioning
-            .as_ref()
-            .map(|v| v.deployment_name.clone())
-            .unwrap_or_default(),
+        priority: record.priority.clone(),
+        most_recent_worker_version_stamp: record.last_build.as_ref().and_then(version_stamp),
+        versioning_info,
+        worker_deployment_name: deployment_name.unwrap_or_default(),
         ..WorkflowExecutionInfo::default()
     }
 }
 
+/// A run's versioning state, with each version both as a message and in the deprecated string form.
 #[allow(deprecated)]
-fn versioning_info(v: &RunVersioning) -> WorkflowExecutionVersioningInfo {
+fn versioning_info(state: &RunVersioning) -> WorkflowExecutionVersioningInfo {
+    let version_transition =
+        state
+            .transition
+            .as_ref()
+            .map(|transition| DeploymentVersionTransition {
+                version: match &transition.to {
+                    Some(version) => versioning::in_one(version),
+                    None => NO_VERSION.to_string(),
+                },
+                deployment_version: transition.to.clone(),
+            });
+
     WorkflowExecutionVersioningInfo {
-        behavior: v.behavior,
-        version: v
+        behavior: state.behavior,
+        version: state
             .version
             .as_ref()
             .map(versioning::in_one)
             .unwrap_or_default(),
-        deployment_version: v.version.clone(),
-        versioning_override: v.versioning_override.as_ref().map(versioning::shown),
-        version_transition: v
-            .transition
-            .as_ref()
-            .map(|transition| DeploymentVersionTransition {
-                version: transition
-                    .to
-                    .as_ref()
-                    .map_or_else(|| NO_VERSION.to_string(), versioning::in_one),
-                deployment_version: transition.to.clone(),
-            }),
-        revision_number: v.revision,
-        continue_as_new_initial_versioning_behavior: v.initial_behavior,
+        deployment_version: state.version.clone(),
+        versioning_override: state.versioning_override.as_ref().map(versioning::shown),
+        version_transition,
+        revision_number: state.revision,
+        continue_as_new_initial_versioning_behavior: state.initial_behavior,
         ..WorkflowExecutionVersioningInfo::default()
     }
 }
 
-/// Of the code that completed a workflow task last, if its worker said which. One of a deployment is shown with that.
-fn stamp(build: &WorkerBuild) -> Option<WorkerVersionStamp> {
-    let build_id = build.build_id.clone();
-    (!build_id.is_empty() && !build.is_deployed).then(|| WorkerVersionStamp {
-        build_id,
+/// The version stamp of a worker's build, if it reported a build id. A build of a deployment is shown as a deployment version instead.
+fn version_stamp(build: &WorkerBuild) -> Option<WorkerVersionStamp> {
+    if build.build_id.is_empty() || build.is_deployed {
+        return None;
+    }
+    Some(WorkerVersionStamp {
+        build_id: build.build_id.clone(),
         ..WorkerVersionStamp::default()
     })
 }
@@ -229,89 +252,101 @@ fn task_info(task: &WorkflowTaskRecord) -> PendingWorkflowTaskInfo {
 }
 
 #[allow(deprecated)]
-fn activity_info(run: &Run, a: &ActivityRecord) -> PendingActivityInfo {
-    let state = match (a.cancel_requested, a.started_ns != 0, a.pause.is_some()) {
-        (true, ..) => PendingActivityState::CancelRequested,
-        (false, false, false) => PendingActivityState::Scheduled,
-        (false, true, false) => PendingActivityState::Started,
-        (false, false, true) => PendingActivityState::Paused,
-        (false, true, true) => PendingActivityState::PauseRequested,
-    };
-    // What a worker asked for that closed its run was never dispatched, and waits for nothing.
-    let backing_off = is_backing_off(run, a) && a.attempt_scheduled_ns > a.scheduled_ns;
-    PendingActivityInfo {
-        activity_id: a.activity_id.clone(),
+fn activity_info(run: &Run, activity: &ActivityRecord) -> PendingActivityInfo {
+    let mut info = PendingActivityInfo {
+        activity_id: activity.activity_id.clone(),
         activity_type: Some(ActivityType {
-            name: a.activity_type.clone(),
+            name: activity.activity_type.clone(),
         }),
-        state: state as i32,
-        heartbeat_details: a.heartbeat_details.clone(),
-        last_heartbeat_time: time(a.last_heartbeat_ns),
-        last_started_time: time(a.started_ns),
-        attempt: a.attempt,
-        maximum_attempts: a
+        state: activity_state(activity) as i32,
+        heartbeat_details: activity.heartbeat_details.clone(),
+        last_heartbeat_time: time(activity.last_heartbeat_ns),
+        last_started_time: time(activity.started_ns),
+        attempt: activity.attempt,
+        maximum_attempts: activity
             .retry_policy
             .as_ref()
             .map_or(0, |policy| policy.maximum_attempts),
-        scheduled_time: time(if backing_off {
-            a.attempt_scheduled_ns
-        } else {
-            a.scheduled_ns
-        }),
-        expiration_time: time(deadline(a.scheduled_ns, a.schedule_to_close_ns)),
-        last_failure: a.last_failure.clone(),
-        last_worker_identity: a.last_worker_identity.clone(),
-        last_worker_deployment_version: a
+        scheduled_time: time(activity.scheduled_ns),
+        expiration_time: time(deadline(
+            activity.scheduled_ns,
+            activity.schedule_to_close_ns,
+        )),
+        last_failure: activity.last_failure.clone(),
+        last_worker_identity: activity.last_worker_identity.clone(),
+        last_worker_deployment_version: activity
             .last_version
             .as_ref()
             .map(versioning::in_one)
             .unwrap_or_default(),
-        last_deployment_version: a.last_version.clone(),
-        current_retry_interval: if backing_off {
-            duration(
-                a.attempt_scheduled_ns
-                    .saturating_sub(a.last_attempt_complete_ns),
-            )
-        } else {
-            None
-        },
-        last_attempt_complete_time: time(a.last_attempt_complete_ns),
-        next_attempt_schedule_time: if backing_off {
-            time(a.attempt_scheduled_ns)
-        } else {
-            None
-        },
-        activity_options: Some(ActivityOptions {
-            task_queue: Some(TaskQueue {
-                name: a.task_queue.clone(),
-                normal_name: a.task_queue.clone(),
-                ..TaskQueue::default()
-            }),
-            schedule_to_close_timeout: duration(a.schedule_to_close_ns),
-            schedule_to_start_timeout: duration(a.schedule_to_start_ns),
-            start_to_close_timeout: duration(a.start_to_close_ns),
-            heartbeat_timeout: duration(a.heartbeat_ns),
-            retry_policy: a.retry_policy.clone().map(without_error_types),
-            priority: a.priority.clone(),
-            ..ActivityOptions::default()
-        }),
-        priority: a.priority.clone(),
-        paused: a.pause.is_some(),
-        pause_info: a.pause.as_ref().map(pause_info),
+        last_deployment_version: activity.last_version.clone(),
+        last_attempt_complete_time: time(activity.last_attempt_complete_ns),
+        activity_options: Some(activity_options(activity)),
+        priority: activity.priority.clone(),
+        paused: activity.pause.is_some(),
+        pause_info: activity.pause.as_ref().map(pause_info),
         ..PendingActivityInfo::default()
+    };
+
+    // An activity that was scheduled by the workflow task which closed its run was never dispatched. It looks as if it were backing off,
+    // but has no later attempt, which the comparison of the times shows.
+    let next_attempt_ns = activity.attempt_scheduled_ns;
+    let waits_for_retry = is_backing_off(run, activity) && next_attempt_ns > activity.scheduled_ns;
+    if waits_for_retry {
+        info.scheduled_time = time(next_attempt_ns);
+        info.next_attempt_schedule_time = time(next_attempt_ns);
+        info.current_retry_interval =
+            duration(next_attempt_ns.saturating_sub(activity.last_attempt_complete_ns));
+    }
+    info
+}
+
+fn activity_state(activity: &ActivityRecord) -> PendingActivityState {
+    if activity.cancel_requested {
+        return PendingActivityState::CancelRequested;
+    }
+
+    let is_started = activity.started_ns != 0;
+    let is_paused = activity.pause.is_some();
+    match (is_started, is_paused) {
+        (false, false) => PendingActivityState::Scheduled,
+        (true, false) => PendingActivityState::Started,
+        (false, true) => PendingActivityState::Paused,
+        (true, true) => PendingActivityState::PauseRequested,
+    }
+}
+
+/// An activity's current options, in the form in which Temporal describes them.
+fn activity_options(activity: &ActivityRecord) -> ActivityOptions {
+    ActivityOptions {
+        task_queue: Some(TaskQueue {
+            name: activity.task_queue.clone(),
+            normal_name: activity.task_queue.clone(),
+            ..TaskQueue::default()
+        }),
+        schedule_to_close_timeout: duration(activity.schedule_to_close_ns),
+        schedule_to_start_timeout: duration(activity.schedule_to_start_ns),
+        start_to_close_timeout: duration(activity.start_to_close_ns),
+        heartbeat_timeout: duration(activity.heartbeat_ns),
+        retry_policy: activity.retry_policy.clone().map(without_error_types),
+        priority: activity.priority.clone(),
+        ..ActivityOptions::default()
     }
 }
 
 fn pause_info(pause: &ActivityPause) -> PauseInfo {
-    let (identity, reason) = (pause.identity.clone(), pause.reason.clone());
-    let paused_by = match pause.rule_id.clone() {
-        rule_id if rule_id.is_empty() => PausedBy::Manual(Manual { identity, reason }),
-        rule_id => PausedBy::Rule(Rule {
-            rule_id,
+    let identity = pause.identity.clone();
+    let reason = pause.reason.clone();
+    let paused_by = if pause.rule_id.is_empty() {
+        PausedBy::Manual(Manual { identity, reason })
+    } else {
+        PausedBy::Rule(Rule {
+            rule_id: pause.rule_id.clone(),
             identity,
             reason,
-        }),
+        })
     };
+
     PauseInfo {
         pause_time: time(pause.time_ns),
         paused_by: Some(paused_by),
@@ -328,29 +363,32 @@ fn child_info(child: ChildRecord) -> PendingChildExecutionInfo {
     }
 }
 
-fn extended(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtendedInfo, Fault> {
-    let r = &run.record;
+fn extended_info(tx: &Transaction<'_>, run: &Run) -> Result<WorkflowExecutionExtendedInfo, Fault> {
+    let record = &run.record;
     Ok(WorkflowExecutionExtendedInfo {
-        execution_expiration_time: time(r.execution_deadline_ns),
-        run_expiration_time: time(r.run_deadline_ns).or(Some(NEVER)),
-        cancel_requested: r.cancel_requested,
-        last_reset_time: time(r.last_reset_ns),
-        original_start_time: time(r.start_ns),
+        execution_expiration_time: time(record.execution_deadline_ns),
+        run_expiration_time: time(record.run_deadline_ns).or(Some(NEVER)),
+        cancel_requested: record.cancel_requested,
+        last_reset_time: time(record.last_reset_ns),
+        original_start_time: time(record.start_ns),
         reset_run_id: run.details(tx).reset_run_id.clone(),
         request_id_infos: update_request_ids(tx, run)?
             .into_iter()
             .chain(request_ids(tx, Table::RequestId, run.id)?)
             .collect(),
-        pause_info: r.pause.as_ref().map(|pause| WorkflowExecutionPauseInfo {
-            identity: pause.identity.clone(),
-            paused_time: time(pause.time_ns),
-            reason: pause.reason.clone(),
-        }),
+        pause_info: record
+            .pause
+            .as_ref()
+            .map(|pause| WorkflowExecutionPauseInfo {
+                identity: pause.identity.clone(),
+                paused_time: time(pause.time_ns),
+                reason: pause.reason.clone(),
+            }),
         time_skipping_info: time_skipping::info(tx, run),
     })
 }
 
-/// The request ids of a run's signals, by which links name their events.
+/// The events of a run's signals, by request id. Links refer to a signal's event by that id.
 ///
 /// # Errors
 /// If the store fails.
@@ -366,39 +404,42 @@ pub fn signal_request_ids(
     )
 }
 
-/// The request ids that brought callbacks for updates.
+/// The requests that attached callbacks to updates, each with the first event of its update.
 fn update_request_ids(
     tx: &Transaction<'_>,
     run: &Run,
 ) -> Result<BTreeMap<String, RequestIdInfo>, Fault> {
     let mut infos = BTreeMap::new();
-    for record in callbacks::all(tx, run)?
-        .into_iter()
-        .filter(|it| !it.attached_request_id.is_empty())
-    {
-        let (kind, event_id) = match crate::state::updates::find(tx, run, &record.update_id)? {
-            Some(update) if update.admitted_event_id != 0 => (
+    for callback in callbacks::all(tx, run)? {
+        if callback.attached_request_id.is_empty() {
+            continue;
+        }
+        let Some(update) = crate::state::updates::find(tx, run, &callback.update_id)? else {
+            continue;
+        };
+
+        let (event_type, event_id) = if update.admitted_event_id != 0 {
+            (
                 EventType::WorkflowExecutionUpdateAdmitted,
                 update.admitted_event_id,
-            ),
-            Some(update) => (
+            )
+        } else {
+            (
                 EventType::WorkflowExecutionUpdateAccepted,
                 update.accepted_event_id,
-            ),
-            None => continue,
+            )
         };
-        infos.insert(
-            record.attached_request_id,
-            RequestIdInfo {
-                event_type: kind as i32,
-                event_id,
-                buffered: false,
-            },
-        );
+        let info = RequestIdInfo {
+            event_type: event_type as i32,
+            event_id,
+            buffered: false,
+        };
+        infos.insert(callback.attached_request_id, info);
     }
     Ok(infos)
 }
 
+/// The request ids in one of a run's tables, each with the event that it caused. From the table `RequestId`, those of signals are left out.
 fn request_ids(
     tx: &Transaction<'_>,
     table: Table,
@@ -410,6 +451,7 @@ fn request_ids(
         if table == Table::RequestId && seen.event_type() == EventType::WorkflowExecutionSignaled {
             continue;
         }
+
         let buffered = seen.event_id == 0;
         let info = RequestIdInfo {
             event_type: seen.event_type,

@@ -1,4 +1,4 @@
-//! What makes an import a fork: a copy of a workflow at an earlier event, while the original may still run.
+//! The steps that turn an import into a fork: a copy of a workflow at an earlier event, while the original may still run.
 //!
 //! (Rules: docs/internals/testing-workflows.md, "Fork".)
 
@@ -14,12 +14,14 @@ use crate::state::transaction::Transaction;
 use crate::workflow::pause;
 use crate::workflow::replay::ReplayState;
 
-/// Gives timers and the execution time-out what was left of them at the cut.
+/// Postpones timers and the execution deadline by the time since the fork's event, so that each has as long left as it had then.
 pub(crate) fn shift_deadlines(tx: &Transaction<'_>, fork: &Fork, replayed: &mut ReplayState) {
     let shift_ns = tx.now().saturating_sub(fork.event_ns.max(0)).max(0);
+
     for timer in replayed.timers.values_mut() {
         timer.due_ns = timer.due_ns.saturating_add(shift_ns);
     }
+
     let record = &mut replayed.run.record;
     if record.execution_deadline_ns != 0 {
         record.execution_deadline_ns = record.execution_deadline_ns.saturating_add(shift_ns);
@@ -30,7 +32,7 @@ pub(crate) fn shift_deadlines(tx: &Transaction<'_>, fork: &Fork, replayed: &mut 
     }
 }
 
-/// Ends the children that were not forked, which an import would take from the original, and pauses the run.
+/// Separates the fork from the original's children, and pauses it if the request says so.
 pub(crate) fn detach(
     tx: &Transaction<'_>,
     fork: &Fork,
@@ -38,26 +40,31 @@ pub(crate) fn detach(
     replayed: &mut ReplayState,
 ) -> ApplyResult<()> {
     sometimes!("import: workflow forked");
-    let left_behind = replayed
+
+    // An import adopts its pending children, which would take them from the original. So the fork's history records each child that was not
+    // forked as terminated. The child itself is not affected.
+    let left_behind: Vec<_> = replayed
         .children
         .values()
-        .filter(|child| !fork.forked_children.contains(&child.initiated_event_id));
-    for child in left_behind.cloned().collect::<Vec<_>>() {
-        let close = Some(Close::Terminated(Default::default()));
+        .filter(|child| !fork.forked_children.contains(&child.initiated_event_id))
+        .cloned()
+        .collect();
+    for child in left_behind {
         let closed = ChildClosed {
             run_id: child.run_id,
-            close,
+            close: Some(Close::Terminated(Default::default())),
             ..ChildClosed::default()
         };
-        replayed.learn_end(tx, child.initiated_event_id, &closed)?;
+        replayed.record_child_close(tx, child.initiated_event_id, &closed)?;
     }
+
     if fork.is_paused && !replayed.run.is_paused() {
         let event = WorkflowExecutionPausedEventAttributes {
             identity: command.identity.clone(),
             reason: command.reason.clone(),
             request_id: command.request_id.clone(),
         };
-        pause::take_paused(&mut replayed.run, tx.now(), &event);
+        pause::apply_paused_event(&mut replayed.run, tx.now(), &event);
         replayed.run.write(
             tx,
             Attributes::WorkflowExecutionPausedEventAttributes(event),

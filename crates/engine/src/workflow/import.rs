@@ -1,12 +1,12 @@
-//! An open workflow of the past goes on in this cluster: a new run, whose history begins with what a backup has of it.
+//! ImportWorkflow: continues a workflow in this cluster as a new run, from a history in which it was still open, such as that of a backup.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Reset".)
 //!
-//! It is a reset to the end of that history, so nothing is dropped and nothing has to be applied again. As after a reset, a workflow task that
-//! fails tells workers the id of the new run.
+//! An import is a reset to the end of that history, so nothing is dropped and nothing has to be reapplied. As after a reset, a failed
+//! workflow task tells workers the id of the new run.
 //!
-//! Of others, only the children that it waits for hear of it. They tell it how they end; of one that is not there any more it is told that it was
-//! terminated.
+//! The only other workflows that are notified are the pending children. They then report their close to the new run. A child that no longer
+//! exists is recorded as terminated.
 
 use std::collections::BTreeSet;
 
@@ -28,122 +28,137 @@ use crate::workflow::replay::{PendingMessage, ReplayState};
 use crate::workflow::{fork, reset};
 use crate::{ApplyResult, Error};
 
+/// Handles ImportWorkflow. A retried request is answered with the run that it created.
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> ApplyResult<Reply> {
     if let Some(run) = requests::run_of(tx, Kind::Reset, &command.request_id)? {
-        return Ok(reset::made(run.id));
+        return Ok(reset::reply_with_run(run.id));
     }
+
+    // Rebuild the state at the end of the history. This can refuse the request, so it comes before any change.
     let past = past::read(&tx.entity.workflow_id, &command.events, tx.context.version)?;
     let id = tx.new_run_id();
-    let mut replayed = replayed(tx, id, &past)?;
+    let mut replayed = replay(tx, id, &past)?;
     let fork = command.fork.as_ref().filter(|_| tx.has(features::FORKS));
-    fork.into_iter()
-        .for_each(|fork| fork::shift_deadlines(tx, fork, &mut replayed));
-    check(tx, &replayed)?;
+    if let Some(fork) = fork {
+        fork::shift_deadlines(tx, fork, &mut replayed);
+    }
+    check_can_continue(tx, &replayed)?;
+
+    // Loading the current run switches the transaction to its clock, so that of the new run is restored afterwards.
     supersede_open_run(tx, command, &mut replayed)?;
     replayed.run.use_clock(tx);
-    let open = replayed.run.record.workflow_task.take();
-    let task = open.unwrap_or_else(|| workflow_task::new_task(&replayed.run.record, tx.now(), 1));
+
+    // Workers learn the new run id from a failed task, so one is made up if none was pending.
+    let task = match replayed.run.record.workflow_task.take() {
+        Some(pending) => pending,
+        None => workflow_task::new_task(&replayed.run.record, tx.now(), 1),
+    };
     reset::fail_task(tx, &mut replayed.run, task, past.run_id, &command.reason);
     if let Some(fork) = fork {
         fork::detach(tx, fork, command, &mut replayed)?;
     }
-    for (first, batch) in &past.batches {
-        tx.put(numbered(Table::History, id, *first), batch);
+
+    for (first_event_id, batch) in &past.batches {
+        tx.put(numbered(Table::History, id, *first_event_id), batch);
     }
-    for event in past.waiting {
+    for event in past.buffered {
         replayed.run.buffer_encoded(tx, event);
     }
     let children: Vec<ChildRecord> = replayed.children.values().cloned().collect();
     let mut run = reset::store(tx, replayed)?;
     token_sources::restore(tx, &run, None)?;
+
     run.make_current(tx);
-    children
-        .iter()
-        .for_each(|child| children::ask(tx, &run, child));
+    for child in &children {
+        children::ask(tx, &run, child);
+    }
     workflow_task::wake(tx, &mut run)?;
     debug_assert!(
         run.record.workflow_task.is_some() || run.is_paused(),
         "no worker would take up the new run"
     );
+
     requests::remember(tx, Kind::Reset, &command.request_id, id);
     let details = run.details_mut(tx);
     details.reset_request_id.clone_from(&command.request_id);
     details.user_metadata = past.user_metadata;
     run.save(tx);
-    Ok(reset::made(id))
+    Ok(reset::reply_with_run(id))
 }
 
-/// The state at the end of that history, with what had arrived by then.
-pub(super) fn replayed(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
-    // This reads no rows, so whatever is wrong is so with what was given.
+/// Rebuilds the state of the run `id` at the end of an imported history, including its buffered events.
+pub(super) fn replay(tx: &Transaction<'_>, id: RunId, past: &Past) -> ApplyResult<ReplayState> {
+    // Replay reads no rows, so a fault here lies in the request. It must be a refusal, because a fault would fail the entry on every replica.
     let mut replayed =
         ReplayState::new(tx, id, &past.batches).map_err(|Fault(text)| Error::invalid(text))?;
-    for event in &past.waiting {
+
+    for event in &past.buffered {
         let event: HistoryEvent = decode(Table::Buffered, event.clone())?;
-        replayed.take(tx, event);
+        replayed.apply(tx, event);
     }
     Ok(replayed)
 }
 
-/// Refuses what would not go on, or not as its history says.
-fn check(tx: &Transaction<'_>, replayed: &ReplayState) -> ApplyResult<()> {
-    if let Some(initiated) = replayed.initiated.values().next() {
-        // They may have heard since, and nobody can tell.
+/// Refuses a run that would repeat a message to another workflow, would time out at once, or has ambiguous ids.
+fn check_can_continue(tx: &Transaction<'_>, replayed: &ReplayState) -> ApplyResult<()> {
+    // The message may have been delivered after the history was exported. Sent by the new run, it would not be recognized as a duplicate.
+    if let Some(message) = replayed.unanswered.values().next() {
         let text = format!(
             "the workflow was just asking something of workflow \"{}\" then, and would ask it twice: take its history of another moment",
-            receiver(initiated)
+            receiver(message)
         );
         return Err(Error::FailedPrecondition(text).into());
     }
+
     let deadline = replayed.run.record.execution_deadline_ns;
     if deadline != 0 && deadline <= tx.now() {
         let text =
             "the workflow would end at once: its execution timeout has passed since it was started";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
+
     check_ids(replayed)
 }
 
+/// Refuses a history in which two pending activities, or two pending timers, have the same id.
 pub(super) fn check_ids(replayed: &ReplayState) -> ApplyResult<()> {
-    let activities: BTreeSet<&str> = replayed
+    let activity_ids: BTreeSet<&str> = replayed
         .activities
         .values()
-        .map(|a| a.activity_id.as_str())
+        .map(|activity| activity.activity_id.as_str())
         .collect();
-    let timers: BTreeSet<&str> = replayed
+    let timer_ids: BTreeSet<&str> = replayed
         .timers
         .values()
         .map(|timer| timer.timer_id.as_str())
         .collect();
-    if activities.len() != replayed.activities.len() || timers.len() != replayed.timers.len() {
-        return Err(Error::invalid(
-            "a history is damaged: two activities or timers in it have one id",
-        )
-        .into());
+
+    let has_duplicate =
+        activity_ids.len() != replayed.activities.len() || timer_ids.len() != replayed.timers.len();
+    if has_duplicate {
+        let text = "a history is damaged: two activities or timers in it have one id";
+        return Err(Error::invalid(text).into());
     }
     Ok(())
 }
 
-fn receiver(initiated: &PendingMessage) -> &str {
-    match initiated {
-        PendingMessage::Child(a, _) => &a.workflow_id,
-        PendingMessage::Signal(a) => a
-            .workflow_execution
-            .as_ref()
-            .map_or("", |execution| &execution.workflow_id),
-        PendingMessage::Cancel(a) => a
-            .workflow_execution
-            .as_ref()
-            .map_or("", |execution| &execution.workflow_id),
-    }
+/// The id of the workflow that a message is addressed to.
+fn receiver(message: &PendingMessage) -> &str {
+    let execution = match message {
+        PendingMessage::Child(initiated, _) => return &initiated.workflow_id,
+        PendingMessage::Signal(initiated) => &initiated.workflow_execution,
+        PendingMessage::Cancel(initiated) => &initiated.workflow_execution,
+    };
+    execution
+        .as_ref()
+        .map_or("", |execution| &execution.workflow_id)
 }
 
-/// The run that is open now ends, if that is wanted. If it is what has become of the same workflow, its children live on and its parent hears
-/// nothing, as with a reset.
+/// Terminates the workflow's open run, if it has one. Refuses the import instead unless the command allows that.
 fn supersede_open_run(
     tx: &mut Transaction<'_>,
     command: &ImportWorkflow,
-    past: &mut ReplayState,
+    imported: &mut ReplayState,
 ) -> ApplyResult<()> {
     let Some(execution) = tx.execution()? else {
         return Ok(());
@@ -153,24 +168,27 @@ fn supersede_open_run(
         return Ok(());
     }
     if !command.terminate_running {
-        let (workflow_id, run_id) = (&tx.entity.workflow_id, &execution.current_run_id);
+        let workflow_id = &tx.entity.workflow_id;
+        let run_id = &execution.current_run_id;
         let text = format!(
             "workflow \"{workflow_id}\" is running, as run {run_id}; --terminate-running ends it first"
         );
         return Err(Error::FailedPrecondition(text).into());
     }
-    let by_reset =
-        current.details(tx).first_execution_run_id == past.run.details(tx).first_execution_run_id;
-    let how = Termination {
+
+    // A run of the same chain is superseded as by a reset: its children keep running, and its parent is not notified.
+    let is_same_chain = current.details(tx).first_execution_run_id
+        == imported.run.details(tx).first_execution_run_id;
+    let termination = Termination {
         reason: command.reason.clone(),
         details: None,
         identity: command.identity.clone(),
         links: Vec::new(),
-        by_reset,
+        by_reset: is_same_chain,
     };
-    lifecycle::terminate(tx, &mut current, how)?;
-    if by_reset {
-        reset::pass_callbacks(tx, &mut current, past)?;
+    lifecycle::terminate(tx, &mut current, termination)?;
+    if is_same_chain {
+        reset::pass_callbacks(tx, &mut current, imported)?;
     }
     current.save(tx);
     Ok(())

@@ -1,4 +1,4 @@
-//! The life of a run: how it starts, what clients may ask of it, how it closes and what follows, how it is shown.
+//! The life of a workflow run: how it starts, the calls that clients make on it, how it closes and what follows, and how it is described.
 
 pub(crate) mod cancellation;
 pub(crate) mod close_attempt;

@@ -1,7 +1,7 @@
-//! UpdateWorkflowExecutionOptions: priority, versioning override and time skipping of an open run, by field mask.
+//! UpdateWorkflowExecutionOptions: changes the priority, versioning override and time skipping of an open run, by field mask.
 //!
-//! What an update leaves is compared with what was there; a difference is one event, which carries all options. An event without a
-//! priority leaves the run's priority as it was: a priority can be replaced, but not taken away. (Recorded.)
+//! If the merged options differ from the current ones, one event records all of them. An event without a priority leaves the run's priority
+//! as it was: a priority can be replaced, but not removed. (Recorded.)
 
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::temporal::enums::v1::VersioningBehavior;
@@ -25,20 +25,23 @@ use crate::tasks::activity_operations::merge_priority;
 use crate::tasks::{activities, workflow_task};
 use crate::{ApplyResult, Error, reply_of};
 
+/// Handles UpdateWorkflowExecutionOptions. The reply has all options after the change.
 pub(crate) fn update(
     tx: &mut Transaction<'_>,
     request: &UpdateWorkflowExecutionOptionsRequest,
 ) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &or_default(&request.workflow_execution).run_id)?;
-    let wanted = or_default(&request.workflow_execution_options);
+    let requested = or_default(&request.workflow_execution_options);
+
     let merged = apply(
         tx,
         &mut run,
-        &wanted,
+        &requested,
         request.update_mask.as_ref(),
         &request.identity,
     )?;
     run.save(tx);
+
     let response = UpdateWorkflowExecutionOptionsResponse {
         workflow_execution_options: Some(merged),
         ..UpdateWorkflowExecutionOptionsResponse::default()
@@ -46,46 +49,33 @@ pub(crate) fn update(
     Ok(reply_of(reply::Reply::UpdateOptions(response)))
 }
 
-/// Sets the options that the mask names; answers all of them.
+/// Sets the options that `mask` names to their `requested` values, and returns all options. The caller saves the run.
 pub(crate) fn apply(
     tx: &mut Transaction<'_>,
     run: &mut Run,
-    wanted: &WorkflowExecutionOptions,
+    requested: &WorkflowExecutionOptions,
     mask: Option<&FieldMask>,
     identity: &str,
 ) -> ApplyResult<WorkflowExecutionOptions> {
-    let current = current(tx, run);
-    let mut merged = current.clone();
     let mask = Mask::of(mask);
-    if mask.has("versioning_override") {
-        merged.versioning_override = wanted.versioning_override.as_ref().map(versioning::newest);
-        if tx.has(features::WORKFLOW_VERSIONS) {
-            fill_pinned(tx, run, merged.versioning_override.as_mut())?;
-        }
-    } else if mask.has_under("versioning_override") {
-        return Err(Error::invalid("versioning_override fields must be updated together").into());
-    }
-    merge_priority(&mut merged.priority, wanted.priority.as_ref(), &mask);
-    if tx.has(features::TIME_SKIPPING) && mask.has_under("time_skipping_config") {
-        if !mask.has("time_skipping_config") {
-            let text = "error applying update_options: time_skipping_config doesn't support partial update";
-            return Err(Error::invalid(text).into());
-        }
-        merged.time_skipping_config =
-            run_clock::with_defaults(tx, wanted.time_skipping_config.as_ref());
-    }
-    // Temporal compares the request as it came with what it stored without the deprecated fields, which the CLI sends too.
-    let is_restated = mask.has("versioning_override")
-        && wanted
+    let current = current_options(tx, run);
+    let merged = merge(tx, run, current.clone(), requested, &mask)?;
+
+    // Temporal compares the override as it was sent with the stored one, which lacks the deprecated fields. The CLI sends those too, so
+    // there Temporal writes an event even if nothing changes.
+    let has_deprecated_fields = mask.has("versioning_override")
+        && requested
             .versioning_override
             .as_ref()
-            .is_some_and(|given| *given != versioning::newest(given));
-    if merged == current && !(is_restated && tx.has(features::FAITHFUL_DETAILS)) {
+            .is_some_and(|sent| *sent != versioning::newest(sent));
+    let forces_event = has_deprecated_fields && tx.has(features::FAITHFUL_DETAILS);
+    if merged == current && !forces_event {
         return Ok(merged);
     }
     if merged.versioning_override != current.versioning_override {
-        check_named(tx, run, merged.versioning_override.as_ref())?;
+        check_override_version(tx, run, merged.versioning_override.as_ref())?;
     }
+
     let event = WorkflowExecutionOptionsUpdatedEventAttributes {
         versioning_override: merged.versioning_override.clone(),
         unset_versioning_override: merged.versioning_override.is_none(),
@@ -95,7 +85,7 @@ pub(crate) fn apply(
         time_skipping_config_updated: merged.time_skipping_config != current.time_skipping_config,
         ..WorkflowExecutionOptionsUpdatedEventAttributes::default()
     };
-    let goes_elsewhere = take(tx, run, &event, tx.now());
+    let must_reroute = apply_event(tx, run, &event, tx.now());
     debug_assert!(
         run.details(tx).versioning_override == merged.versioning_override,
         "the caller would be told of an override that the run does not have"
@@ -104,7 +94,9 @@ pub(crate) fn apply(
         tx,
         Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(event),
     );
-    if goes_elsewhere {
+
+    // Tasks that already wait in a queue carry the old version and priority, so they are dispatched again.
+    if must_reroute {
         workflow_task::reroute(tx, run);
         activities::hand_out_again(tx, run)?;
     } else if run.record.priority != current.priority && tx.has(features::TASKS_OBEY_OPERATORS) {
@@ -114,7 +106,40 @@ pub(crate) fn apply(
     Ok(merged)
 }
 
-fn current(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionOptions {
+/// Replaces the fields of `options` that `mask` names by their `requested` values. Only the priority can be updated in part.
+fn merge(
+    tx: &Transaction<'_>,
+    run: &Run,
+    mut options: WorkflowExecutionOptions,
+    requested: &WorkflowExecutionOptions,
+    mask: &Mask,
+) -> ApplyResult<WorkflowExecutionOptions> {
+    if mask.has("versioning_override") {
+        options.versioning_override = requested
+            .versioning_override
+            .as_ref()
+            .map(versioning::newest);
+        if tx.has(features::WORKFLOW_VERSIONS) {
+            fill_pinned_version(tx, run, options.versioning_override.as_mut())?;
+        }
+    } else if mask.has_under("versioning_override") {
+        return Err(Error::invalid("versioning_override fields must be updated together").into());
+    }
+
+    merge_priority(&mut options.priority, requested.priority.as_ref(), mask);
+
+    if tx.has(features::TIME_SKIPPING) && mask.has_under("time_skipping_config") {
+        if !mask.has("time_skipping_config") {
+            let text = "error applying update_options: time_skipping_config doesn't support partial update";
+            return Err(Error::invalid(text).into());
+        }
+        options.time_skipping_config =
+            run_clock::with_defaults(tx, requested.time_skipping_config.as_ref());
+    }
+    Ok(options)
+}
+
+fn current_options(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionOptions {
     WorkflowExecutionOptions {
         versioning_override: run.details(tx).versioning_override.clone(),
         priority: run.record.priority.clone(),
@@ -122,8 +147,10 @@ fn current(tx: &Transaction<'_>, run: &Run) -> WorkflowExecutionOptions {
     }
 }
 
-/// What the event means for the run; also when a history is read again. Answers whether the run's tasks go elsewhere now.
-pub(crate) fn take(
+/// Applies an OptionsUpdated event of the time `at_ns` to the run's state. Replay uses it too.
+///
+/// Returns whether the run's tasks must now go to workers of another version.
+pub(crate) fn apply_event(
     tx: &Transaction<'_>,
     run: &mut Run,
     event: &WorkflowExecutionOptionsUpdatedEventAttributes,
@@ -135,71 +162,86 @@ pub(crate) fn take(
     if let Some(priority) = &event.priority {
         run.record.priority = Some(priority.clone());
     }
-    let before = run.details(tx).versioning_override.clone();
-    let after = match (event.unset_versioning_override, &event.versioning_override) {
+
+    let old_override = run.details(tx).versioning_override.clone();
+    let new_override = match (event.unset_versioning_override, &event.versioning_override) {
         (true, _) => None,
         (false, Some(given)) => Some(given.clone()),
-        (false, None) => before.clone(),
+        (false, None) => old_override.clone(),
     };
-    if after == before {
+    if new_override == old_override {
         return false;
     }
-    run.details_mut(tx).versioning_override.clone_from(&after);
+    run.details_mut(tx)
+        .versioning_override
+        .clone_from(&new_override);
+
+    // Below this feature level an override is only displayed, and routes no task.
     if !tx.has(features::WORKFLOW_VERSIONS) {
         search_attributes::show_versioning(tx, run);
         return false;
     }
-    let goes_elsewhere = run_version::set_override(run, after.as_ref());
+
+    let must_reroute = run_version::set_override(run, new_override.as_ref());
     version_attributes::show(tx, run, None, "");
-    goes_elsewhere
+    must_reroute
 }
 
-/// Pinned without a version means: to the one that the run is pinned to already.
-fn fill_pinned(
+/// Completes a pinned override that names no version with the version that the run is already pinned to. Fails if the run is not pinned.
+fn fill_pinned_version(
     tx: &Transaction<'_>,
     run: &Run,
-    wanted: Option<&mut VersioningOverride>,
+    requested: Option<&mut VersioningOverride>,
 ) -> ApplyResult<()> {
-    let Some(Override::Pinned(pinned)) = wanted.and_then(|wanted| wanted.r#override.as_mut())
+    let Some(Override::Pinned(pinned)) =
+        requested.and_then(|requested| requested.r#override.as_mut())
     else {
         return Ok(());
     };
     if pinned.version.is_some() {
         return Ok(());
     }
+
     let (behavior, version) = run_version::of(&run.record);
     if behavior != VersioningBehavior::Pinned {
-        let (id, behavior) = (&tx.entity.workflow_id, run_version::name_of(behavior));
+        let id = &tx.entity.workflow_id;
+        let behavior = run_version::name_of(behavior);
         let why = format!(
             "workflow with id {id} has behavior {behavior} and is not yet pinned to any version"
         );
         let text = format!("must specify a specific pinned override version because {why}");
         return Err(Error::FailedPrecondition(text).into());
     }
+
     pinned.version = version.cloned();
     Ok(())
 }
 
-/// A version can only be pinned if its workers poll the run's task queue. At level 1 none is known.
-fn check_named(
+/// Refuses an override to a version whose workers do not poll the run's task queue. At feature level 1 no version is known to do so.
+fn check_override_version(
     tx: &Transaction<'_>,
     run: &Run,
-    wanted: Option<&VersioningOverride>,
+    requested: Option<&VersioningOverride>,
 ) -> ApplyResult<()> {
     let queue = &run.record.task_queue;
-    let version = match wanted.and_then(|wanted| wanted.r#override.as_ref()) {
+    let version = match requested.and_then(|requested| requested.r#override.as_ref()) {
         Some(Override::Pinned(pinned)) => or_default(&pinned.version),
         Some(Override::OneTime(once)) if tx.has(features::WORKFLOW_VERSIONS) => {
             or_default(&once.target_deployment_version)
         }
         _ => return Ok(()),
     };
-    // The leader asks about the version that it saw the run on, and a task may have completed since.
-    let is_own =
-        || tx.has(features::PINNING_IN_PLACE) && run_version::of(&run.record).1 == Some(&version);
-    if tx.is_version_in(queue, &version).unwrap_or_else(is_own) {
+
+    // The leader looked up the version that it saw the run on, and a task may have completed on another since. So if the command says nothing
+    // about this version, it is accepted when the run is on it now.
+    let is_present = tx.is_version_in(queue, &version).unwrap_or_else(|| {
+        let (_, version_of_run) = run_version::of(&run.record);
+        tx.has(features::PINNING_IN_PLACE) && version_of_run == Some(&version)
+    });
+    if is_present {
         return Ok(());
     }
+
     Err(Error::FailedPrecondition(format!(
         "Pinned version '{}:{}' is not present in task queue '{queue}' of type 'Workflow'",
         version.deployment_name, version.build_id

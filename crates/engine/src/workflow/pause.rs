@@ -2,9 +2,9 @@
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Pause".)
 //!
-//! A paused run stays open: signals, timers and answers of running activities are recorded, and a workflow task that a worker has may
-//! complete. But nothing is dispatched: a workflow task that nobody took is ended, no activity starts. Unpausing makes up for all of it in
-//! one transition. A request id is only compared with that of the pause that lasts. (Recorded of server 1.32.)
+//! A paused run stays open: signals, timers and results of running activities are recorded, and a started workflow task may complete. But
+//! nothing is dispatched: a workflow task that has not started is ended, and no activity starts. Unpausing dispatches all of it in one
+//! transition. A request id is only compared with that of the current pause. (Recorded of server 1.32.)
 
 use mainstay_api::log::Reply;
 use mainstay_api::record::{ActivityRecord, WorkflowPause};
@@ -24,38 +24,42 @@ use crate::state::transaction::Transaction;
 use crate::tasks::{activities, activity_operations, workflow_task};
 use crate::{ApplyResult, Error, empty};
 
+/// Handles PauseWorkflowExecution. A paused run refuses it, unless it is a retry of the request that paused the run.
 pub(crate) fn pause(
     tx: &mut Transaction<'_>,
     request: &PauseWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
     let mut run = Run::load_open(tx, &request.run_id)?;
     if let Some(pause) = &run.record.pause {
-        let same = !request.request_id.is_empty() && pause.request_id == request.request_id;
-        let refused = || Error::FailedPrecondition("workflow is already paused.".into());
-        return if same {
-            Ok(empty())
-        } else {
-            Err(refused().into())
-        };
+        let is_repeated = !request.request_id.is_empty() && pause.request_id == request.request_id;
+        if is_repeated {
+            return Ok(empty());
+        }
+        return Err(Error::FailedPrecondition("workflow is already paused.".into()).into());
     }
+
     workflow_task::end_unstarted(tx, &mut run);
+
     let attributes = WorkflowExecutionPausedEventAttributes {
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    take_paused(&mut run, tx.now(), &attributes);
+    apply_paused_event(&mut run, tx.now(), &attributes);
     run.add(
         tx,
         Attributes::WorkflowExecutionPausedEventAttributes(attributes),
     );
-    each_unstarted(tx, &run, |tx, run, activity| {
+
+    change_unstarted_activities(tx, &run, |tx, run, activity| {
         activities::withdraw(tx, run, activity);
         activities::arm(tx, run, activity);
     })?;
-    changed(tx, run)
+
+    save_new_status(tx, run)
 }
 
+/// Handles UnpauseWorkflowExecution: dispatches the waiting activities again, and schedules a workflow task.
 pub(crate) fn unpause(
     tx: &mut Transaction<'_>,
     request: &UnpauseWorkflowExecutionRequest,
@@ -64,50 +68,61 @@ pub(crate) fn unpause(
     if run.record.pause.is_none() {
         return Err(Error::FailedPrecondition("workflow is not paused.".into()).into());
     }
+
     let attributes = WorkflowExecutionUnpausedEventAttributes {
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    take_unpaused(&mut run);
+    apply_unpaused_event(&mut run);
     run.add(
         tx,
         Attributes::WorkflowExecutionUnpausedEventAttributes(attributes),
     );
-    each_unstarted(tx, &run, |tx, run, activity| {
-        if activity.pause.is_none() {
-            let last_failure = activity
-                .last_failure
-                .take()
-                .filter(|_| tx.has(features::FAITHFUL_DETAILS));
-            activity_operations::dispatch_at(tx, run, activity, activity.attempt_scheduled_ns);
-            activity.last_failure = last_failure;
+
+    change_unstarted_activities(tx, &run, |tx, run, activity| {
+        // An activity that was paused by itself stays paused.
+        if activity.pause.is_some() {
+            return;
         }
+
+        // The attempt keeps its scheduled time, so a retry backoff is not cut short. Older feature levels lose the last failure here.
+        let last_failure = activity.last_failure.take();
+        activity_operations::dispatch_at(tx, run, activity, activity.attempt_scheduled_ns);
+        activity.last_failure = last_failure.filter(|_| tx.has(features::FAITHFUL_DETAILS));
     })?;
+
     if run.record.workflow_task.is_none() && tx.has(features::FAITHFUL_DETAILS) {
         run.record.next_task_attempt = 1;
     }
     workflow_task::wake(tx, &mut run)?;
-    changed(tx, run)
+
+    save_new_status(tx, run)
 }
 
-/// What the event means for the run; also when a history is read again.
-pub(crate) fn take_paused(run: &mut Run, at: i64, event: &WorkflowExecutionPausedEventAttributes) {
+/// Applies a Paused event of the time `at_ns` to the run's record. Replay uses it too.
+pub(crate) fn apply_paused_event(
+    run: &mut Run,
+    at_ns: i64,
+    event: &WorkflowExecutionPausedEventAttributes,
+) {
     run.record.status = Status::Paused as i32;
     run.record.pause = Some(WorkflowPause {
-        time_ns: at,
+        time_ns: at_ns,
         identity: event.identity.clone(),
         reason: event.reason.clone(),
         request_id: event.request_id.clone(),
     });
 }
 
-pub(crate) fn take_unpaused(run: &mut Run) {
+/// Applies an Unpaused event to the run's record. Replay uses it too.
+pub(crate) fn apply_unpaused_event(run: &mut Run) {
     run.record.status = Status::Running as i32;
     run.record.pause = None;
 }
 
-fn changed(tx: &mut Transaction<'_>, mut run: Run) -> ApplyResult<Reply> {
+/// Saves a run that was paused or unpaused, and updates its visibility and execution records.
+fn save_new_status(tx: &mut Transaction<'_>, mut run: Run) -> ApplyResult<Reply> {
     activity_operations::show_paused(tx, &mut run)?;
     run.mark_listed();
     run.make_current(tx);
@@ -115,7 +130,8 @@ fn changed(tx: &mut Transaction<'_>, mut run: Run) -> ApplyResult<Reply> {
     Ok(empty())
 }
 
-fn each_unstarted<'a>(
+/// Applies `change` to each pending activity that has no running attempt, and stores the result.
+fn change_unstarted_activities<'a>(
     tx: &mut Transaction<'a>,
     run: &Run,
     change: impl Fn(&mut Transaction<'a>, &Run, &mut ActivityRecord),

@@ -1,8 +1,8 @@
-//! A run's state made from the beginning of a history: what a reset continues from.
+//! Rebuilds a run's state from the beginning of a history. A reset, an import and a migration continue from that state.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Reset".)
 //!
-//! It reads events and writes none but those that it is told to add; whoever uses it stores what it found.
+//! Replay stores no rows, and adds only the events that its caller asks for. `reset::store` stores the result.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use crate::ApplyResult;
 use crate::nexus::{callbacks, in_workflow};
 use crate::relations::children;
 use crate::state::convert::{nanos, time_ns};
-use crate::state::event::{self, Attributes as A};
+use crate::state::event::{self, Attributes};
 use crate::state::run::{Run, count_event};
 use crate::state::run_version::WorkerVersioning;
 use crate::state::store::{Fault, Table};
@@ -34,29 +34,37 @@ use crate::state::transaction::{Transaction, decode};
 use crate::state::{run_clock, search_attributes, updates};
 use crate::tasks::activities;
 use crate::tasks::worker_build::{self, Worker};
-use crate::workflow::{lifecycle, pause};
+use crate::workflow::{lifecycle, options, pause};
 
-/// What the events say, beside the run's own record.
+/// A run and its pending items, as a history describes them.
 pub(crate) struct ReplayState {
     pub(crate) run: Run,
-    /// By scheduled event id.
+    /// The pending activities, by scheduled event id.
     pub(crate) activities: BTreeMap<i64, ActivityRecord>,
-    /// By started event id: a timer id may be used again while its last fire is still held back.
+    /// The pending timers, by started event id. A timer id is no key: it may be used again while its last TimerFired is still buffered.
     pub(crate) timers: BTreeMap<i64, UserTimerRecord>,
-    /// By initiated event id: the children, and the events of those whose start is not recorded.
+    /// The pending children, by initiated event id. One whose start is not recorded has no run id.
     pub(crate) children: BTreeMap<i64, ChildRecord>,
-    pub(crate) initiated: BTreeMap<i64, PendingMessage>,
-    /// Request ids with the type and id of the event that each caused.
-    pub(crate) request_ids: Vec<(String, EventType, i64)>,
-    /// By update id.
+    /// The messages to other workflows whose outcome is not recorded, by initiated event id.
+    pub(crate) unanswered: BTreeMap<i64, PendingMessage>,
+    pub(crate) request_ids: Vec<SeenRequest>,
+    /// All updates, by update id.
     pub(crate) updates: BTreeMap<String, UpdateRecord>,
-    /// By scheduled event id.
+    /// The pending Nexus operations, by scheduled event id.
     pub(crate) nexus_operations: BTreeMap<i64, NexusOperationRecord>,
     pub(crate) callbacks: Vec<CallbackRecord>,
+    /// The id of the first event of the batch that is being replayed.
     batch_event_id: i64,
 }
 
-/// An event whose message has no recorded answer.
+/// A request id, and the event that the request caused.
+pub(crate) struct SeenRequest {
+    pub(crate) request_id: String,
+    pub(crate) event_type: EventType,
+    pub(crate) event_id: i64,
+}
+
+/// The Initiated event of a message to another workflow whose outcome is not recorded.
 pub(crate) enum PendingMessage {
     Child(Box<ChildInitiated>, Option<UserMetadata>),
     Signal(Box<SignalInitiated>),
@@ -64,8 +72,47 @@ pub(crate) enum PendingMessage {
 }
 
 impl ReplayState {
-    /// The state of run `id` after these batches of events, each with the id of its first; the first of all begins a run.
+    /// Replays `batches` as the history of a new run `id`, and switches the transaction to that run's clock.
+    ///
+    /// Each batch comes with the id of its first event. Fails unless the events begin with a Started event and have consecutive ids.
     pub(crate) fn new(
+        tx: &Transaction<'_>,
+        id: RunId,
+        batches: &[(i64, RawHistory)],
+    ) -> Result<Self, Fault> {
+        let mut state = Self::at_start(tx, id, batches)?;
+
+        for (first_event_id, batch) in batches {
+            state.batch_event_id = *first_event_id;
+            for encoded in &batch.events {
+                let event: HistoryEvent = decode(Table::History, encoded.clone())?;
+                let expected = state.run.record.next_event_id;
+                if event.event_id != expected {
+                    let actual = event.event_id;
+                    return Err(Fault(format!(
+                        "a history is damaged: it has event {actual} where {expected} should be"
+                    )));
+                }
+
+                state.run.record.next_event_id += 1;
+                count_event(tx, &mut state.run.record, encoded);
+                state.apply(tx, event);
+            }
+        }
+
+        let record = &state.run.record;
+        let is_consistent = (0..=record.update_count).contains(&record.open_update_count)
+            && record.last_completed_started_event_id < record.next_event_id;
+        if !is_consistent {
+            return Err(Fault(
+                "a history is damaged: something in it ends that never began".into(),
+            ));
+        }
+        Ok(state)
+    }
+
+    /// The state that the first event of `batches` describes, before any event is counted.
+    fn at_start(
         tx: &Transaction<'_>,
         id: RunId,
         batches: &[(i64, RawHistory)],
@@ -75,172 +122,166 @@ impl ReplayState {
             Some(encoded) => decode(Table::History, encoded.clone())?,
             None => HistoryEvent::default(),
         };
-        let Some(A::WorkflowExecutionStartedEventAttributes(started)) = first.attributes else {
+        let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first.attributes
+        else {
             return Err(Fault(
                 "a history does not begin with a Started event".into(),
             ));
         };
-        let mut made = Self {
-            run: begun(tx, id, &started, time_ns(first.event_time.as_ref())),
+
+        let started_ns = time_ns(first.event_time.as_ref());
+        Ok(Self {
+            run: new_run(tx, id, &started, started_ns),
             activities: BTreeMap::new(),
             timers: BTreeMap::new(),
             children: BTreeMap::new(),
-            initiated: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             request_ids: Vec::new(),
             updates: BTreeMap::new(),
             nexus_operations: BTreeMap::new(),
-            callbacks: callbacks::records(
-                &started.completion_callbacks,
-                "",
-                time_ns(first.event_time.as_ref()),
-            ),
+            callbacks: callbacks::records(&started.completion_callbacks, "", started_ns),
             batch_event_id: 1,
-        };
-        for (first, batch) in batches {
-            made.batch_event_id = *first;
-            for encoded in &batch.events {
-                let event: HistoryEvent = decode(Table::History, encoded.clone())?;
-                if event.event_id != made.run.record.next_event_id {
-                    let (next, found) = (made.run.record.next_event_id, event.event_id);
-                    return Err(Fault(format!(
-                        "a history is damaged: it has event {found} where {next} should be"
-                    )));
-                }
-                made.run.record.next_event_id += 1;
-                count_event(tx, &mut made.run.record, encoded);
-                made.take(tx, event);
-            }
-        }
-        let r = &made.run.record;
-        let is_whole = (0..=r.update_count).contains(&r.open_update_count)
-            && r.last_completed_started_event_id < r.next_event_id;
-        if is_whole {
-            Ok(made)
-        } else {
-            Err(Fault(
-                "a history is damaged: something in it ends that never began".into(),
-            ))
-        }
+        })
     }
 
-    /// Takes note of what an event says. One without an id has arrived, and comes into history later.
-    pub(crate) fn take(&mut self, tx: &Transaction<'_>, event: HistoryEvent) {
-        let (id, at) = (event.event_id, time_ns(event.event_time.as_ref()));
+    /// Applies an event to the state, without writing it. A buffered event has the id 0.
+    pub(crate) fn apply(&mut self, tx: &Transaction<'_>, event: HistoryEvent) {
+        let event_id = event.event_id;
+        let at_ns = time_ns(event.event_time.as_ref());
         let Some(mut attributes) = event.attributes else {
             return;
         };
-        if let Some((began, _)) = event::item_close(&mut attributes) {
-            self.activities.remove(&began);
-            self.children.remove(&began);
+
+        // The close of an activity or of a child. Event ids are unique, so at most one of the maps has the item.
+        if let Some((opening_event_id, _)) = event::item_close(&mut attributes) {
+            self.activities.remove(&opening_event_id);
+            self.children.remove(&opening_event_id);
             return;
         }
-        let record = &mut self.run.record;
+
         match attributes {
-            A::WorkflowTaskScheduledEventAttributes(a) => {
-                let task = WorkflowTaskRecord {
-                    scheduled_event_id: id,
-                    attempt: a.attempt,
-                    scheduled_ns: at,
-                    ..Default::default()
-                };
-                record.workflow_task = Some(task);
+            Attributes::WorkflowTaskScheduledEventAttributes(_)
+            | Attributes::WorkflowTaskStartedEventAttributes(_)
+            | Attributes::WorkflowTaskCompletedEventAttributes(_)
+            | Attributes::WorkflowTaskFailedEventAttributes(_)
+            | Attributes::WorkflowTaskTimedOutEventAttributes(_) => {
+                self.apply_workflow_task_event(tx, event_id, at_ns, attributes);
             }
-            A::WorkflowTaskStartedEventAttributes(_) => {
-                if let Some(task) = &mut record.workflow_task {
-                    task.started_event_id = id;
-                }
+            Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated) => {
+                self.children
+                    .insert(event_id, children::initiated(event_id, &initiated));
+                let message = PendingMessage::Child(Box::new(initiated), event.user_metadata);
+                self.unanswered.insert(event_id, message);
             }
-            A::WorkflowTaskCompletedEventAttributes(a) => {
-                record.workflow_task = None;
-                record.failed_tasks = 0;
-                #[allow(deprecated)]
-                let worker = Worker {
-                    said: WorkerVersioning::of_event(&a),
-                    stamp: a.worker_version.as_ref(),
-                    checksum: &a.binary_checksum,
-                };
-                worker_build::record(tx, &mut self.run, worker, at, id);
-                self.run.record.last_completed_started_event_id = a.started_event_id;
-            }
-            A::WorkflowTaskFailedEventAttributes(a) if a.cause() == Cause::ResetWorkflow => {
-                record.workflow_task = None;
-                record.failed_tasks += 1;
-                record.set_last_task_failure(Cause::ResetWorkflow);
-                lifecycle::renew_deadlines(tx, record, at);
-            }
-            A::WorkflowTaskFailedEventAttributes(a)
-                if a.cause() == Cause::WorkflowPauseRequestedBeforeTaskStarted =>
-            {
-                record.workflow_task = None;
-            }
-            A::WorkflowTaskTimedOutEventAttributes(a)
-                if a.timeout_type() == TimeoutType::ScheduleToStart =>
-            {
-                record.workflow_task = None;
-            }
-            failed @ (A::WorkflowTaskFailedEventAttributes(_)
-            | A::WorkflowTaskTimedOutEventAttributes(_)) => {
-                record.set_last_task_failure(match failed {
-                    A::WorkflowTaskFailedEventAttributes(a) => a.cause(),
-                    _ => Cause::Unspecified,
-                });
-                // The next attempt is pending, though no event tells of it.
-                record.workflow_task = Some(WorkflowTaskRecord {
-                    attempt: 1,
-                    scheduled_ns: at,
-                    ..Default::default()
-                });
-                record.failed_tasks += 1;
-            }
-            A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.children.insert(id, children::initiated(id, &a));
-                self.initiated
-                    .insert(id, PendingMessage::Child(Box::new(a), event.user_metadata));
-            }
-            other => self.take_item(tx, id, at, other),
+            other => self.apply_other_event(tx, event_id, at_ns, other),
         }
     }
 
-    /// Whether there is anything that another workflow is to answer.
-    pub(crate) fn waits_for_others(&self) -> bool {
-        !self.children.is_empty() || !self.initiated.is_empty()
-    }
-
-    /// Adds an event of the history that this one shares its beginning with, if it tells the outcome of something that this run waits for.
-    pub(crate) fn learn(&mut self, tx: &Transaction<'_>, mut attributes: A) {
-        if let Some((began, started)) = event::item_close(&mut attributes) {
-            let Some(child) = self.children.get(&began) else {
-                return;
-            };
-            *started = child.started_event_id;
-        } else if event::answers(&attributes)
-            .is_none_or(|initiated| !self.initiated.contains_key(&initiated))
-        {
-            return;
-        }
-        let event_id = self.run.write(tx, attributes.clone());
-        self.take(
-            tx,
-            HistoryEvent {
-                event_id,
-                attributes: Some(attributes),
-                ..HistoryEvent::default()
-            },
-        );
-    }
-
-    /// Adds the end of a child that came to be known when that history was over.
-    pub(crate) fn learn_end(
+    /// Tracks the pending workflow task and the count of failed ones.
+    fn apply_workflow_task_event(
         &mut self,
         tx: &Transaction<'_>,
-        initiated: i64,
+        event_id: i64,
+        at_ns: i64,
+        attributes: Attributes,
+    ) {
+        let record = &mut self.run.record;
+        match attributes {
+            Attributes::WorkflowTaskScheduledEventAttributes(scheduled) => {
+                record.workflow_task = Some(WorkflowTaskRecord {
+                    scheduled_event_id: event_id,
+                    attempt: scheduled.attempt,
+                    scheduled_ns: at_ns,
+                    ..Default::default()
+                });
+            }
+            Attributes::WorkflowTaskStartedEventAttributes(_) => {
+                if let Some(task) = &mut record.workflow_task {
+                    task.started_event_id = event_id;
+                }
+            }
+            Attributes::WorkflowTaskCompletedEventAttributes(completed) => {
+                record.workflow_task = None;
+                record.failed_tasks = 0;
+
+                #[allow(deprecated)]
+                let worker = Worker {
+                    said: WorkerVersioning::of_event(&completed),
+                    stamp: completed.worker_version.as_ref(),
+                    checksum: &completed.binary_checksum,
+                };
+                worker_build::record(tx, &mut self.run, worker, at_ns, event_id);
+                self.run.record.last_completed_started_event_id = completed.started_event_id;
+            }
+            Attributes::WorkflowTaskFailedEventAttributes(failed) => match failed.cause() {
+                Cause::ResetWorkflow => {
+                    record.workflow_task = None;
+                    record.failed_tasks += 1;
+                    record.set_last_task_failure(Cause::ResetWorkflow);
+                    lifecycle::renew_deadlines(tx, record, at_ns);
+                }
+                // No worker had the task, so this does not count as a failure.
+                Cause::WorkflowPauseRequestedBeforeTaskStarted => record.workflow_task = None,
+                cause => record_failed_task(record, cause, at_ns),
+            },
+            Attributes::WorkflowTaskTimedOutEventAttributes(timed_out) => {
+                // A task that never reached a worker does not count as a failure.
+                if timed_out.timeout_type() == TimeoutType::ScheduleToStart {
+                    record.workflow_task = None;
+                } else {
+                    record_failed_task(record, Cause::Unspecified, at_ns);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the run waits for a child, or for the outcome of a message to another workflow.
+    pub(crate) fn waits_for_others(&self) -> bool {
+        !self.children.is_empty() || !self.unanswered.is_empty()
+    }
+
+    /// Writes and applies an event of the base run's history, if it closes a pending child or answers a pending message. Ignores any other.
+    pub(crate) fn record_outcome(&mut self, tx: &Transaction<'_>, mut attributes: Attributes) {
+        if let Some((opening_event_id, started_event_id)) = event::item_close(&mut attributes) {
+            let Some(child) = self.children.get(&opening_event_id) else {
+                return;
+            };
+            // The child's Started event may have another id in this history.
+            *started_event_id = child.started_event_id;
+        } else {
+            let is_awaited = event::answers(&attributes).is_some_and(|initiated_event_id| {
+                self.unanswered.contains_key(&initiated_event_id)
+            });
+            if !is_awaited {
+                return;
+            }
+        }
+
+        let event_id = self.run.write(tx, attributes.clone());
+        let event = HistoryEvent {
+            event_id,
+            attributes: Some(attributes),
+            ..HistoryEvent::default()
+        };
+        self.apply(tx, event);
+    }
+
+    /// Writes and applies the close of a pending child that no history has recorded. If its start is not recorded either, that comes first.
+    pub(crate) fn record_child_close(
+        &mut self,
+        tx: &Transaction<'_>,
+        initiated_event_id: i64,
         closed: &ChildClosed,
     ) -> ApplyResult<()> {
-        if let Some(PendingMessage::Child(a, _)) = self.initiated.get(&initiated) {
-            let started = children::started_event(initiated, a, &closed.first_run_id);
-            self.learn(tx, started);
+        if let Some(PendingMessage::Child(initiated, _)) = self.unanswered.get(&initiated_event_id)
+        {
+            let started =
+                children::started_event(initiated_event_id, initiated, &closed.first_run_id);
+            self.record_outcome(tx, started);
         }
-        let Some(child) = self.children.get(&initiated) else {
+
+        let Some(child) = self.children.get(&initiated_event_id) else {
             return Ok(());
         };
         let event = children::close_event(
@@ -250,153 +291,196 @@ impl ReplayState {
             closed,
         );
         if let Some(event) = event {
-            self.learn(tx, event);
+            self.record_outcome(tx, event);
         }
         Ok(())
     }
 
-    /// What became of messages to other workflows.
-    fn take_relative(&mut self, id: i64, attributes: A) {
-        if let Some(initiated) = event::answers(&attributes) {
-            self.initiated.remove(&initiated);
+    /// Tracks messages to other workflows and their outcomes. Ignores any other event.
+    fn apply_message_event(&mut self, event_id: i64, attributes: Attributes) {
+        if let Some(initiated_event_id) = event::answers(&attributes) {
+            self.unanswered.remove(&initiated_event_id);
         }
+
         match attributes {
-            A::StartChildWorkflowExecutionFailedEventAttributes(a) => {
-                self.children.remove(&a.initiated_event_id);
+            Attributes::StartChildWorkflowExecutionFailedEventAttributes(failed) => {
+                self.children.remove(&failed.initiated_event_id);
             }
-            A::ChildWorkflowExecutionStartedEventAttributes(a) => {
-                if let Some(child) = self.children.get_mut(&a.initiated_event_id) {
-                    child.run_id = a.workflow_execution.unwrap_or_default().run_id;
-                    child.started_event_id = id;
+            Attributes::ChildWorkflowExecutionStartedEventAttributes(started) => {
+                if let Some(child) = self.children.get_mut(&started.initiated_event_id) {
+                    child.run_id = started.workflow_execution.unwrap_or_default().run_id;
+                    child.started_event_id = event_id;
                 }
             }
-            A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.initiated
-                    .insert(id, PendingMessage::Signal(Box::new(a)));
+            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(initiated) => {
+                self.unanswered
+                    .insert(event_id, PendingMessage::Signal(Box::new(initiated)));
             }
-            A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.initiated.insert(id, PendingMessage::Cancel(a));
+            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(
+                initiated,
+            ) => {
+                self.unanswered
+                    .insert(event_id, PendingMessage::Cancel(initiated));
             }
             _ => {}
         }
     }
 
-    fn take_item(&mut self, tx: &Transaction<'_>, id: i64, at: i64, attributes: A) {
+    /// Applies the events that [`Self::apply`] does not handle itself: those of activities, timers, updates and the run as a whole.
+    fn apply_other_event(
+        &mut self,
+        tx: &Transaction<'_>,
+        event_id: i64,
+        at_ns: i64,
+        attributes: Attributes,
+    ) {
         let record = &mut self.run.record;
         match attributes {
-            A::ActivityTaskScheduledEventAttributes(a) => {
-                let mut activity = activities::scheduled(at, &a);
-                activity.scheduled_event_id = id;
-                self.activities.insert(id, activity);
+            Attributes::ActivityTaskScheduledEventAttributes(scheduled) => {
+                let mut activity = activities::scheduled(at_ns, &scheduled);
+                activity.scheduled_event_id = event_id;
+                self.activities.insert(event_id, activity);
             }
-            A::ActivityTaskCancelRequestedEventAttributes(a) => {
-                if let Some(activity) = self.activities.get_mut(&a.scheduled_event_id) {
+            Attributes::ActivityTaskCancelRequestedEventAttributes(requested) => {
+                if let Some(activity) = self.activities.get_mut(&requested.scheduled_event_id) {
                     activity.cancel_requested = true;
-                    activity.cancel_requested_event_id = id;
+                    activity.cancel_requested_event_id = event_id;
                 }
             }
-            A::TimerStartedEventAttributes(a) => {
-                let due_ns = at.saturating_add(nanos(a.start_to_fire_timeout.as_ref()));
+
+            Attributes::TimerStartedEventAttributes(started) => {
+                let due_ns = at_ns.saturating_add(nanos(started.start_to_fire_timeout.as_ref()));
                 let timer = UserTimerRecord {
-                    timer_id: a.timer_id,
-                    started_event_id: id,
+                    timer_id: started.timer_id,
+                    started_event_id: event_id,
                     due_ns,
                 };
-                self.timers.insert(id, timer);
+                self.timers.insert(event_id, timer);
             }
-            A::TimerFiredEventAttributes(a) => {
-                self.timers.remove(&a.started_event_id);
+            Attributes::TimerFiredEventAttributes(fired) => {
+                self.timers.remove(&fired.started_event_id);
             }
-            A::TimerCanceledEventAttributes(a) => {
-                self.timers.remove(&a.started_event_id);
+            Attributes::TimerCanceledEventAttributes(canceled) => {
+                self.timers.remove(&canceled.started_event_id);
             }
-            A::WorkflowExecutionSignaledEventAttributes(a) => {
+
+            Attributes::WorkflowExecutionSignaledEventAttributes(signaled) => {
                 record.signal_count += 1;
                 if tx.has(features::REQUESTS_PER_WORKFLOW) {
-                    self.request_ids
-                        .push((a.request_id, EventType::WorkflowExecutionSignaled, id));
+                    self.request_ids.push(SeenRequest {
+                        request_id: signaled.request_id,
+                        event_type: EventType::WorkflowExecutionSignaled,
+                        event_id,
+                    });
                 }
             }
-            A::WorkflowExecutionCancelRequestedEventAttributes(_) => record.cancel_requested = true,
-            A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-                self.callbacks.extend(callbacks::records(
-                    &a.attached_completion_callbacks,
-                    &a.attached_request_id,
-                    at,
-                ));
-                crate::workflow::options::take(tx, &mut self.run, &a, at);
-                self.request_ids.push((
-                    a.attached_request_id,
-                    EventType::WorkflowExecutionOptionsUpdated,
-                    id,
-                ));
+            Attributes::WorkflowExecutionCancelRequestedEventAttributes(_) => {
+                record.cancel_requested = true
             }
-            A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
-                run_clock::take_transition(record.clock.get_or_insert_default(), &a, at);
+            Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(updated) => {
+                self.callbacks.extend(callbacks::records(
+                    &updated.attached_completion_callbacks,
+                    &updated.attached_request_id,
+                    at_ns,
+                ));
+                options::apply_event(tx, &mut self.run, &updated, at_ns);
+                self.request_ids.push(SeenRequest {
+                    request_id: updated.attached_request_id,
+                    event_type: EventType::WorkflowExecutionOptionsUpdated,
+                    event_id,
+                });
+            }
+            Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(transition) => {
+                run_clock::take_transition(
+                    record.clock.get_or_insert_default(),
+                    &transition,
+                    at_ns,
+                );
                 self.run.use_clock(tx);
             }
-            A::WorkflowExecutionPausedEventAttributes(a) => {
-                pause::take_paused(&mut self.run, at, &a)
+            Attributes::WorkflowExecutionPausedEventAttributes(paused) => {
+                pause::apply_paused_event(&mut self.run, at_ns, &paused)
             }
-            A::WorkflowExecutionUnpausedEventAttributes(_) => pause::take_unpaused(&mut self.run),
-            A::UpsertWorkflowSearchAttributesEventAttributes(a) => {
-                let fields = a.search_attributes.unwrap_or_default();
+            Attributes::WorkflowExecutionUnpausedEventAttributes(_) => {
+                pause::apply_unpaused_event(&mut self.run)
+            }
+
+            Attributes::UpsertWorkflowSearchAttributesEventAttributes(upserted) => {
+                let fields = upserted.search_attributes.unwrap_or_default();
                 search_attributes::merge(tx, &mut self.run, &fields);
             }
-            A::WorkflowPropertiesModifiedEventAttributes(a) => {
+            Attributes::WorkflowPropertiesModifiedEventAttributes(modified) => {
                 let memo = &mut self.run.details_mut(tx).memo;
-                search_attributes::merge_memo(memo, &a.upserted_memo.unwrap_or_default());
+                search_attributes::merge_memo(memo, &modified.upserted_memo.unwrap_or_default());
             }
-            A::WorkflowExecutionUpdateAdmittedEventAttributes(_)
-            | A::WorkflowExecutionUpdateAcceptedEventAttributes(_)
-            | A::WorkflowExecutionUpdateCompletedEventAttributes(_) => {
-                self.take_update(id, attributes)
+
+            Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(_)
+            | Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(_)
+            | Attributes::WorkflowExecutionUpdateCompletedEventAttributes(_) => {
+                self.apply_update_event(event_id, attributes)
             }
+
             other => {
-                in_workflow::replay(&mut self.nexus_operations, id, at, &other);
-                self.take_relative(id, other);
+                in_workflow::replay(&mut self.nexus_operations, event_id, at_ns, &other);
+                self.apply_message_event(event_id, other);
             }
         }
     }
 
-    fn take_update(&mut self, id: i64, attributes: A) {
+    /// Tracks the stage of each update, and the counts of all updates and of those that are accepted but not completed.
+    fn apply_update_event(&mut self, event_id: i64, attributes: Attributes) {
         let record = &mut self.run.record;
         match attributes {
-            A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
-                let update_id = updates::id_of(a.request.as_ref()).to_string();
-                self.updates.entry(update_id).or_default().admitted_event_id = id;
+            Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(admitted) => {
+                let update_id = updates::id_of(admitted.request.as_ref()).to_string();
+                let update = self.updates.entry(update_id).or_default();
+                update.admitted_event_id = event_id;
             }
-            A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
-                self.updates
-                    .entry(a.protocol_instance_id)
-                    .or_default()
-                    .accepted_event_id = id;
+            Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted) => {
+                let update = self
+                    .updates
+                    .entry(accepted.protocol_instance_id)
+                    .or_default();
+                update.accepted_event_id = event_id;
                 record.open_update_count += 1;
             }
-            A::WorkflowExecutionUpdateCompletedEventAttributes(a) => {
-                let known = self
+            Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed) => {
+                let update = self
                     .updates
                     .values_mut()
-                    .find(|update| update.accepted_event_id == a.accepted_event_id);
-                if let Some(update) = known {
-                    update.completed_event_id = id;
+                    .find(|update| update.accepted_event_id == completed.accepted_event_id);
+                if let Some(update) = update {
+                    update.completed_event_id = event_id;
                     update.completed_batch_event_id = self.batch_event_id;
                 }
                 record.open_update_count -= 1;
             }
             _ => {}
         }
+
         record.update_count = self.updates.len() as i64;
     }
 }
 
-/// The run as its first event describes it, begun now: its time-out counts anew, that of the chain does not.
-fn begun(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes, at_ns: i64) -> Run {
+/// Counts a workflow task that failed or timed out at `at_ns`. Its next attempt is pending, though no event records that.
+fn record_failed_task(record: &mut RunRecord, cause: Cause, at_ns: i64) {
+    record.set_last_task_failure(cause);
+    record.failed_tasks += 1;
+    record.workflow_task = Some(WorkflowTaskRecord {
+        attempt: 1,
+        scheduled_ns: at_ns,
+        ..Default::default()
+    });
+}
+
+/// The run `id` as a Started event of the time `at_ns` describes it, but started now. It switches the transaction to the run's clock.
+///
+/// So the run timeout counts from now, while the execution deadline is that of the event.
+fn new_run(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes, at_ns: i64) -> Run {
     let clock = run_clock::begun(started, at_ns).filter(|_| tx.has(features::TIME_SKIPPING));
-    tx.use_clock(
-        &id.to_string(),
-        clock.as_ref().map_or(0, |clock| clock.skipped_ns),
-    );
+    let skipped_ns = clock.as_ref().map_or(0, |clock| clock.skipped_ns);
+    tx.use_clock(&id.to_string(), skipped_ns);
+
     let record = RunRecord {
         clock,
         ..lifecycle::record_of(id, started, tx.now(), 0)
@@ -405,6 +489,7 @@ fn begun(tx: &Transaction<'_>, id: RunId, started: &StartedAttributes, at_ns: i6
     details
         .original_execution_run_id
         .clone_from(&started.original_execution_run_id);
+
     let mut run = Run::new(id, record, details);
     lifecycle::begin_on_version(tx, &mut run, started);
     run

@@ -1,14 +1,16 @@
-//! ResetWorkflowExecution: a new run that shares the beginning of an old one's history and goes on differently.
+//! ResetWorkflowExecution: creates a new run that shares the beginning of the history of a *base* run, and goes on differently.
 //!
-//! The history up to the reset point is copied, its open workflow task fails, what came from outside afterwards is applied
-//! again, and a new workflow task follows. The current run ends if it is open. Children that were started after the
-//! reset point live on, as recorded: the new run cannot start one of the same id while it does.
+//! The history up to the reset point is copied, and its pending workflow task fails. Signals, updates and other external events from after
+//! that point are reapplied, and a new workflow task follows. The current run is terminated if it is open. Children that were started after the
+//! reset point keep running, as recorded of Temporal: the new run cannot start one with the same id meanwhile.
 //!
-//! A reset that a client repeats is answered with the run that it made. Batch jobs, which repeat theirs after a crash, name that run.
+//! A retried reset is answered with the run that it created. Batch jobs, which retry theirs after a crash, choose that run's id themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::{Reply, reply};
-use mainstay_api::record::{BroughtBack, WorkflowTaskRecord};
+use mainstay_api::record::{BroughtBack, UpdateRecord, WorkflowTaskRecord};
 use mainstay_api::temporal::enums::v1::{
     EventType, ResetReapplyExcludeType as Exclude, ResetReapplyType,
     WorkflowTaskFailedCause as Cause,
@@ -41,73 +43,84 @@ use crate::workflow::options;
 use crate::workflow::replay::{PendingMessage, ReplayState};
 use crate::{ApplyResult, Error, reply_of};
 
-/// Who terminates a run that a reset supersedes.
+/// The identity that terminates a run which a reset supersedes.
 pub const RESETTER: &str = "history-resetter";
-/// Request id of a workflow task that nobody polled.
+/// The poll request id of a workflow task that the server itself starts.
 const NO_POLL: &str = "emptyUuid";
 
-/// The part of a history that a new run keeps.
+/// The part of the base run's history that the new run keeps.
 struct Prefix {
-    /// First event id and events of each batch.
+    /// Each batch of events, with the id of its first event.
     batches: Vec<(i64, RawHistory)>,
 }
 
+/// Handles ResetWorkflowExecution.
 pub(crate) fn reset(
     tx: &mut Transaction<'_>,
     request: &ResetWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let execution = or_default(&request.workflow_execution);
-    let named = run_of_reset(&request.request_id);
-    if let Some(id) = named
+    // The request id of a batch job is also the id of the run to create. So a retry finds that run.
+    let id_from_batch_job = run_of_reset(&request.request_id);
+    if let Some(id) = id_from_batch_job
         && tx.run_record(id)?.is_some()
     {
-        return Ok(made(id));
+        return Ok(reply_with_run(id));
     }
     if let Some(run) = requests::run_of(tx, Kind::Reset, &request.request_id)? {
         sometimes!("reset: duplicate request answered");
-        return Ok(made(run.id));
+        return Ok(reply_with_run(run.id));
     }
-    let base = Run::load(tx, &execution.run_id)?;
-    let finish = request.workflow_task_finish_event_id;
-    let id = named.unwrap_or_else(|| tx.new_run_id());
+
+    let base = Run::load(tx, &or_default(&request.workflow_execution).run_id)?;
+    let id = id_from_batch_job.unwrap_or_else(|| tx.new_run_id());
     debug_assert!(id != base.id, "a reset leaves the old run as it was");
-    let prefix = prefix(tx, &base, finish)?;
+
+    // Rebuild the state at the reset point. This can refuse the request, so it comes before any change.
+    let finish = request.workflow_task_finish_event_id;
+    let prefix = read_prefix(tx, &base, finish)?;
     let mut replayed = ReplayState::new(tx, id, &prefix.batches)?;
     let Some(task) = replayed.run.record.workflow_task.take() else {
         let text = "Can only reset workflow to event ID in range [WorkflowTaskScheduled +1, WorkflowTaskStarted + 1]";
         return Err(Error::invalid(format!("{text}: {finish}")).into());
     };
-    let base_id = base.id;
+
     inherit(tx, &base, &mut replayed.run, finish);
     lifecycle::renew_deadlines(tx, &mut replayed.run.record, tx.now());
     replayed
         .callbacks
         .extend(callbacks::of_workflow(tx, &base)?);
-    end_current(tx, &request.reason, &mut replayed)?;
+
+    // Loading the current run switches the transaction to its clock, so that of the new run is restored afterwards.
+    supersede_current(tx, &request.reason, &mut replayed)?;
     replayed.run.use_clock(tx);
+
     fail_task(
         tx,
         &mut replayed.run,
         task,
-        base_id.to_string(),
+        base.id.to_string(),
         &request.reason,
     );
-    catch_up(tx, &mut replayed, base_id)?;
-    mark_reset(tx, base_id, id)?;
-    for (first, batch) in &prefix.batches {
-        tx.put(numbered(Table::History, id, *first), batch);
+    catch_up(tx, &mut replayed, base.id)?;
+    link_base(tx, base.id, id)?;
+
+    for (first_event_id, batch) in &prefix.batches {
+        tx.put(numbered(Table::History, id, *first_event_id), batch);
     }
     let mut run = store(tx, replayed)?;
-    reapply(tx, &mut run, base_id, request)?;
-    token_sources::restore(tx, &run, Some(base_id))?;
+
+    reapply(tx, &mut run, base.id, request)?;
+    token_sources::restore(tx, &run, Some(base.id))?;
     update_callbacks::fail_dropped(tx, &mut run)?;
-    operate(tx, &mut run, request)?;
+    apply_post_reset_operations(tx, &mut run, request)?;
+
     run.make_current(tx);
     workflow_task::wake(tx, &mut run)?;
     debug_assert!(
         run.record.workflow_task.is_some() || run.is_paused(),
         "no worker would take up the new run"
     );
+
     requests::remember(tx, Kind::Reset, &request.request_id, id);
     if tx.has(features::REQUESTS_PER_WORKFLOW) {
         run.details_mut(tx)
@@ -115,29 +128,31 @@ pub(crate) fn reset(
             .clone_from(&request.request_id);
     }
     run.save(tx);
-    Ok(made(id))
+    Ok(reply_with_run(id))
 }
 
-pub(crate) fn made(id: RunId) -> Reply {
+/// The reply to a reset or an import that created the run `id`.
+pub(crate) fn reply_with_run(id: RunId) -> Reply {
     reply_of(reply::Reply::Reset(ResetWorkflowExecutionResponse {
         run_id: id.to_string(),
     }))
 }
 
-/// The batches before the finish event, which must begin a batch.
-fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> {
+/// Reads the base run's history before the event `finish`, which must be the first event of a batch.
+fn read_prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> {
     if finish <= 1 || finish >= base.record.next_event_id {
-        return Err(Error::invalid(
-            "Workflow task finish ID must be > 1 && <= workflow last event ID.",
-        )
-        .into());
+        let text = "Workflow task finish ID must be > 1 && <= workflow last event ID.";
+        return Err(Error::invalid(text).into());
     }
+
     let mut batches = Vec::new();
-    for (first, batch) in histories(tx, base.id)? {
-        if first >= finish {
+    for (first_event_id, batch) in read_batches(tx, base.id)? {
+        if first_event_id >= finish {
             break;
         }
-        if first + batch.events.len() as i64 > finish {
+
+        let contains_finish = first_event_id + batch.events.len() as i64 > finish;
+        if contains_finish {
             let text = "StateRebuilder unable to Rebuild mutable state to event ID";
             let last = finish - 1;
             return Err(Error::invalid(format!(
@@ -145,50 +160,65 @@ fn prefix(tx: &Transaction<'_>, base: &Run, finish: i64) -> ApplyResult<Prefix> 
             ))
             .into());
         }
-        batches.push((first, batch));
+        batches.push((first_event_id, batch));
     }
     Ok(Prefix { batches })
 }
 
-/// All batches of a run with their first event ids.
-fn histories(tx: &Transaction<'_>, run: RunId) -> Result<Vec<(i64, RawHistory)>, Fault> {
+/// Reads a run's whole history: each batch of events, with the id of its first event.
+fn read_batches(tx: &Transaction<'_>, run: RunId) -> Result<Vec<(i64, RawHistory)>, Fault> {
     let mut batches = Vec::new();
-    for (id, value) in tx.scan(Table::History, run)? {
-        let first = <[u8; 8]>::try_from(id.as_slice())
+    for (row_id, value) in tx.scan(Table::History, run)? {
+        let first_event_id = <[u8; 8]>::try_from(row_id.as_slice())
             .map(i64::from_be_bytes)
             .unwrap_or_default();
-        batches.push((first, decode(Table::History, value)?));
+        batches.push((first_event_id, decode(Table::History, value)?));
     }
     Ok(batches)
 }
 
-/// What a history does not say. It is shared up to the finish event.
+/// Copies from the base run what its history does not record. `finish` is the first event that the two runs do not share.
 fn inherit(tx: &Transaction<'_>, base: &Run, run: &mut Run, finish: i64) {
-    let (from, details) = (base.details(tx), run.details_mut(tx));
-    details.start_request_id.clone_from(&from.start_request_id);
-    details.user_metadata.clone_from(&from.user_metadata);
+    let base_details = base.details(tx);
+    let details = run.details_mut(tx);
+    details
+        .start_request_id
+        .clone_from(&base_details.start_request_id);
+    details
+        .user_metadata
+        .clone_from(&base_details.user_metadata);
     details
         .completion_callbacks
-        .clone_from(&from.completion_callbacks);
-    // Whoever waits for a child now: after an import or the loss of a majority, another run or event than its history names.
-    details.parent_run_id.clone_from(&from.parent_run_id);
-    details.parent_initiated_event_id = from.parent_initiated_event_id;
-    details.is_orphan = from.is_orphan;
-    details.forks = from
+        .clone_from(&base_details.completion_callbacks);
+
+    // After an import or a quorum loss, the parent run and event that wait for this child may differ from those in its history.
+    details
+        .parent_run_id
+        .clone_from(&base_details.parent_run_id);
+    details.parent_initiated_event_id = base_details.parent_initiated_event_id;
+    details.is_orphan = base_details.is_orphan;
+
+    // The points at which the history branched: those of earlier resets that lie within the shared part, and this one.
+    let earlier_forks = base_details
         .forks
         .iter()
         .copied()
-        .filter(|fork| *fork < finish)
-        .chain([finish])
-        .collect();
+        .filter(|fork| *fork < finish);
+    details.forks = earlier_forks.chain([finish]).collect();
+
     run.record.last_reset_ns = run.record.start_ns;
     run.record
         .scheduled_by
         .clone_from(&base.record.scheduled_by);
 }
 
-/// The current run is superseded, unless it was deleted.
-fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut ReplayState) -> ApplyResult<()> {
+/// Terminates the workflow's current run, if it is open, and passes its callbacks to `next`. The current run need not be the base run.
+fn supersede_current(
+    tx: &mut Transaction<'_>,
+    reason: &str,
+    next: &mut ReplayState,
+) -> ApplyResult<()> {
+    // The current run may have been deleted. At older feature levels, loading it then refuses the reset.
     if tx.has(features::RESETS_START_AFRESH) && tx.execution()?.is_none() {
         return Ok(());
     }
@@ -196,64 +226,61 @@ fn end_current(tx: &mut Transaction<'_>, reason: &str, next: &mut ReplayState) -
     if !current.is_open() {
         return Ok(());
     }
-    let how = Termination {
+
+    let termination = Termination {
         reason: reason.to_string(),
         details: None,
         identity: RESETTER.into(),
         links: Vec::new(),
         by_reset: true,
     };
-    lifecycle::terminate(tx, &mut current, how)?;
+    lifecycle::terminate(tx, &mut current, termination)?;
     pass_callbacks(tx, &mut current, next)?;
     current.save(tx);
     Ok(())
 }
 
-/// Whoever waits for a superseded run waits for the next one, if that is the same workflow. If it is an earlier workflow with the same id, its
-/// outcome is not theirs: they are told of the termination.
+/// Passes the callbacks of a superseded run to `next`, if both belong to the same chain.
+///
+/// If `next` continues an earlier workflow with the same id, its outcome is not the one that they wait for. Then they report the termination.
 pub(crate) fn pass_callbacks(
     tx: &mut Transaction<'_>,
     superseded: &mut Run,
     next: &mut ReplayState,
 ) -> Result<(), Fault> {
-    if superseded.details(tx).first_execution_run_id != next.run.details(tx).first_execution_run_id
-    {
+    let is_same_chain = superseded.details(tx).first_execution_run_id
+        == next.run.details(tx).first_execution_run_id;
+    if !is_same_chain {
         return callbacks::deliver(tx, superseded);
     }
-    // The callback of an update that has completed is under way already.
+
+    // The callback of a completed update is already being delivered, so it stays with the old run.
+    let records = callbacks::all(tx, superseded)?;
     next.callbacks.extend(
-        callbacks::all(tx, superseded)?
+        records
             .into_iter()
             .filter(|record| record.attempts.is_none()),
     );
     Ok(())
 }
 
-fn mark_reset(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> ApplyResult<()> {
+/// Records in the base run that it was reset to the run `id`. It is loaded again, since it may have been terminated meanwhile.
+fn link_base(tx: &mut Transaction<'_>, base: RunId, id: RunId) -> ApplyResult<()> {
     let mut base = Run::load(tx, &base.to_string())?;
     base.details_mut(tx).reset_run_id = id.to_string();
     base.save(tx);
     Ok(())
 }
 
-/// Stores what was pending: activities are handed out anew, timers keep their time, unanswered messages are sent again.
+/// Stores the pending items of a replayed run, and returns the run for the caller to save.
+///
+/// Activities are dispatched again, timers keep their due time, and unanswered messages to other workflows are sent again.
 pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyResult<Run> {
-    let ReplayState {
-        mut run,
-        activities,
-        timers,
-        children,
-        initiated,
-        request_ids,
-        ..
-    } = replayed;
+    let mut run = replayed.run;
     run.use_clock(tx);
-    for (id, update) in replayed.updates {
-        if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
-            run.record.set_brought_back(BroughtBack::Waiting);
-        }
-        updates::put(tx, &run, &id, &update);
-    }
+
+    store_updates(tx, &mut run, replayed.updates);
+
     let start_request_id = run.details(tx).start_request_id.clone();
     run.remember(
         tx,
@@ -261,39 +288,50 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyRes
         EventType::WorkflowExecutionStarted,
         1,
     );
-    for (request_id, kind, event_id) in request_ids {
-        run.remember(tx, &request_id, kind, event_id);
+    for seen in replayed.request_ids {
+        run.remember(tx, &seen.request_id, seen.event_type, seen.event_id);
     }
-    for mut activity in activities.into_values() {
+
+    // The timeouts of activities count from now.
+    for mut activity in replayed.activities.into_values() {
         activity.scheduled_ns = tx.now();
         activity.attempt_scheduled_ns = tx.now();
         activities::dispatch(tx, &run, &mut activity);
         activities::arm(tx, &run, &mut activity);
         activities::add(tx, &mut run, &activity);
     }
-    for timer in timers.into_values() {
+    for timer in replayed.timers.into_values() {
         timers::add(tx, &mut run, &timer);
     }
-    for child in children.values().filter(|child| !child.run_id.is_empty()) {
-        children::add(tx, &mut run, child);
-    }
-    for (event_id, event) in initiated {
-        match event {
-            PendingMessage::Child(a, metadata) => {
-                children::initiate(tx, &mut run, event_id, &a, metadata)
-            }
-            PendingMessage::Signal(a) => external::send_signal(tx, &mut run, event_id, &a),
-            PendingMessage::Cancel(a) => external::send_cancel(tx, &mut run, event_id, &a),
+
+    // A child that has not started is added below, when its start is sent again.
+    for child in replayed.children.values() {
+        if !child.run_id.is_empty() {
+            children::add(tx, &mut run, child);
         }
     }
+    for (event_id, message) in replayed.unanswered {
+        match message {
+            PendingMessage::Child(initiated, metadata) => {
+                children::initiate(tx, &mut run, event_id, &initiated, metadata)
+            }
+            PendingMessage::Signal(initiated) => {
+                external::send_signal(tx, &mut run, event_id, &initiated)
+            }
+            PendingMessage::Cancel(initiated) => {
+                external::send_cancel(tx, &mut run, event_id, &initiated)
+            }
+        }
+    }
+
     if tx.has(features::NEXUS) {
-        replayed
-            .nexus_operations
-            .into_values()
-            .for_each(|operation| in_workflow::add(tx, &mut run, operation));
+        for operation in replayed.nexus_operations.into_values() {
+            in_workflow::add(tx, &mut run, operation);
+        }
         callbacks::add_distinct(tx, &mut run, replayed.callbacks);
         update_callbacks::settle(tx, &mut run)?;
     }
+
     arm_run_timer(tx, &mut run);
     if run.is_paused() && tx.has(features::FAITHFUL_DETAILS) {
         activity_operations::show_paused(tx, &mut run)?;
@@ -301,7 +339,21 @@ pub(crate) fn store(tx: &mut Transaction<'_>, replayed: ReplayState) -> ApplyRes
     Ok(run)
 }
 
-/// Fails the workflow task that is open at the reset point; one that was not started is started first.
+/// Stores the updates of a replayed run. One that was admitted but not accepted waits for the next workflow task.
+fn store_updates(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    replayed: BTreeMap<String, UpdateRecord>,
+) {
+    for (update_id, update) in replayed {
+        if update.admitted_event_id != 0 && update.accepted_event_id == 0 {
+            run.record.set_brought_back(BroughtBack::Waiting);
+        }
+        updates::put(tx, run, &update_id, &update);
+    }
+}
+
+/// Fails the workflow task that is pending at the reset point, with the cause `ResetWorkflow`. That event tells workers the new run's id.
 pub(crate) fn fail_task(
     tx: &Transaction<'_>,
     run: &mut Run,
@@ -309,6 +361,7 @@ pub(crate) fn fail_task(
     base_run_id: String,
     reason: &str,
 ) {
+    // Only a started task can fail, so the events that the history lacks are written first.
     if task.scheduled_event_id == 0 {
         let scheduled = workflow_task::scheduled_event(&run.record, &task);
         task.scheduled_event_id = run.write(tx, scheduled);
@@ -320,6 +373,7 @@ pub(crate) fn fail_task(
         task.started_event_id = run.write(tx, workflow_task::started_event(&task, None));
         run.end_batch();
     }
+
     let failure = Failure {
         message: reason.to_string(),
         failure_info: Some(FailureInfo::ResetWorkflowFailureInfo(
@@ -341,31 +395,37 @@ pub(crate) fn fail_task(
         tx,
         Attributes::WorkflowTaskFailedEventAttributes(attributes),
     );
+
     run.record.failed_tasks = run.record.failed_tasks.saturating_add(1);
     run.record.set_last_task_failure(Cause::ResetWorkflow);
     workflow_task::report(tx, run);
 }
 
-/// Tells the run what became since of what it waits for at the reset point: of its children, and of signals and cancel requests to others.
+/// Adds to the new run the outcomes that the base run got after the reset point, for children, signals and cancel requests that were
+/// pending at that point. They will not be reported a second time.
 fn catch_up(tx: &Transaction<'_>, replayed: &mut ReplayState, base: RunId) -> ApplyResult<()> {
     if !replayed.waits_for_others() || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
         return Ok(());
     }
-    for (_, batch) in histories(tx, base)? {
+
+    for (_, batch) in read_batches(tx, base)? {
         for encoded in batch.events {
-            if let Some(attributes) = decode::<HistoryEvent>(Table::History, encoded)?.attributes {
-                replayed.learn(tx, attributes);
+            let event: HistoryEvent = decode(Table::History, encoded)?;
+            if let Some(attributes) = event.attributes {
+                replayed.record_outcome(tx, attributes);
             }
         }
     }
+
+    // A child that closed after the base run did is in no history.
     for (initiated_event_id, closed) in children::ended_since(tx, base)? {
-        replayed.learn_end(tx, initiated_event_id, &closed)?;
+        replayed.record_child_close(tx, initiated_event_id, &closed)?;
     }
     Ok(())
 }
 
-/// Does to the new run what the request asks for besides.
-fn operate(
+/// Applies the request's post-reset operations to the new run. All but updates of its options are ignored.
+fn apply_post_reset_operations(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     request: &ResetWorkflowExecutionRequest,
@@ -374,19 +434,20 @@ fn operate(
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
             continue;
         };
-        let wanted = or_default(&update.workflow_execution_options);
-        // Temporal names nobody.
+        let requested = or_default(&update.workflow_execution_options);
+
+        // Temporal leaves the identity out of this event.
         let identity = if tx.has(features::FAITHFUL_DETAILS) {
             ""
         } else {
             &request.identity
         };
-        options::apply(tx, run, &wanted, update.update_mask.as_ref(), identity)?;
+        options::apply(tx, run, &requested, update.update_mask.as_ref(), identity)?;
     }
     Ok(())
 }
 
-/// Applies again what came from outside after the reset point, also to runs that continued the base.
+/// Reapplies the external events that came after the reset point: those of the base run, and those of the runs that continued it as new.
 #[allow(deprecated)]
 fn reapply(
     tx: &mut Transaction<'_>,
@@ -394,6 +455,7 @@ fn reapply(
     base: RunId,
     request: &ResetWorkflowExecutionRequest,
 ) -> ApplyResult<()> {
+    // The deprecated reapply type is translated into exclusions.
     let mut excludes: Vec<Exclude> = request.reset_reapply_exclude_types().collect();
     match request.reset_reapply_type() {
         ResetReapplyType::None if !tx.has(features::RESETS_START_AFRESH) => return Ok(()),
@@ -401,41 +463,63 @@ fn reapply(
         ResetReapplyType::Signal => excludes.push(Exclude::Update),
         ResetReapplyType::Unspecified | ResetReapplyType::AllEligible => {}
     }
-    let (mut from, mut source) = (request.workflow_task_finish_event_id, Some(base));
-    // The runs of a migration could name each other.
-    let mut seen = std::collections::BTreeSet::new();
-    while let Some(id) = source.take().filter(|id| seen.insert(*id)) {
-        for (first, batch) in histories(tx, id)? {
-            for (encoded, event_id) in batch.events.into_iter().zip(first..) {
-                if event_id < from {
-                    continue;
-                }
-                let event: HistoryEvent = decode(Table::History, encoded)?;
-                if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) =
-                    &event.attributes
-                {
-                    source = a.new_execution_run_id.parse().ok();
-                }
-                match event
-                    .attributes
-                    .as_ref()
-                    .map(event_type_of_nexus)
-                    .unwrap_or_default()
-                {
-                    EventType::Unspecified => reapply_event(tx, run, event, &excludes)?,
-                    _ if excludes.contains(&Exclude::Nexus) => {}
-                    _ => in_workflow::reapply(tx, run, event)?,
-                }
-            }
-        }
-        from = 1;
-        if source.is_some_and(|next| matches!(tx.run_record(next), Ok(None))) {
+
+    let mut source = base;
+    let mut from = request.workflow_task_finish_event_id;
+
+    // The runs of a migration could name each other as successors, so each is visited only once.
+    let mut visited = BTreeSet::new();
+    while visited.insert(source) {
+        let Some(next) = reapply_from_run(tx, run, source, from, &excludes)? else {
+            break;
+        };
+        let is_erased = matches!(tx.run_record(next), Ok(None));
+        if is_erased {
             break;
         }
+
+        source = next;
+        from = 1;
     }
     Ok(())
 }
 
+/// Reapplies the events of the run `source` from the event id `from` on. Returns the run that continued it as new, if there is one.
+fn reapply_from_run(
+    tx: &mut Transaction<'_>,
+    run: &mut Run,
+    source: RunId,
+    from: i64,
+    excludes: &[Exclude],
+) -> ApplyResult<Option<RunId>> {
+    let mut successor = None;
+    for (first_event_id, batch) in read_batches(tx, source)? {
+        for (encoded, event_id) in batch.events.into_iter().zip(first_event_id..) {
+            if event_id < from {
+                continue;
+            }
+
+            let event: HistoryEvent = decode(Table::History, encoded)?;
+            if let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(continued)) =
+                &event.attributes
+            {
+                successor = continued.new_execution_run_id.parse().ok();
+            }
+
+            let is_nexus_event = event.attributes.as_ref().is_some_and(|attributes| {
+                event_type_of_nexus(attributes) != EventType::Unspecified
+            });
+            if !is_nexus_event {
+                reapply_event(tx, run, event, excludes)?;
+            } else if !excludes.contains(&Exclude::Nexus) {
+                in_workflow::reapply(tx, run, event)?;
+            }
+        }
+    }
+    Ok(successor)
+}
+
+/// Reapplies one event if it is an update, a signal or a change of options, and is not excluded. Any other event is ignored.
 fn reapply_event(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -451,50 +535,53 @@ fn reapply_event(
     else {
         return Ok(());
     };
-    let (request_id, kind) = match &mut attributes {
-        Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(a)
-            if !excludes.contains(&Exclude::Update) =>
+    let reapplies_updates = !excludes.contains(&Exclude::Update);
+    let reapplies_signals = !excludes.contains(&Exclude::Signal);
+
+    let (request_id, event_type) = match &mut attributes {
+        // An update is only admitted again. The workflow's code decides anew whether it accepts it.
+        Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(admitted)
+            if reapplies_updates =>
         {
-            return updates::admit_again(tx, run, a.request.as_ref(), links);
+            return updates::admit_again(tx, run, admitted.request.as_ref(), links);
         }
-        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)
-            if !excludes.contains(&Exclude::Update) =>
+        Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted)
+            if reapplies_updates =>
         {
             sometimes!("reset: update reapplied");
-            return updates::admit_again(tx, run, a.accepted_request.as_ref(), links);
+            return updates::admit_again(tx, run, accepted.accepted_request.as_ref(), links);
         }
-        Attributes::WorkflowExecutionSignaledEventAttributes(a)
-            if !excludes.contains(&Exclude::Signal) =>
-        {
+        Attributes::WorkflowExecutionSignaledEventAttributes(signaled) if reapplies_signals => {
             sometimes!("reset: signal reapplied");
             run.record.signal_count += 1;
-            // As recorded: who sent it is not said again.
-            a.external_workflow_execution = None;
-            let is_known = tx.has(features::REQUESTS_PER_WORKFLOW);
-            (
-                if is_known {
-                    a.request_id.clone()
-                } else {
-                    String::new()
-                },
-                EventType::WorkflowExecutionSignaled,
-            )
+
+            // Temporal leaves the sending workflow out of a reapplied signal. (Recorded.)
+            signaled.external_workflow_execution = None;
+
+            let request_id = if tx.has(features::REQUESTS_PER_WORKFLOW) {
+                signaled.request_id.clone()
+            } else {
+                String::new()
+            };
+            (request_id, EventType::WorkflowExecutionSignaled)
         }
-        Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
-            if options::take(tx, run, a, tx.now()) {
+        Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(updated) => {
+            let must_reroute = options::apply_event(tx, run, updated, tx.now());
+            if must_reroute {
                 activities::hand_out_again(tx, run)?;
             }
             (
-                a.attached_request_id.clone(),
+                updated.attached_request_id.clone(),
                 EventType::WorkflowExecutionOptionsUpdated,
             )
         }
         _ => return Ok(()),
     };
-    let new = NewEvent::from(attributes)
+
+    let event = NewEvent::from(attributes)
         .with_links(links)
         .with_metadata(user_metadata);
-    let event_id = run.write(tx, new);
-    run.remember(tx, &request_id, kind, event_id);
+    let event_id = run.write(tx, event);
+    run.remember(tx, &request_id, event_type, event_id);
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! Signals from clients: dedup by request id before anything else, then the run must be open.
+//! SignalWorkflowExecution and SignalWithStartWorkflowExecution. A repeated request id is answered first, even if the run has closed since.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Signals".)
 //!
-//! A call that does not name a run means the workflow, so it is known again whichever of the workflow's runs took the signal.
+//! A request without a run id addresses the workflow, so its retry is recognized whichever of the workflow's runs received the signal.
 
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::temporal::common::v1::{Header, Link, Payloads, WorkflowExecution};
 use mainstay_api::temporal::enums::v1::{
     EventType, ResourceExhaustedCause, WorkflowIdConflictPolicy as Conflict,
-    WorkflowIdReusePolicy as Reuse, WorkflowTaskFailedCause,
+    WorkflowTaskFailedCause,
 };
 use mainstay_api::temporal::history::v1::WorkflowExecutionSignaledEventAttributes;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -30,10 +30,10 @@ use crate::workflow::close_attempt;
 use crate::workflow::start::{self, Policies, StartDecision, event_link, request_reference};
 use crate::{ApplyResult, Error, reply_of};
 
-/// The signal of a run that begins with one.
+/// The id of the Signaled event in a run that a signal-with-start created.
 const SIGNAL_OF_START_EVENT_ID: i64 = 2;
 
-/// A signal, whoever sends it.
+/// A signal from a client or from another workflow.
 pub(crate) struct Signal {
     pub(crate) name: String,
     pub(crate) input: Option<Payloads>,
@@ -41,31 +41,27 @@ pub(crate) struct Signal {
     pub(crate) header: Option<Header>,
     pub(crate) request_id: String,
     pub(crate) links: Vec<Link>,
-    /// The workflow that sends it, if it is one.
+    /// The workflow that sent it. `None` for a client.
     pub(crate) sender: Option<WorkflowExecution>,
 }
 
+/// Handles SignalWorkflowExecution.
 pub(crate) fn signal(
     tx: &mut Transaction<'_>,
     request: &SignalWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
     let execution = or_default(&request.workflow_execution);
     let mut run = Run::load(tx, &execution.run_id)?;
-    let reply = |tx: &Transaction<'_>, run: &Run| {
-        let reference =
-            request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
-        let link = Some(event_link(tx, run, &request.namespace, reference));
-        reply_of(reply::Reply::SignalWorkflow(
-            SignalWorkflowExecutionResponse { link },
-        ))
-    };
-    if let Some(taker) = taker(tx, &run, &request.request_id, execution.run_id.is_empty())? {
+
+    let accepts_any_run = execution.run_id.is_empty();
+    if let Some(receiver) = taker(tx, &run, &request.request_id, accepts_any_run)? {
         sometimes!("signal: duplicate request ignored");
-        return Ok(reply(tx, &taker));
+        return Ok(signal_reply(tx, &receiver, request));
     }
     if !run.is_open() {
         return Err(already_completed().into());
     }
+
     let signal = Signal {
         name: request.signal_name.clone(),
         input: request.input.clone(),
@@ -75,44 +71,60 @@ pub(crate) fn signal(
         links: request.links.clone(),
         sender: None,
     };
-    deliver(tx, &mut run, signal)?;
+    add_from_client(tx, &mut run, signal)?;
     workflow_task::wake(tx, &mut run)?;
-    let reply = reply(tx, &run);
+
+    let reply = signal_reply(tx, &run, request);
     run.save(tx);
     Ok(reply)
 }
 
-/// The run that took the signal with this request id before: this one, or if `any`, another of the workflow.
+/// The reply to a signal, with a link to its event in `run`.
+fn signal_reply(
+    tx: &Transaction<'_>,
+    run: &Run,
+    request: &SignalWorkflowExecutionRequest,
+) -> Reply {
+    let reference = request_reference(&request.request_id, EventType::WorkflowExecutionSignaled);
+    let link = Some(event_link(tx, run, &request.namespace, reference));
+    reply_of(reply::Reply::SignalWorkflow(
+        SignalWorkflowExecutionResponse { link },
+    ))
+}
+
+/// Finds the run that already received the signal with this request id: `run`, or with `accepts_any_run` another run of the workflow.
 pub(crate) fn taker(
     tx: &Transaction<'_>,
     run: &Run,
     request_id: &str,
-    any: bool,
+    accepts_any_run: bool,
 ) -> Result<Option<Run>, Fault> {
     if run.seen_signal(tx, request_id)? {
         return Ok(Some(run.clone()));
     }
-    if any {
+
+    if accepts_any_run {
         requests::run_of(tx, Kind::Signal, request_id)
     } else {
         Ok(None)
     }
 }
 
-/// Adds a signal of a client to an open run.
-fn deliver(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
+/// Like [`add`], but refuses the signal while the run makes its second attempt to close.
+fn add_from_client(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
     close_attempt::refuse_signal(run)?;
     add(tx, run, signal)
 }
 
-/// Adds a signal to an open run.
+/// Adds a signal to an open run, unless the run is at its limits. The caller schedules a workflow task and saves the run.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> ApplyResult<()> {
     if run.record.signal_count >= limits::SIGNALS_MAX {
         return Err(Error::invalid("exceeded workflow execution limit for signal events").into());
     }
     if run.is_full(tx) {
-        return Err(full().into());
+        return Err(history_full().into());
     }
+
     run.record.signal_count += 1;
     let request_id = signal.request_id.clone();
     let attributes = WorkflowExecutionSignaledEventAttributes {
@@ -128,13 +140,15 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, signal: Signal) -> Ap
         attributes,
     ));
     let event_id = run.add(tx, event.with_links(signal.links)).id();
+
     run.remember_signal(tx, &request_id, event_id)?;
     requests::remember(tx, Kind::Signal, &request_id, run.id);
-    relieve_buffer(tx, run)
+
+    flush_overfull_buffer(tx, run)
 }
 
-/// Signals alone cannot bring a run to its end: they wait until it has continued as new.
-fn full() -> Error {
+/// The refusal of a signal to a run whose history is full. Signals are refused so that they alone cannot get a run terminated for its size.
+fn history_full() -> Error {
     let message =
         "the workflow's history is full: signals are accepted again when it has continued as new"
             .into();
@@ -144,64 +158,65 @@ fn full() -> Error {
     }
 }
 
-/// A buffer over its limits fails the started task, so that a storm of events cannot keep a run from progressing.
-fn relieve_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
-    let over = run.record.buffered_count > limits::BUFFERED_EVENTS_MAX as i64
+/// If the buffered events exceed their limits, fails the started workflow task, flushes them into the history, and schedules a new task.
+///
+/// So a storm of events cannot keep a run from progressing.
+fn flush_overfull_buffer(tx: &mut Transaction<'_>, run: &mut Run) -> ApplyResult<()> {
+    let is_overfull = run.record.buffered_count > limits::BUFFERED_EVENTS_MAX as i64
         || run.record.buffered_bytes > tx.context.limits.buffered_bytes_max() as i64;
-    if !over || !run.task_started() {
+    if !is_overfull || !run.task_started() {
         return Ok(());
     }
-    let cause = WorkflowTaskFailedCause::ForceCloseCommand;
-    workflow_task::fail(
-        tx,
-        run,
-        TaskFailure {
-            cause,
-            failure: None,
-            identity: HISTORY_SERVICE.into(),
-        },
-    );
+
+    let failure = TaskFailure {
+        cause: WorkflowTaskFailedCause::ForceCloseCommand,
+        failure: None,
+        identity: HISTORY_SERVICE.into(),
+    };
+    workflow_task::fail(tx, run, failure);
     run.flush_buffer(tx)?;
     workflow_task::wake(tx, run)
 }
 
-#[allow(deprecated)]
+/// Handles SignalWithStartWorkflowExecution: signals the open run, or starts a run whose second event is the signal.
 pub(crate) fn signal_with_start(
     tx: &mut Transaction<'_>,
     request: &SignalWithStartWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
-    let mut policies = Policies {
+    let policies = Policies {
         reuse: request.workflow_id_reuse_policy(),
         conflict: match request.workflow_id_conflict_policy() {
             Conflict::TerminateExisting => Conflict::TerminateExisting,
             _ => Conflict::UseExisting,
         },
-    };
-    if policies.reuse == Reuse::TerminateIfRunning {
-        policies = Policies {
-            reuse: Reuse::AllowDuplicate,
-            conflict: Conflict::TerminateExisting,
-        };
     }
-    let mut started = true;
+    .normalized();
+
     let id = tx.new_run_id();
-    if let Some(run) = taker_of_any(tx, &request.request_id)? {
-        return Ok(answer(tx, &run, request, false));
+    if let Some(run) = earlier_receiver(tx, &request.request_id)? {
+        return Ok(signal_with_start_reply(tx, &run, request, false));
     }
-    let mut run = match start::resolve(tx, "", &policies)? {
+
+    // A retry is recognized by its signal and not by its start, so `resolve` gets no request id.
+    let decision = start::resolve(tx, "", &policies)?;
+    let is_new_run = !matches!(decision, StartDecision::Use(_));
+    let mut run = match decision {
         StartDecision::Use(run) if run.seen_signal(tx, &request.request_id)? => {
-            return Ok(answer(tx, &run, request, false));
+            return Ok(signal_with_start_reply(tx, &run, request, false));
         }
-        StartDecision::Use(run) => {
-            started = false;
-            *run
-        }
+        StartDecision::Use(run) => *run,
         StartDecision::Terminate(mut run) => {
             start::terminate_existing(tx, &mut run, id)?;
-            begin(tx, request, id)
+            create_run(tx, request, id)
         }
-        StartDecision::Start | StartDecision::Repeated(..) => begin(tx, request, id),
+        StartDecision::Start | StartDecision::Repeated(..) => create_run(tx, request, id),
     };
+
+    // Unlike a plain signal, this one ends an existing run's start delay. At older feature levels it ends any backoff.
+    if !is_new_run && (has_start_delay(tx, &run) || !tx.has(features::SIGNALS_KEEP_CRON_TIMES)) {
+        end_backoff(tx, &mut run);
+    }
+
     let signal = Signal {
         name: request.signal_name.clone(),
         input: request.signal_input.clone(),
@@ -211,17 +226,14 @@ pub(crate) fn signal_with_start(
         links: request.links.clone(),
         sender: None,
     };
-    if !started && (has_start_delay(tx, &run) || !tx.has(features::SIGNALS_KEEP_CRON_TIMES)) {
-        // Unlike a plain signal, this one does not let a delayed start wait.
-        end_backoff(tx, &mut run);
-    }
-    deliver(tx, &mut run, signal)?;
-    if started {
+    add_from_client(tx, &mut run, signal)?;
+
+    if is_new_run {
         debug_assert!(
             run.record.next_event_id == SIGNAL_OF_START_EVENT_ID + 1,
             "the request would lead to another event than its signal"
         );
-        // One request id means both events; it is known as that of the start.
+        // One request id caused both events. It is recorded with the type of the start and the event id of the signal.
         run.remember(
             tx,
             &request.request_id,
@@ -230,36 +242,37 @@ pub(crate) fn signal_with_start(
         );
     }
     workflow_task::wake(tx, &mut run)?;
-    let reply = answer(tx, &run, request, started);
+
+    let reply = signal_with_start_reply(tx, &run, request, is_new_run);
     run.save(tx);
     Ok(reply)
 }
 
-/// The run that took the signal of a signal with start before, whatever has become of it since.
-fn taker_of_any(tx: &Transaction<'_>, request_id: &str) -> ApplyResult<Option<Run>> {
+/// Finds the run that received an earlier attempt of a signal-with-start, even if it has closed or is no longer current.
+fn earlier_receiver(tx: &Transaction<'_>, request_id: &str) -> ApplyResult<Option<Run>> {
     if !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(None);
     }
-    let current = tx
-        .execution()?
-        .map(|execution| Run::load(tx, &execution.current_run_id))
-        .transpose()?;
-    Ok(match &current {
-        Some(run) => taker(tx, run, request_id, true)?,
-        None => requests::run_of(tx, Kind::Signal, request_id)?,
-    })
+
+    let Some(execution) = tx.execution()? else {
+        return Ok(requests::run_of(tx, Kind::Signal, request_id)?);
+    };
+    let current = Run::load(tx, &execution.current_run_id)?;
+    Ok(taker(tx, &current, request_id, true)?)
 }
 
-/// Whether a run that has no task yet waits because whoever started it asked for a delay: not for its next cron time, nor between the
-/// attempts of a chain.
+/// Whether the run's first workflow task waits for a start delay, and not for a cron time or for the backoff between two runs of a chain.
 fn has_start_delay(tx: &Transaction<'_>, run: &Run) -> bool {
-    run.record.first_task_backoff && {
-        let details = run.details(tx);
-        details.cron_schedule.is_empty() && details.continued_from_run_id.is_empty()
+    if !run.record.first_task_backoff {
+        return false;
     }
+
+    let details = run.details(tx);
+    details.cron_schedule.is_empty() && details.continued_from_run_id.is_empty()
 }
 
-fn begin(
+/// Creates the run of a signal-with-start and makes it current. It has neither the signal nor a workflow task yet.
+fn create_run(
     tx: &mut Transaction<'_>,
     request: &SignalWithStartWorkflowExecutionRequest,
     id: RunId,
@@ -288,12 +301,14 @@ fn begin(
         time_skipping_config: request.time_skipping_config.clone(),
         ..StartWorkflowExecutionRequest::default()
     };
+
     let run = start::new_run(tx, &start, id, false);
     run.make_current(tx);
     run
 }
 
-fn answer(
+/// The reply to a signal-with-start. `started` says whether this very request created the run.
+fn signal_with_start_reply(
     tx: &Transaction<'_>,
     run: &Run,
     request: &SignalWithStartWorkflowExecutionRequest,

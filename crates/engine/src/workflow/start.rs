@@ -1,5 +1,5 @@
-//! StartWorkflowExecution: request-id dedup first, then the conflict policy if a run is open, then the reuse policy if it is
-//! closed.
+//! StartWorkflowExecution. A repeated request id is answered first. Otherwise the conflict policy applies if the current run is open, and
+//! the reuse policy if it is closed.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Starts, ids and conflicts".)
 
@@ -23,7 +23,7 @@ use mainstay_api::temporal::workflowservice::v1::{
 use mainstay_base::{RunId, features, sometimes};
 
 use crate::nexus::callbacks;
-use crate::state::convert::{duration, json_payloads, nanos, or_default};
+use crate::state::convert::{duration, json_payloads, least, nanos, or_default};
 use crate::state::event::{Attributes, NewEvent};
 use crate::state::requests::{self, Kind};
 use crate::state::run::Run;
@@ -34,97 +34,114 @@ use crate::tasks::workflow_task::{self, Starter};
 use crate::workflow::lifecycle::{self, NewRun, Termination};
 use crate::{ApplyResult, Error, reply_of};
 
-/// Default and largest time-out of a workflow task.
+/// The workflow task timeout if neither the request nor the operator sets one, in nanoseconds.
 const TASK_TIMEOUT_DEFAULT: i64 = 10_000_000_000;
+/// The longest workflow task timeout, in nanoseconds.
 const TASK_TIMEOUT_MAX: i64 = 120_000_000_000;
-/// The Started event of a task that begins with its run.
+/// The id of the WorkflowTaskStarted event of an eager start.
 const EAGER_STARTED_EVENT_ID: i64 = 3;
 
-/// What an existing run means for a start.
+/// What a start request must do, given the workflow's existing runs.
 pub(crate) enum StartDecision {
-    /// Nothing stands in the way.
+    /// Create a new run.
     Start,
-    /// This request was seen before, by this run.
+    /// Answer as before: this run has already seen the request id.
     Repeated(Box<Run>, RequestIdRecord),
-    /// The open run is to be used.
+    /// Use this open run instead of a new one.
     Use(Box<Run>),
-    /// The open run is to be terminated first.
+    /// Terminate this open run, then create a new one.
     Terminate(Box<Run>),
 }
 
-/// The policies of a start.
+/// The workflow id policies of a start: `reuse` applies if the current run is closed, `conflict` if it is open.
 pub(crate) struct Policies {
     pub(crate) reuse: Reuse,
     pub(crate) conflict: Conflict,
 }
 
-#[allow(deprecated)]
+impl Policies {
+    /// Translates the deprecated reuse policy `TerminateIfRunning` into the two policies that replace it.
+    #[allow(deprecated)]
+    pub(crate) fn normalized(self) -> Self {
+        if self.reuse == Reuse::TerminateIfRunning {
+            Self {
+                reuse: Reuse::AllowDuplicate,
+                conflict: Conflict::TerminateExisting,
+            }
+        } else {
+            self
+        }
+    }
+}
+
+/// Handles StartWorkflowExecution. For an eager start, the reply carries the first workflow task, which is already started.
 pub(crate) fn start_workflow(
     tx: &mut Transaction<'_>,
     command: &log::StartWorkflow,
 ) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
     let request: &StartWorkflowExecutionRequest = &request;
-    let mut policies = Policies {
+    let policies = Policies {
         reuse: request.workflow_id_reuse_policy(),
         conflict: request.workflow_id_conflict_policy(),
-    };
-    if policies.reuse == Reuse::TerminateIfRunning {
-        policies = Policies {
-            reuse: Reuse::AllowDuplicate,
-            conflict: Conflict::TerminateExisting,
-        };
     }
+    .normalized();
+
     let id = tx.new_run_id();
     match resolve(tx, &request.request_id, &policies)? {
         StartDecision::Start => {}
-        StartDecision::Repeated(run, seen) => return Ok(repeated(tx, *run, request, seen)),
+        StartDecision::Repeated(run, seen) => return Ok(repeated_reply(tx, *run, request, seen)),
         StartDecision::Use(run) => return use_existing(tx, *run, request),
         StartDecision::Terminate(mut run) => terminate_existing(tx, &mut run, id)?,
     }
-    let eager = request.request_eager_execution && backoff_of(tx, request) == 0;
-    let mut run = new_run(tx, request, id, eager);
+
+    let is_eager = request.request_eager_execution && first_task_backoff(tx, request) == 0;
+    let mut run = new_run(tx, request, id, is_eager);
     run.make_current(tx);
+
     let mut eager_task = None;
-    if eager {
+    if is_eager {
+        // The caller's own worker gets the first task with the reply, so the task bypasses its queue.
         workflow_task::schedule_undispatched(tx, &mut run, 0)?;
-        let (identity, request_id) = (request.identity.as_str(), request.request_id.as_str());
         let starter = Starter {
-            identity,
-            request_id,
+            identity: &request.identity,
+            request_id: &request.request_id,
             sticky: false,
             worker: None,
             target: None,
         };
         eager_task = Some(workflow_task::start(tx, &mut run, &starter)?);
         debug_assert!(
-            run.record.workflow_task.as_ref().is_some_and(is_eager),
+            run.record.workflow_task.as_ref().is_some_and(is_eager_task),
             "a repeated start would not know the task that began with its run"
         );
     } else {
         workflow_task::wake(tx, &mut run)?;
-        let begins = run.record.workflow_task.is_some() || run.record.first_task_backoff;
-        debug_assert!(begins, "no worker would ever hear of the workflow");
+        debug_assert!(
+            run.record.workflow_task.is_some() || run.record.first_task_backoff,
+            "no worker would ever hear of the workflow"
+        );
     }
-    let mut reply = reply_of(reply::Reply::StartWorkflow(response(
-        tx, &run, request, true, None,
-    )));
+
+    let mut reply = start_reply(tx, &run, request, Answer::Started);
     reply.eager_workflow_task = eager_task.map(Box::new);
     run.save(tx);
     Ok(reply)
 }
 
-/// Decides what an existing run means for a start.
+/// Decides what a start must do, without changing anything. Fails with `AlreadyStarted` if the policies forbid the start.
 pub(crate) fn resolve(
     tx: &Transaction<'_>,
     request_id: &str,
     policies: &Policies,
 ) -> ApplyResult<StartDecision> {
     let execution = tx.execution()?;
-    let current = execution
-        .as_ref()
-        .map(|execution| Run::load(tx, &execution.current_run_id))
-        .transpose()?;
+    let current = match &execution {
+        Some(execution) => Some(Run::load(tx, &execution.current_run_id)?),
+        None => None,
+    };
+
+    // A retried request is answered before any policy applies, even if its run is no longer the current one.
     if let Some(run) = &current
         && let Some(seen) = run.seen(tx, request_id)?
     {
@@ -137,6 +154,7 @@ pub(crate) fn resolve(
         sometimes!("start: duplicate request of an earlier run answered");
         return Ok(StartDecision::Repeated(Box::new(earlier), seen));
     }
+
     let (Some(execution), Some(run)) = (execution, current) else {
         return Ok(StartDecision::Start);
     };
@@ -153,10 +171,12 @@ pub(crate) fn resolve(
             }
         };
     }
+
     check_reuse(tx, &execution, run.record.status(), policies.reuse)?;
     Ok(StartDecision::Start)
 }
 
+/// Refuses a start if the reuse policy forbids a new run after one that closed with `status`.
 fn check_reuse(
     tx: &Transaction<'_>,
     execution: &ExecutionRecord,
@@ -175,6 +195,7 @@ fn check_reuse(
         Reuse::RejectDuplicate => ("finished", "reject duplicate workflow Id"),
         _ => return Ok(()),
     };
+
     let text = format!(
         "Workflow execution already {how}. WorkflowId: {}, RunId: {}. Workflow Id reuse policy: {rule}.",
         tx.entity.workflow_id, execution.current_run_id
@@ -191,23 +212,25 @@ fn already_started(execution: &ExecutionRecord, message: String) -> Error {
     }
 }
 
-/// Terminates the run that `successor` takes the place of.
+/// Terminates and saves an open run, to make way for the new run `successor`.
 pub(crate) fn terminate_existing(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     successor: RunId,
 ) -> ApplyResult<()> {
     sometimes!("start: running workflow terminated by the conflict policy");
-    let mut how = Termination::by_history("TerminateIfRunning WorkflowIdReusePolicy");
-    how.details = Some(json_payloads(&format!(
-        "\"terminated by new runID: {successor}\""
-    )));
-    lifecycle::terminate(tx, run, how)?;
+    let details = format!("\"terminated by new runID: {successor}\"");
+    let termination = Termination {
+        details: Some(json_payloads(&details)),
+        ..Termination::by_history("TerminateIfRunning WorkflowIdReusePolicy")
+    };
+
+    lifecycle::terminate(tx, run, termination)?;
     run.clone().save(tx);
     Ok(())
 }
 
-/// Creates the run that a request asks for; it has no task yet.
+/// Creates the run that a request describes. The caller makes it current, schedules its first task, and saves it.
 pub(crate) fn new_run(
     tx: &mut Transaction<'_>,
     request: &StartWorkflowExecutionRequest,
@@ -218,22 +241,40 @@ pub(crate) fn new_run(
     create(tx, request, id, attributes)
 }
 
-/// The first event of the run that a request asks for.
+/// Builds the WorkflowExecutionStarted attributes of a start request. It switches the transaction to the shard's clock.
 pub(crate) fn attributes(
     tx: &Transaction<'_>,
     request: &StartWorkflowExecutionRequest,
     eager: bool,
 ) -> StartedAttributes {
+    // A previous run may have been loaded, and the new one must not get the time that it skipped.
     tx.use_shard_clock();
-    let backoff = backoff_of(tx, request);
-    let skipping = request
-        .time_skipping_config
-        .as_ref()
-        .filter(|_| tx.has(features::TIME_SKIPPING));
-    let execution = nanos(request.workflow_execution_timeout.as_ref());
-    let run_timeout =
-        crate::state::convert::least(nanos(request.workflow_run_timeout.as_ref()), execution);
+    let backoff = first_task_backoff(tx, request);
+
+    // A run cannot outlast its execution, nor a task its run.
+    let execution_timeout = nanos(request.workflow_execution_timeout.as_ref());
+    let run_timeout = least(
+        nanos(request.workflow_run_timeout.as_ref()),
+        execution_timeout,
+    );
+    let task_timeout = task_timeout(
+        tx,
+        nanos(request.workflow_task_timeout.as_ref()),
+        run_timeout,
+    );
+
+    let initiator = if request.cron_schedule.is_empty() {
+        Initiator::Unspecified
+    } else {
+        Initiator::CronSchedule
+    };
+    let time_skipping = if tx.has(features::TIME_SKIPPING) {
+        request.time_skipping_config.as_ref()
+    } else {
+        None
+    };
     let queue = request.task_queue.clone().unwrap_or_default();
+
     StartedAttributes {
         workflow_type: request.workflow_type.clone(),
         task_queue: Some(TaskQueue {
@@ -248,22 +289,14 @@ pub(crate) fn attributes(
         } else {
             duration(run_timeout)
         },
-        workflow_task_timeout: duration(task_timeout(
-            tx,
-            nanos(request.workflow_task_timeout.as_ref()),
-            run_timeout,
-        )),
+        workflow_task_timeout: duration(task_timeout),
         identity: request.identity.clone(),
         retry_policy: request
             .retry_policy
             .as_ref()
             .map(|policy| retry::with_defaults(Some(policy))),
         cron_schedule: request.cron_schedule.clone(),
-        initiator: if request.cron_schedule.is_empty() {
-            0
-        } else {
-            Initiator::CronSchedule as i32
-        },
+        initiator: initiator as i32,
         first_workflow_task_backoff: duration(backoff),
         memo: request.memo.clone(),
         search_attributes: request.search_attributes.clone(),
@@ -274,12 +307,12 @@ pub(crate) fn attributes(
         versioning_override: request.versioning_override.as_ref().map(versioning::newest),
         priority: request.priority.clone(),
         eager_execution_accepted: eager,
-        time_skipping_config: run_clock::with_defaults(tx, skipping),
+        time_skipping_config: run_clock::with_defaults(tx, time_skipping),
         ..StartedAttributes::default()
     }
 }
 
-/// Creates a run that begins with this event; it has no task yet.
+/// Like [`new_run`], for a caller that has built the attributes itself. It also records the request id, so that a retry finds the run.
 pub(crate) fn create(
     tx: &mut Transaction<'_>,
     request: &StartWorkflowExecutionRequest,
@@ -287,6 +320,7 @@ pub(crate) fn create(
     attributes: StartedAttributes,
 ) -> Run {
     requests::remember(tx, Kind::Start, &request.request_id, id);
+
     let new = NewRun {
         id,
         attributes,
@@ -298,22 +332,24 @@ pub(crate) fn create(
     lifecycle::create(tx, new)
 }
 
-/// The time-out of workflow tasks: 10 s by default, at most 120 s, never longer than the run.
-pub(crate) fn task_timeout(tx: &Transaction<'_>, asked: i64, run_timeout: i64) -> i64 {
-    let asked = if asked == 0 {
-        tx.context.limits.task_timeout_ns
+/// The workflow task timeout: the requested one, else the operator's default, else 10 s. It is capped at 120 s and at the run timeout.
+///
+/// All values are nanoseconds, and 0 means unset.
+pub(crate) fn task_timeout(tx: &Transaction<'_>, requested: i64, run_timeout: i64) -> i64 {
+    let operator_default = tx.context.limits.task_timeout_ns;
+    let timeout = if requested != 0 {
+        requested
+    } else if operator_default != 0 {
+        operator_default
     } else {
-        asked
-    };
-    let timeout = if asked == 0 {
         TASK_TIMEOUT_DEFAULT
-    } else {
-        asked.min(TASK_TIMEOUT_MAX)
     };
-    crate::state::convert::least(timeout, run_timeout)
+
+    least(timeout.min(TASK_TIMEOUT_MAX), run_timeout)
 }
 
-fn backoff_of(tx: &Transaction<'_>, request: &StartWorkflowExecutionRequest) -> i64 {
+/// The nanoseconds until a new run's first workflow task: its start delay, or the wait for its next cron time.
+fn first_task_backoff(tx: &Transaction<'_>, request: &StartWorkflowExecutionRequest) -> i64 {
     if request.cron_schedule.is_empty() {
         nanos(request.workflow_start_delay.as_ref()).max(0)
     } else {
@@ -321,62 +357,56 @@ fn backoff_of(tx: &Transaction<'_>, request: &StartWorkflowExecutionRequest) -> 
     }
 }
 
-/// Whether this is the task that a worker was given with the answer to its start.
-fn is_eager(task: &WorkflowTaskRecord) -> bool {
+/// Whether this is a run's first workflow task, started in its first attempt, as that of an eager start is.
+fn is_eager_task(task: &WorkflowTaskRecord) -> bool {
     task.started_event_id == EAGER_STARTED_EVENT_ID && task.attempt == 1
 }
 
-/// The answer to a request id that the run knows: the start itself, or one that was attached.
-fn repeated(
+/// The reply to a retried request. `seen` says whether the first attempt started the run or was attached to it.
+fn repeated_reply(
     tx: &Transaction<'_>,
     run: Run,
     request: &StartWorkflowExecutionRequest,
     seen: RequestIdRecord,
 ) -> Reply {
-    let by_start = seen.event_type() == EventType::WorkflowExecutionStarted;
-    let reference = if by_start {
-        None
-    } else {
-        Some(seen.event_type())
-    };
-    let mut reply = reply_of(reply::Reply::StartWorkflow(response(
-        tx, &run, request, by_start, reference,
-    )));
-    // An eager start whose answer was lost gets its task again while that is still the first.
-    if by_start
-        && request.request_eager_execution
-        && run.is_open()
-        && run.record.workflow_task.as_ref().is_some_and(is_eager)
-    {
-        reply.eager_workflow_task =
-            Some(Box::new(workflow_task::describe_started(tx, &run, false)));
+    if seen.event_type() != EventType::WorkflowExecutionStarted {
+        return start_reply(tx, &run, request, Answer::Attached(seen.event_type()));
+    }
+    let mut reply = start_reply(tx, &run, request, Answer::Started);
+
+    // An eager start whose reply was lost gets its task again, as long as that task is still pending.
+    let is_task_pending =
+        run.is_open() && run.record.workflow_task.as_ref().is_some_and(is_eager_task);
+    if request.request_eager_execution && is_task_pending {
+        let task = workflow_task::describe_started(tx, &run, false);
+        reply.eager_workflow_task = Some(Box::new(task));
     }
     reply
 }
 
+/// Carries out the conflict policy `UseExisting`. If the request has on-conflict options, an OptionsUpdated event attaches its request id,
+/// callbacks or links to the open run.
 fn use_existing(
     tx: &mut Transaction<'_>,
     mut run: Run,
     request: &StartWorkflowExecutionRequest,
 ) -> ApplyResult<Reply> {
     let Some(options) = request.on_conflict_options.as_ref() else {
-        return Ok(reply_of(reply::Reply::StartWorkflow(response(
-            tx, &run, request, false, None,
-        ))));
+        return Ok(start_reply(tx, &run, request, Answer::Existing));
     };
-    let attributes = WorkflowExecutionOptionsUpdatedEventAttributes {
-        attached_request_id: if options.attach_request_id {
-            request.request_id.clone()
-        } else {
-            String::new()
-        },
-        attached_completion_callbacks: if options.attach_completion_callbacks {
-            request.completion_callbacks.clone()
-        } else {
-            Vec::new()
-        },
-        ..WorkflowExecutionOptionsUpdatedEventAttributes::default()
-    };
+
+    let mut attributes = WorkflowExecutionOptionsUpdatedEventAttributes::default();
+    let mut links = Vec::new();
+    if options.attach_request_id {
+        attributes.attached_request_id = request.request_id.clone();
+    }
+    if options.attach_completion_callbacks {
+        attributes.attached_completion_callbacks = request.completion_callbacks.clone();
+    }
+    if options.attach_links {
+        links = request.links.clone();
+    }
+
     if tx.has(features::NEXUS) {
         let attached = &attributes.attached_completion_callbacks;
         callbacks::check_room(&run, attached)?;
@@ -384,60 +414,61 @@ fn use_existing(
             !attached.is_empty(),
             "nexus: callback attached to a running workflow"
         );
-        callbacks::add(
-            tx,
-            &mut run,
-            callbacks::records(attached, &request.request_id, tx.now()),
-        );
+        let records = callbacks::records(attached, &request.request_id, tx.now());
+        callbacks::add(tx, &mut run, records);
     }
-    let links = if options.attach_links {
-        request.links.clone()
-    } else {
-        Vec::new()
-    };
+
+    let event_type = EventType::WorkflowExecutionOptionsUpdated;
     let event = NewEvent::from(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
         attributes,
     ));
     let event_id = run.add(tx, event.with_links(links)).id();
     if options.attach_request_id {
-        run.remember(
-            tx,
-            &request.request_id,
-            EventType::WorkflowExecutionOptionsUpdated,
-            event_id,
-        );
+        run.remember(tx, &request.request_id, event_type, event_id);
         requests::remember(tx, Kind::Start, &request.request_id, run.id);
     }
-    let kind = Some(EventType::WorkflowExecutionOptionsUpdated);
-    let reply = reply_of(reply::Reply::StartWorkflow(response(
-        tx, &run, request, false, kind,
-    )));
+
+    let reply = start_reply(tx, &run, request, Answer::Attached(event_type));
     run.save(tx);
     Ok(reply)
 }
 
-fn response(
+/// What a start request did to the run that its reply names.
+enum Answer {
+    /// It started the run.
+    Started,
+    /// It found the run open, and left it unchanged.
+    Existing,
+    /// It was attached to the run by an event of this type.
+    Attached(EventType),
+}
+
+/// Builds the reply to a start. It links to the event that attached the request, or else to the run's first event.
+fn start_reply(
     tx: &Transaction<'_>,
     run: &Run,
     request: &StartWorkflowExecutionRequest,
-    started: bool,
-    by_request_id: Option<EventType>,
-) -> StartWorkflowExecutionResponse {
-    let reference = match by_request_id {
-        Some(kind) => request_reference(&request.request_id, kind),
-        None => event_reference(1, EventType::WorkflowExecutionStarted),
+    answer: Answer,
+) -> Reply {
+    let reference = match answer {
+        Answer::Attached(event_type) => request_reference(&request.request_id, event_type),
+        Answer::Started | Answer::Existing => {
+            event_reference(1, EventType::WorkflowExecutionStarted)
+        }
     };
-    StartWorkflowExecutionResponse {
+
+    let response = StartWorkflowExecutionResponse {
         run_id: run.record.run_id.clone(),
         first_execution_run_id: run.details(tx).first_execution_run_id.clone(),
-        started,
+        started: matches!(answer, Answer::Started),
         status: run.record.status,
         eager_workflow_task: None,
         link: Some(event_link(tx, run, &request.namespace, reference)),
-    }
+    };
+    reply_of(reply::Reply::StartWorkflow(response))
 }
 
-/// A link to an event by its id.
+/// Refers to an event by its id, for [`event_link`].
 pub(crate) fn event_reference(event_id: i64, kind: EventType) -> link::workflow_event::Reference {
     let reference = link::workflow_event::EventReference {
         event_id,
@@ -446,7 +477,7 @@ pub(crate) fn event_reference(event_id: i64, kind: EventType) -> link::workflow_
     link::workflow_event::Reference::EventRef(reference)
 }
 
-/// A link to an event by the request that caused it.
+/// Refers to an event by the request that caused it, for [`event_link`]. This works for a buffered event too, which has no id yet.
 pub(crate) fn request_reference(
     request_id: &str,
     kind: EventType,

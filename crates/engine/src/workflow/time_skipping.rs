@@ -1,4 +1,4 @@
-//! Time skipping for one workflow: at the end of a command, a run that nobody works on jumps to whatever is due next.
+//! Time skipping for one workflow: at the end of a command, an idle run's clock jumps to its next timer.
 //!
 //! (Rules: docs/internals/testing-workflows.md, "A clock for each workflow".)
 
@@ -23,7 +23,7 @@ use crate::state::transaction::Transaction;
 use crate::tasks::activities::is_backing_off;
 use crate::{ApplyResult, Context, Error, Stop};
 
-/// Lets the runs of the entity at hand skip that were saved with a clock.
+/// Skips time in each idle run that this command saved with a clock of its own, and updates the run's fast-forward timer.
 pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     for id in std::mem::take(&mut tx.clocked) {
         let Some(mut run) = Run::find(tx, id)?.filter(Run::is_open) else {
@@ -32,70 +32,90 @@ pub(crate) fn skip_idle(tx: &mut Transaction<'_>) -> ApplyResult<()> {
         let Some(before) = run.record.clock.clone() else {
             continue;
         };
+
         let mut clock = *before.clone();
         if is_enabled(&clock)
             && let Some(timers) = timers_if_idle(tx, &run)?
         {
             skip(tx, &mut run, &mut clock, timers);
         }
+
+        // A skip that reaches the fast-forward's target disables skipping, so this is tested again.
         let target_ns = if is_enabled(&clock) {
             clock.target_ns
         } else {
             0
         };
         arm_target(tx, &run, &mut clock, target_ns);
+
         if clock != *before {
             run.record.clock = Some(Box::new(clock));
             run.save(tx);
         }
     }
+
+    // Saving has listed the runs again, but each skips only once.
     tx.clocked.clear();
     Ok(())
 }
 
-/// The rows that a run waits for. None if somebody works on it, or may at any moment.
+/// Returns the timer rows of a run that waits for nothing but time.
+///
+/// Returns `None` if the run is paused, or waits for a worker, another workflow, a Nexus operation or a callback.
 fn timers_if_idle(tx: &Transaction<'_>, run: &Run) -> ApplyResult<Option<Vec<TimerRow>>> {
-    let r = &run.record;
-    let others =
-        r.child_count + r.external_signal_count + r.external_cancel_count + r.nexus_operation_count;
-    let is_busy = r.workflow_task.is_some() || r.awaits_parent || others > 0 || run.is_paused();
+    let record = &run.record;
+    let pending_elsewhere = record.child_count
+        + record.external_signal_count
+        + record.external_cancel_count
+        + record.nexus_operation_count;
+    let is_busy = record.workflow_task.is_some()
+        || record.awaits_parent
+        || pending_elsewhere > 0
+        || run.is_paused();
     if is_busy || callbacks::all(tx, run)?.iter().any(callbacks::is_under_way) {
         return Ok(None);
     }
-    let mut due = vec![
-        (Kind::RunTimeout, 0, r.run_timer_ns),
-        (Kind::FirstTaskBackoff, 0, r.backoff_timer_ns),
+
+    // The kind, event id and due time of each timer. A time of 0 means that it is not armed.
+    let mut timers = vec![
+        (Kind::RunTimeout, 0, record.run_timer_ns),
+        (Kind::FirstTaskBackoff, 0, record.backoff_timer_ns),
     ];
     for activity in tx.scan_records::<ActivityRecord>(Table::Activity, run.id)? {
         if !is_backing_off(run, &activity) {
             return Ok(None);
         }
-        due.push((
+        timers.push((
             Kind::Activity,
             activity.scheduled_event_id,
             activity.timer_ns,
         ));
     }
-    let timers = tx.scan_records::<UserTimerRecord>(Table::UserTimer, run.id)?;
-    due.extend(
-        timers
-            .iter()
-            .map(|timer| (Kind::UserTimer, timer.started_event_id, timer.due_ns)),
-    );
-    let rows = due.into_iter().filter(|(.., due_ns)| *due_ns != 0);
-    Ok(Some(
-        rows.map(|(kind, id, due_ns)| tx.timer(&r.run_id, kind, id, due_ns))
-            .collect(),
-    ))
+    for timer in tx.scan_records::<UserTimerRecord>(Table::UserTimer, run.id)? {
+        timers.push((Kind::UserTimer, timer.started_event_id, timer.due_ns));
+    }
+
+    let rows = timers
+        .into_iter()
+        .filter(|(_, _, due_ns)| *due_ns != 0)
+        .map(|(kind, event_id, due_ns)| tx.timer(&record.run_id, kind, event_id, due_ns))
+        .collect();
+    Ok(Some(rows))
 }
 
+/// Advances an idle run's clock to the earliest of its `timers` and its fast-forward target, and records that in its history.
+///
+/// Does nothing if that time has already come, or is not before [`SKIPS_UNTIL_NS`].
 fn skip(tx: &mut Transaction<'_>, run: &mut Run, clock: &mut RunClock, timers: Vec<TimerRow>) {
     let now = tx.now();
-    let target = Some(clock.target_ns).filter(|ns| *ns != 0);
-    let next = timers.iter().map(|row| row.due_ns).chain(target).min();
-    let Some(next) = next.filter(|next| *next > now && *next < SKIPS_UNTIL_NS) else {
+    let target = Some(clock.target_ns).filter(|target_ns| *target_ns != 0);
+    let Some(next) = timers.iter().map(|row| row.due_ns).chain(target).min() else {
         return;
     };
+    if next <= now || next >= SKIPS_UNTIL_NS {
+        return;
+    }
+
     sometimes!("time skipping: run skipped to its next timer");
     let event = Transitioned {
         target_time: time(next),
@@ -106,14 +126,20 @@ fn skip(tx: &mut Transaction<'_>, run: &mut Run, clock: &mut RunClock, timers: V
         tx,
         Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(event),
     );
+
+    // The timer index is in the shard's time. So the rows are removed under the run's old offset, and added again under the new one.
     arm_target(tx, run, clock, 0);
-    timers.iter().for_each(|row| tx.remove_timer(row.clone()));
+    for row in &timers {
+        tx.remove_timer(row.clone());
+    }
     take_transition(clock, &event, now);
     tx.use_clock(&run.record.run_id, clock.skipped_ns);
-    timers.into_iter().for_each(|row| tx.add_timer(row));
+    for row in timers {
+        tx.add_timer(row);
+    }
 }
 
-/// Moves the row of a fast-forward's target; 0 removes it.
+/// Moves the timer of a fast-forward's target to `due_ns`. A time of 0 removes it.
 pub(crate) fn arm_target(tx: &mut Transaction<'_>, run: &Run, clock: &mut RunClock, due_ns: i64) {
     let before_ns = std::mem::replace(&mut clock.timer_ns, due_ns);
     if before_ns != due_ns && before_ns != 0 {
@@ -124,16 +150,16 @@ pub(crate) fn arm_target(tx: &mut Transaction<'_>, run: &Run, clock: &mut RunClo
     }
 }
 
-/// Real time has reached the target.
+/// Handles the fast-forward timer: the run reached its target in real time, without a skip. This disables time skipping.
 pub(crate) fn target_reached(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) {
-    let Some(clock) = run
-        .record
-        .clock
-        .as_mut()
-        .filter(|clock| clock.timer_ns == row.due_ns)
-    else {
+    let Some(clock) = run.record.clock.as_mut() else {
         return;
     };
+    let is_stale = clock.timer_ns != row.due_ns;
+    if is_stale {
+        return;
+    }
+
     let event = Transitioned {
         target_time: None,
         disabled_after_fast_forward: true,
@@ -147,7 +173,7 @@ pub(crate) fn target_reached(tx: &mut Transaction<'_>, run: &mut Run, row: &Time
     );
 }
 
-/// What a description shows.
+/// The run's time and time-skipping configuration, for DescribeWorkflowExecution. `None` if it has no clock of its own.
 pub(crate) fn info(tx: &Transaction<'_>, run: &Run) -> Option<TimeSkippingInfo> {
     let effective_config = run.record.clock.as_ref()?.config.clone();
     Some(TimeSkippingInfo {
@@ -157,7 +183,9 @@ pub(crate) fn info(tx: &Transaction<'_>, run: &Run) -> Option<TimeSkippingInfo> 
     })
 }
 
-/// How far a fast-forward has come, in this run or the last that followed it; and that run. `PollTimeout`: it goes on.
+/// Reads the progress of the fast-forward `id`, in the last run of the chain that `run_id` belongs to. Returns that run's id too.
+///
+/// The result `PollTimeout` means that the fast-forward is still under way.
 ///
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such run.
@@ -168,50 +196,61 @@ pub fn fast_forward(
     id: &str,
 ) -> Result<Result<(RunId, Response), Error>, Fault> {
     let tx = Transaction::new(Context::of_reader(), store, Arc::new(entity.clone()));
-    let read = || -> ApplyResult<(RunId, Response)> {
-        let mut run = Run::load(&tx, run_id)?;
-        while !run.details(&tx).successor_run_id.is_empty() {
-            run = Run::load(&tx, &run.details(&tx).successor_run_id)?;
-        }
-        Ok((run.id, progress(&run, id)))
-    };
-    let found = read();
+    let last_run = load_last_of_chain(&tx, run_id);
+
+    // This reports a failed read of run details, which the transaction has only noted so far.
     tx.into_changes()?;
-    match found {
-        Ok(found) => Ok(Ok(found)),
+
+    match last_run {
+        Ok(run) => Ok(Ok((run.id, progress(&run, id)))),
         Err(Stop::Refused(error)) => Ok(Err(error)),
         Err(Stop::Broken(fault)) => Err(fault),
     }
 }
 
+/// Loads a run, and follows its successors to the one that has none.
+fn load_last_of_chain(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Run> {
+    let mut run = Run::load(tx, run_id)?;
+    while !run.details(tx).successor_run_id.is_empty() {
+        run = Run::load(tx, &run.details(tx).successor_run_id)?;
+    }
+    Ok(run)
+}
+
+/// The poll response for the fast-forward `id` of this run.
 fn progress(run: &Run, id: &str) -> Response {
     let clock = run.record.clock.as_deref().cloned().unwrap_or_default();
-    let forward = clock
+    let current = clock
         .config
         .as_ref()
         .and_then(|config| config.fast_forward_config.as_ref());
-    let (result, reason) = match forward {
-        Some(forward) if forward.id == id && clock.is_target_reached => {
-            (Polled::FastForwardCompleted, "")
-        }
-        Some(forward) if forward.id == id && !run.is_open() => (
-            Polled::FastForwardFailed,
-            "the execution ended before the fast-forward completed",
-        ),
-        Some(forward) if forward.id == id && is_enabled(&clock) => (Polled::PollTimeout, ""),
-        Some(forward) if forward.id == id => (
-            Polled::FastForwardFailed,
-            "time skipping was disabled before the fast-forward completed",
-        ),
-        _ => (
+
+    let is_current = current.is_some_and(|forward| forward.id == id);
+    let (result, failed_reason) = if !is_current {
+        (
             Polled::FastForwardFailed,
             "the requested fast_forward_id does not match the execution's current fast-forward",
-        ),
+        )
+    } else if clock.is_target_reached {
+        (Polled::FastForwardCompleted, "")
+    } else if !run.is_open() {
+        (
+            Polled::FastForwardFailed,
+            "the execution ended before the fast-forward completed",
+        )
+    } else if is_enabled(&clock) {
+        (Polled::PollTimeout, "")
+    } else {
+        (
+            Polled::FastForwardFailed,
+            "time skipping was disabled before the fast-forward completed",
+        )
     };
+
     Response {
         fast_forward_polling_result: result as i32,
-        failed_reason: reason.into(),
-        fast_forward_info: forward.map(|forward| TimeSkippingFastForwardInfo {
+        failed_reason: failed_reason.into(),
+        fast_forward_info: current.map(|forward| TimeSkippingFastForwardInfo {
             fast_forward_duration: forward.duration,
             fast_forward_id: forward.id.clone(),
             target_time: time(clock.target_ns),

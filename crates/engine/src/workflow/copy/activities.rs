@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use mainstay_api::record::{ActivityPause, ActivityRecord};
-use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::enums::v1::PendingActivityState as State;
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
@@ -21,46 +20,54 @@ use crate::tasks::retry;
 use crate::workflow::replay::ReplayState;
 use crate::{ApplyResult, Error};
 
+/// A pending activity of a copied run, before it is stored.
 pub(super) struct CopiedActivity {
     record: ActivityRecord,
+    /// Whether it is neither running nor backing off, so that it must be dispatched.
     awaits_worker: bool,
 }
 
+/// Combines each pending activity of the history with its description. Fails unless both have the same activities, and all are valid.
 pub(super) fn read(
     tx: &Transaction<'_>,
     state: &ReplayState,
-    shown: &[PendingActivityInfo],
+    described: &[PendingActivityInfo],
 ) -> Result<Vec<CopiedActivity>, Error> {
-    let (expected, got) = (state.activities.len(), shown.len());
+    let expected = state.activities.len();
+    let got = described.len();
     require(
         expected == got,
         &format!("expected {expected} pending_activities as in the history, got {got}"),
     )?;
-    let by_id: BTreeMap<&str, _> = shown
+
+    let by_id: BTreeMap<&str, _> = described
         .iter()
         .map(|info| (info.activity_id.as_str(), info))
         .collect();
-    let copy = |scheduled: &ActivityRecord| {
+    let mut copied = Vec::new();
+    for scheduled in state.activities.values() {
         let invalid = |problem: String| {
             Error::invalid(format!("activity {:?}: {problem}", scheduled.activity_id))
         };
-        let info = by_id.get(scheduled.activity_id.as_str());
-        let info = info.ok_or_else(|| invalid("it must be in pending_activities".into()))?;
+        let Some(info) = by_id.get(scheduled.activity_id.as_str()) else {
+            return Err(invalid("it must be in pending_activities".into()));
+        };
+
         let mut record = scheduled.clone();
-        take_options(tx, &mut record, info)
-            .and_then(|()| take_attempt(&mut record, info))
-            .map_err(invalid)?;
+        copy_options(tx, &mut record, info).map_err(invalid)?;
+        copy_attempt(&mut record, info).map_err(invalid)?;
+
         let awaits_worker =
             record.started_ns == 0 && time_or_zero(info.next_attempt_schedule_time) == 0;
-        Ok(CopiedActivity {
+        copied.push(CopiedActivity {
             record,
             awaits_worker,
-        })
-    };
-    state.activities.values().map(copy).collect()
+        });
+    }
+    Ok(copied)
 }
 
-/// What a closed run has left is only shown, so the run is copied also if its description does not fit.
+/// The pending activities as their Scheduled events describe them, for a closed run whose description of them is invalid.
 pub(super) fn as_scheduled(state: &ReplayState) -> Vec<CopiedActivity> {
     state
         .activities
@@ -72,46 +79,49 @@ pub(super) fn as_scheduled(state: &ReplayState) -> Vec<CopiedActivity> {
         .collect()
 }
 
-fn take_options(
+/// Copies an activity's current options, which an operator may have changed since it was scheduled, and validates them.
+fn copy_options(
     tx: &Transaction<'_>,
-    a: &mut ActivityRecord,
+    activity: &mut ActivityRecord,
     info: &PendingActivityInfo,
 ) -> Result<(), String> {
-    if let Some(shown) = info.activity_options.clone() {
-        let original = options(a);
-        set_options(
-            a,
-            &ActivityOptions {
-                priority: shown.priority.or(a.priority.clone()),
-                ..shown
-            },
-        );
-        a.original_options = (options(a) != original).then_some(original);
+    if let Some(mut described) = info.activity_options.clone() {
+        if described.priority.is_none() {
+            described.priority = activity.priority.clone();
+        }
+
+        // The scheduled options are kept if they differ, so that an operator can restore them.
+        let original = options(activity);
+        set_options(activity, &described);
+        let has_changed = options(activity) != original;
+        activity.original_options = if has_changed { Some(original) } else { None };
     }
-    let timeouts = Timeouts {
-        schedule_to_close: a.schedule_to_close_ns,
-        schedule_to_start: a.schedule_to_start_ns,
-        start_to_close: a.start_to_close_ns,
-        heartbeat: a.heartbeat_ns,
+
+    let spec = ActivitySpec {
+        id: &activity.activity_id,
+        kind: &activity.activity_type,
+        task_queue: &activity.task_queue,
+        retry_policy: activity.retry_policy.as_ref(),
+        priority: activity.priority.as_ref(),
+        timeouts: Timeouts {
+            schedule_to_close: activity.schedule_to_close_ns,
+            schedule_to_start: activity.schedule_to_start_ns,
+            start_to_close: activity.start_to_close_ns,
+            heartbeat: activity.heartbeat_ns,
+        },
     };
-    let (retry_policy, priority) = (a.retry_policy.as_ref(), a.priority.as_ref());
-    ActivitySpec {
-        id: &a.activity_id,
-        kind: &a.activity_type,
-        task_queue: &a.task_queue,
-        retry_policy,
-        priority,
-        timeouts,
-    }
-    .check(tx)
+    spec.check(tx)
 }
 
-fn take_attempt(a: &mut ActivityRecord, info: &PendingActivityInfo) -> Result<(), String> {
+/// Copies the state of an activity's current attempt, and what its earlier attempts have left.
+fn copy_attempt(activity: &mut ActivityRecord, info: &PendingActivityInfo) -> Result<(), String> {
     if info.attempt < 1 {
         return Err(format!("attempt must be at least 1, got {}", info.attempt));
     }
-    a.attempt = info.attempt;
-    a.started_ns = match (info.state(), time_or_zero(info.last_started_time)) {
+    activity.attempt = info.attempt;
+
+    activity.started_ns = match (info.state(), time_or_zero(info.last_started_time)) {
+        // The attempt is not running, so a start time would be that of an earlier one.
         (State::Scheduled | State::Paused, _) => 0,
         (State::Unspecified, _) => {
             return Err(format!("state must be a known one, got {}", info.state));
@@ -121,84 +131,111 @@ fn take_attempt(a: &mut ActivityRecord, info: &PendingActivityInfo) -> Result<()
         }
         (_, started_ns) => started_ns,
     };
-    a.is_imported = a.started_ns != 0;
-    if a.is_imported {
-        a.identity.clone_from(&info.last_worker_identity);
+
+    // A running attempt was started by the other server.
+    activity.is_imported = activity.started_ns != 0;
+    if activity.is_imported {
+        activity.identity.clone_from(&info.last_worker_identity);
     }
-    a.last_worker_identity
+
+    activity
+        .last_worker_identity
         .clone_from(&info.last_worker_identity);
-    a.heartbeat_details.clone_from(&info.heartbeat_details);
-    a.last_heartbeat_ns = time_or_zero(info.last_heartbeat_time);
-    a.last_failure.clone_from(&info.last_failure);
-    a.last_attempt_complete_ns = time_or_zero(info.last_attempt_complete_time);
-    a.last_version.clone_from(&info.last_deployment_version);
-    a.pause = info.paused.then(|| pause(info));
-    take_times(a, info)
+    activity
+        .heartbeat_details
+        .clone_from(&info.heartbeat_details);
+    activity.last_heartbeat_ns = time_or_zero(info.last_heartbeat_time);
+    activity.last_failure.clone_from(&info.last_failure);
+    activity.last_attempt_complete_ns = time_or_zero(info.last_attempt_complete_time);
+    activity
+        .last_version
+        .clone_from(&info.last_deployment_version);
+    activity.pause = info.paused.then(|| pause_of(info));
+
+    derive_schedule_times(activity, info)
 }
 
-/// `scheduled_time` is that of the first attempt or of this one, depending on the server and the state.
-fn take_times(a: &mut ActivityRecord, info: &PendingActivityInfo) -> Result<(), String> {
-    let (shown_ns, next_ns) = (
-        time_or_zero(info.scheduled_time),
-        time_or_zero(info.next_attempt_schedule_time),
-    );
-    if shown_ns == 0 {
+/// Derives when the activity and its current attempt were scheduled, from which its timeouts count.
+///
+/// The described `scheduled_time` is that of the first attempt or of the current one, depending on the server and the state.
+fn derive_schedule_times(
+    activity: &mut ActivityRecord,
+    info: &PendingActivityInfo,
+) -> Result<(), String> {
+    let described_ns = time_or_zero(info.scheduled_time);
+    if described_ns == 0 {
         return Err("scheduled_time must be set".into());
     }
-    let is_of_earlier = shown_ns <= a.last_attempt_complete_ns;
-    // A reset has moved it away from the event's time.
-    a.scheduled_ns = match time_or_zero(info.expiration_time) {
-        expiration_ns @ 1.. if a.schedule_to_close_ns > 0 => expiration_ns - a.schedule_to_close_ns,
-        _ if is_of_earlier || (a.attempt == 1 && next_ns == 0) => shown_ns,
-        _ => a.scheduled_ns,
-    };
-    a.attempt_scheduled_ns = match next_ns {
-        0 if is_of_earlier && a.attempt > 1 => {
-            a.last_attempt_complete_ns.saturating_add(last_backoff(a))
-        }
-        0 => shown_ns.max(a.last_attempt_complete_ns),
-        _ => next_ns,
+    let next_attempt_ns = time_or_zero(info.next_attempt_schedule_time);
+    let expiration_ns = time_or_zero(info.expiration_time);
+    let is_of_earlier_attempt = described_ns <= activity.last_attempt_complete_ns;
+
+    // A reset may have moved the activity's time away from that of its event. So the event's time stays only if the description has no other.
+    if expiration_ns > 0 && activity.schedule_to_close_ns > 0 {
+        activity.scheduled_ns = expiration_ns - activity.schedule_to_close_ns;
+    } else if is_of_earlier_attempt || (activity.attempt == 1 && next_attempt_ns == 0) {
+        activity.scheduled_ns = described_ns;
+    }
+
+    activity.attempt_scheduled_ns = if next_attempt_ns != 0 {
+        next_attempt_ns
+    } else if is_of_earlier_attempt && activity.attempt > 1 {
+        activity
+            .last_attempt_complete_ns
+            .saturating_add(last_backoff(activity))
+    } else {
+        described_ns.max(activity.last_attempt_complete_ns)
     };
     Ok(())
 }
 
-fn last_backoff(a: &ActivityRecord) -> i64 {
-    match a
-        .last_failure
-        .as_ref()
-        .and_then(|failure| failure.failure_info.as_ref())
+/// The nanoseconds that an activity waited before its current attempt: what its last failure requested, or else what its retry policy says.
+fn last_backoff(activity: &ActivityRecord) -> i64 {
+    if let Some(failure) = &activity.last_failure
+        && let Some(FailureInfo::ApplicationFailureInfo(application)) = &failure.failure_info
     {
-        Some(FailureInfo::ApplicationFailureInfo(it))
-            if nanos(it.next_retry_delay.as_ref()) > 0 =>
-        {
-            nanos(it.next_retry_delay.as_ref())
+        let requested_ns = nanos(application.next_retry_delay.as_ref());
+        if requested_ns > 0 {
+            return requested_ns;
         }
-        _ => retry::interval(&or_default(&a.retry_policy), a.attempt - 1).max(0),
     }
+
+    retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1).max(0)
 }
 
-fn pause(info: &PendingActivityInfo) -> ActivityPause {
-    let shown = info.pause_info.clone().unwrap_or_default();
-    let (rule_id, identity, reason) = match shown.paused_by {
-        Some(PausedBy::Manual(by)) => (String::new(), by.identity, by.reason),
-        Some(PausedBy::Rule(by)) => (by.rule_id, by.identity, by.reason),
-        None => Default::default(),
+/// The pause record of an activity that is described as paused.
+fn pause_of(info: &PendingActivityInfo) -> ActivityPause {
+    let described = info.pause_info.clone().unwrap_or_default();
+    let mut pause = ActivityPause {
+        time_ns: time_or_zero(described.pause_time),
+        ..ActivityPause::default()
     };
-    ActivityPause {
-        time_ns: time_or_zero(shown.pause_time),
-        identity,
-        reason,
-        rule_id,
-        request_id: String::new(),
+
+    match described.paused_by {
+        Some(PausedBy::Manual(manual)) => {
+            pause.identity = manual.identity;
+            pause.reason = manual.reason;
+        }
+        Some(PausedBy::Rule(rule)) => {
+            pause.rule_id = rule.rule_id;
+            pause.identity = rule.identity;
+            pause.reason = rule.reason;
+        }
+        None => {}
     }
+    pause
 }
 
+/// Adds the copied activities to their run, with their tasks and timers.
 pub(super) fn store(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     copied: Vec<CopiedActivity>,
 ) -> ApplyResult<()> {
-    let has_pause = copied.iter().any(|it| it.record.pause.is_some());
+    let is_any_paused = copied
+        .iter()
+        .any(|activity| activity.record.pause.is_some());
+
     for CopiedActivity {
         mut record,
         awaits_worker,
@@ -212,9 +249,9 @@ pub(super) fn store(
         activities::add(tx, run, &record);
         failure_count::changed(tx, run, 0, failure_count::of(&record));
     }
-    if has_pause {
-        show_paused(tx, run)
-    } else {
-        Ok(())
+
+    if is_any_paused {
+        show_paused(tx, run)?;
     }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Validates a run's history and description, which are untrusted, and makes its state of them. It reads and writes no rows.
+//! Validates a copied run's history and description, which are untrusted, and builds its state from them. It reads and writes no rows.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use mainstay_api::temporal::enums::v1::{
     EventType, PendingWorkflowTaskState, WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
+use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse as Description;
 use mainstay_base::limits::{ID_LENGTH_MAX, IMPORT_SIZE_MAX};
 use prost::Message;
@@ -15,45 +16,53 @@ use prost_types::Timestamp;
 
 use super::activities::{self, CopiedActivity};
 use crate::state::convert::{least, or_default, time_ns};
-use crate::state::event::Attributes as A;
+use crate::state::event::Attributes;
 use crate::state::store::{EmptyStore, EntityKey, Fault};
 use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::workflow::import;
-use crate::workflow::past::{self, Past};
-use crate::workflow::replay::ReplayState;
+use crate::workflow::past::{self, Past, Purpose};
+use crate::workflow::replay::{ReplayState, SeenRequest};
 use crate::{ApplyResult, Context, Error, Stop};
 
-/// A copy that can be stored.
+/// A validated copy, ready to be stored.
 pub(super) struct CheckedCopy {
-    /// As of an open run, without activities and workflow task.
+    /// The state as if the run were open. Its activities and its workflow task are in the fields below instead.
     pub(super) state: ReplayState,
     pub(super) past: Past,
     pub(super) activities: Vec<CopiedActivity>,
+    /// The pending workflow task of an open run.
     pub(super) task: Option<WorkflowTaskRecord>,
-    /// How and when it closed.
-    pub(super) close: Option<(Status, i64)>,
+    /// `None` for an open run.
+    pub(super) close: Option<Closed>,
+}
+
+/// How and when a run closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Closed {
+    pub(super) status: Status,
+    pub(super) close_ns: i64,
 }
 
 /// Checks the copy of a run before it is logged.
 ///
 /// # Errors
-/// What applying it would answer, as far as that does not depend on other runs.
+/// The refusal that applying it would give, as far as that does not depend on stored runs.
 pub fn check(workflow_id: &str, copy: &RunCopy) -> Result<(), Error> {
     let entity = EntityKey {
         namespace_id: String::new(),
         workflow_id: workflow_id.into(),
     };
-    match read(
-        &Transaction::new(Context::of_reader(), &EmptyStore, Arc::new(entity)),
-        copy,
-    ) {
+    let tx = Transaction::new(Context::of_reader(), &EmptyStore, Arc::new(entity));
+
+    match read(&tx, copy) {
         Ok(_) => Ok(()),
         Err(Stop::Refused(error)) => Err(error),
         Err(Stop::Broken(Fault(text))) => Err(Error::invalid(text)),
     }
 }
 
+/// Fails with InvalidArgument and the text `rule`, unless the condition `holds`.
 pub(super) fn require(holds: bool, rule: &str) -> Result<(), Error> {
     if holds {
         Ok(())
@@ -62,17 +71,19 @@ pub(super) fn require(holds: bool, rule: &str) -> Result<(), Error> {
     }
 }
 
-/// Temporal shows an unset time as the year 1.
+/// A described time in nanoseconds, or 0 if it is unset. Temporal may show an unset time as the year 1.
 pub(super) fn time_or_zero(time: Option<Timestamp>) -> i64 {
     time_ns(time.as_ref()).max(0)
 }
 
+/// Validates a copy and builds the state to store.
 pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedCopy> {
     let size = copy.encoded_len();
     require(
         size <= IMPORT_SIZE_MAX,
         &format!("a run must have at most {IMPORT_SIZE_MAX} bytes, got {size}"),
     )?;
+
     let description = Description::decode(copy.description.clone())
         .map_err(|error| Error::invalid(format!("the description cannot be read: {error}")))?;
     let info = or_default(&description.workflow_execution_info);
@@ -80,70 +91,49 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
         .run_id
         .parse()
         .map_err(|_| Error::invalid("run_id must be a UUID"))?;
-    let (expected, got) = (info.history_length, copy.events.len() as i64);
-    require(
-        expected == got,
-        &format!("expected {expected} events as history_length says, got {got}"),
-    )?;
-    let past = past::read_any(
-        &tx.entity.workflow_id,
-        &copy.events,
-        tx.context.version,
-        true,
-    )?;
-    require(past.waiting.is_empty(), "each event must have an id")?;
-    let mut state = import::replayed(tx, id, &past)?;
-    let is_started = state.run.task_started()
+
+    let past = read_history(tx, copy, &info)?;
+    let mut state = import::replay(tx, id, &past)?;
+
+    // The start of a transient task is in the description only.
+    let is_task_started = state.run.task_started()
         || description
             .pending_workflow_task
-            .is_some_and(|it| it.state() == PendingWorkflowTaskState::Started);
+            .is_some_and(|task| task.state() == PendingWorkflowTaskState::Started);
     require(
-        !is_started || past.close.is_some(),
+        !is_task_started || past.close.is_some(),
         "its workflow task must not be started",
     )?;
-    take_description(tx, &mut state, &description)?;
-    let (status, successor) = past
-        .close
-        .as_ref()
-        .map_or((state.run.record.status(), ""), outcome);
-    require(
-        status == info.status(),
-        &format!(
-            "expected status {status:?} as in the history, got {:?}",
-            info.status()
-        ),
-    )?;
-    let details = state.run.details_mut(tx);
-    details.successor_run_id = successor.into();
-    details.user_metadata.clone_from(&past.user_metadata);
-    let follows_itself = [successor, &details.reset_run_id]
-        .iter()
-        .any(|next| next.parse().is_ok_and(|next| id == next));
-    require(!follows_itself, "a run must not be followed by itself")?;
-    let close = past
-        .close
-        .as_ref()
-        .map(|_| (status, time_or_zero(info.close_time)));
-    require(
-        close.is_none_or(|(_, close_ns)| close_ns > 0),
-        "a closed run must have a close_time",
-    )?;
+
+    apply_description(tx, &mut state, &description)?;
+    state
+        .run
+        .details_mut(tx)
+        .user_metadata
+        .clone_from(&past.user_metadata);
+    let close = apply_outcome(tx, &mut state, &past, &info)?;
     import::check_ids(&state)?;
+
     let described = activities::read(tx, &state, &description.pending_activities);
-    let (activities, task) = if close.is_none() {
+    let mut task = None;
+    let activities;
+    if close.is_none() {
         check_open(&state, &past)?;
-        (described?, pending_task(&state, &description, copy)?)
+        activities = described?;
+        task = pending_task(&state, &description, copy)?;
     } else {
+        // A closed run only shows its activities, so it is copied even if their description is invalid.
+        activities = described.unwrap_or_else(|_| activities::as_scheduled(&state));
         state.timers.clear();
-        (
-            described.unwrap_or_else(|_| activities::as_scheduled(&state)),
-            None,
-        )
-    };
+    }
+
+    // These are stored from `task` and `activities`, which have what the description adds.
     state.run.record.workflow_task = None;
     state.activities.clear();
-    // Those of a closed run were delivered by its server.
+
+    // An open run has no callbacks here, and those of a closed run were delivered by its server.
     state.callbacks.clear();
+
     Ok(CheckedCopy {
         state,
         past,
@@ -153,27 +143,88 @@ pub(super) fn read(tx: &Transaction<'_>, copy: &RunCopy) -> ApplyResult<CheckedC
     })
 }
 
-/// The status after a closing event, and the run that follows.
-fn outcome(close: &A) -> (Status, &str) {
+/// Validates a copy's history. It must have as many events as the description says, and no buffered ones.
+fn read_history(
+    tx: &Transaction<'_>,
+    copy: &RunCopy,
+    info: &WorkflowExecutionInfo,
+) -> Result<Past, Error> {
+    let expected = info.history_length;
+    let got = copy.events.len() as i64;
+    require(
+        expected == got,
+        &format!("expected {expected} events as history_length says, got {got}"),
+    )?;
+
+    let past = past::read_any(
+        &tx.entity.workflow_id,
+        &copy.events,
+        tx.context.version,
+        Purpose::Copy,
+    )?;
+    require(past.buffered.is_empty(), "each event must have an id")?;
+    Ok(past)
+}
+
+/// Checks that history and description agree on the run's status, and records its successor. Returns how it closed, or `None` if it is open.
+fn apply_outcome(
+    tx: &Transaction<'_>,
+    state: &mut ReplayState,
+    past: &Past,
+    info: &WorkflowExecutionInfo,
+) -> Result<Option<Closed>, Error> {
+    let (status, successor) = match &past.close {
+        Some(close) => status_and_successor(close),
+        None => (state.run.record.status(), ""),
+    };
+    require(
+        status == info.status(),
+        &format!(
+            "expected status {status:?} as in the history, got {:?}",
+            info.status()
+        ),
+    )?;
+
+    let id = state.run.id;
+    let details = state.run.details_mut(tx);
+    details.successor_run_id = successor.into();
+    let follows_itself = [successor, &details.reset_run_id]
+        .iter()
+        .any(|next| next.parse().is_ok_and(|next| id == next));
+    require(!follows_itself, "a run must not be followed by itself")?;
+
+    if past.close.is_none() {
+        return Ok(None);
+    }
+    let close_ns = time_or_zero(info.close_time);
+    require(close_ns > 0, "a closed run must have a close_time")?;
+    Ok(Some(Closed { status, close_ns }))
+}
+
+/// The status that a close event gives its run, and the id of the successor that it names, which may be empty.
+fn status_and_successor(close: &Attributes) -> (Status, &str) {
     match close {
-        A::WorkflowExecutionCompletedEventAttributes(a) => {
-            (Status::Completed, &a.new_execution_run_id)
+        Attributes::WorkflowExecutionCompletedEventAttributes(event) => {
+            (Status::Completed, &event.new_execution_run_id)
         }
-        A::WorkflowExecutionFailedEventAttributes(a) => (Status::Failed, &a.new_execution_run_id),
-        A::WorkflowExecutionTimedOutEventAttributes(a) => {
-            (Status::TimedOut, &a.new_execution_run_id)
+        Attributes::WorkflowExecutionFailedEventAttributes(event) => {
+            (Status::Failed, &event.new_execution_run_id)
         }
-        A::WorkflowExecutionContinuedAsNewEventAttributes(a) => {
-            (Status::ContinuedAsNew, &a.new_execution_run_id)
+        Attributes::WorkflowExecutionTimedOutEventAttributes(event) => {
+            (Status::TimedOut, &event.new_execution_run_id)
         }
-        A::WorkflowExecutionCanceledEventAttributes(_) => (Status::Canceled, ""),
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(event) => {
+            (Status::ContinuedAsNew, &event.new_execution_run_id)
+        }
+        Attributes::WorkflowExecutionCanceledEventAttributes(_) => (Status::Canceled, ""),
         _ => (Status::Terminated, ""),
     }
 }
 
+/// Refuses an open run with pending work that a copy cannot continue.
 fn check_open(state: &ReplayState, past: &Past) -> Result<(), Error> {
     require(
-        state.initiated.is_empty(),
+        state.unanswered.is_empty(),
         "its requests to other workflows must be answered",
     )?;
     require(
@@ -181,32 +232,36 @@ fn check_open(state: &ReplayState, past: &Past) -> Result<(), Error> {
         "it must have no pending Nexus operation",
     )?;
     require(state.callbacks.is_empty(), "it must have no callback")?;
-    require(
-        state
-            .timers
-            .values()
-            .all(|timer| !timer.timer_id.is_empty()),
-        "each timer must have an id",
-    )?;
-    require(
-        state
-            .children
-            .values()
-            .all(|child| !child.run_id.is_empty()),
-        "each child must have a run id",
-    )?;
+
+    let timers_have_ids = state
+        .timers
+        .values()
+        .all(|timer| !timer.timer_id.is_empty());
+    require(timers_have_ids, "each timer must have an id")?;
+
+    let children_have_ids = state
+        .children
+        .values()
+        .all(|child| !child.run_id.is_empty());
+    require(children_have_ids, "each child must have a run id")?;
+
     past::check_activities(past)
 }
 
-fn take_description(
+/// Adds to a replayed run what only its description has: its times and deadlines, its relatives' run ids, and the request id of its start.
+fn apply_description(
     tx: &Transaction<'_>,
     state: &mut ReplayState,
     description: &Description,
 ) -> Result<(), Error> {
     let info = or_default(&description.workflow_execution_info);
-    let extended = description.workflow_extended_info.as_ref();
-    let extended = extended
-        .ok_or_else(|| Error::invalid("the description must have workflow_extended_info"))?;
+    let Some(extended) = &description.workflow_extended_info else {
+        return Err(Error::invalid(
+            "the description must have workflow_extended_info",
+        ));
+    };
+
+    // Replay has started the run now, so its real times replace those.
     let record = &mut state.run.record;
     record.start_ns = time_or_zero(info.start_time);
     record.execution_ns = time_or_zero(info.execution_time);
@@ -220,11 +275,13 @@ fn take_description(
         record.execution_deadline_ns,
     );
     record.last_reset_ns = time_or_zero(extended.last_reset_time);
+
     record.state_transition_count = info.state_transition_count;
     require(
         (0..1 << 53).contains(&info.state_transition_count),
         "state_transition_count must be 0 to 2^53",
     )?;
+
     let is_child = record.is_child;
     let details = state.run.details_mut(tx);
     details.reset_run_id.clone_from(&extended.reset_run_id);
@@ -232,28 +289,31 @@ fn take_description(
     if let Some(root) = &info.root_execution {
         details.root_run_id.clone_from(&root.run_id);
     }
-    if let Some(parent) = info.parent_execution.as_ref().filter(|_| is_child) {
+    if is_child && let Some(parent) = &info.parent_execution {
         details.parent_run_id.clone_from(&parent.run_id);
     }
+
     for (request_id, seen) in &extended.request_id_infos {
         if seen.event_type() == EventType::WorkflowExecutionStarted {
             details.start_request_id.clone_from(request_id);
-            state
-                .request_ids
-                .push((request_id.clone(), seen.event_type(), seen.event_id));
+            state.request_ids.push(SeenRequest {
+                request_id: request_id.clone(),
+                event_type: seen.event_type(),
+                event_id: seen.event_id,
+            });
         }
     }
-    let are_short = state
+    let are_ids_short = state
         .request_ids
         .iter()
-        .all(|(id, ..)| id.chars().count() <= ID_LENGTH_MAX);
+        .all(|seen| seen.request_id.chars().count() <= ID_LENGTH_MAX);
     require(
-        are_short,
+        are_ids_short,
         &format!("a request id must have at most {ID_LENGTH_MAX} characters"),
     )
 }
 
-/// It goes to the normal queue, since no worker has the run in its cache.
+/// The pending workflow task of an open copy, if it has one. It goes to the normal queue, since no worker here has the run in its cache.
 fn pending_task(
     state: &ReplayState,
     description: &Description,
@@ -263,31 +323,40 @@ fn pending_task(
     let Some(replayed) = &record.workflow_task else {
         return Ok(None);
     };
-    let shown = description.pending_workflow_task.unwrap_or_default();
-    let scheduled_ns = time_or_zero(shown.scheduled_time).max(replayed.scheduled_ns);
-    let (attempt, scheduled_event_id) = match replayed.scheduled_event_id {
-        0 => {
-            // A transient task becomes normal at its start if an event has taken the id that it foresaw.
-            let last = HistoryEvent::decode(copy.events.last().cloned().unwrap_or_default());
-            let last = last
-                .map_err(|error| Error::invalid(error.to_string()))?
-                .event_type();
-            let has_news = !matches!(
-                last,
-                EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut
-            );
-            (
-                shown.attempt.max(2),
-                record.next_event_id - i64::from(has_news),
-            )
+    let described = description.pending_workflow_task.unwrap_or_default();
+
+    // The retry of a failed task is transient: it has no Scheduled event, and only expects to get the next event id.
+    let is_transient = replayed.scheduled_event_id == 0;
+    let mut attempt = 1;
+    let mut scheduled_event_id = replayed.scheduled_event_id;
+    if is_transient {
+        attempt = described.attempt.max(2);
+        scheduled_event_id = record.next_event_id;
+
+        // If events have followed the failure, the task gets an id that is already taken. It then becomes a normal task when it starts.
+        if !ends_with_failed_task(copy)? {
+            scheduled_event_id -= 1;
         }
-        id => (1, id),
-    };
-    let mut task = WorkflowTaskRecord {
+    }
+
+    let scheduled_ns = time_or_zero(described.scheduled_time).max(replayed.scheduled_ns);
+    Ok(Some(WorkflowTaskRecord {
         scheduled_event_id,
+        original_scheduled_ns: time_or_zero(
+            described
+                .original_scheduled_time
+                .or(described.scheduled_time),
+        ),
         ..workflow_task::new_task(record, scheduled_ns, attempt)
-    };
-    task.original_scheduled_ns =
-        time_or_zero(shown.original_scheduled_time.or(shown.scheduled_time));
-    Ok(Some(task))
+    }))
+}
+
+/// Whether the last event of a copy is the failure or the timeout of a workflow task.
+fn ends_with_failed_task(copy: &RunCopy) -> Result<bool, Error> {
+    let encoded = copy.events.last().cloned().unwrap_or_default();
+    let last = HistoryEvent::decode(encoded).map_err(|error| Error::invalid(error.to_string()))?;
+    Ok(matches!(
+        last.event_type(),
+        EventType::WorkflowTaskFailed | EventType::WorkflowTaskTimedOut
+    ))
 }
