@@ -1,14 +1,17 @@
-//! Child workflows, as their parent sees them. What a child does is in `messages::child`.
+//! Child workflows, from their parent's side. The child's side is in `messages::child`.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Children".)
 //!
-//! A parent has a row for each child from its Initiated event to its close event. The start travels as a message, and so does
-//! all that follows: the child may begin when the parent has recorded the start, the last run of the child's chain reports its
-//! close, a parent's close ends or cancels the children as each one's policy says. A close may overtake the answer to the start; then
-//! the parent records both.
+//! A parent has a row for each child from its Initiated event to its close event. The row's run id is empty until the start is recorded.
+//! Everything between the two travels as messages:
 //!
-//! An abandoned child is its own master: its start arrives also when the parent has closed since, and then it begins at once. How a
-//! child ends that outlives its parent's run is kept beside that run, which may be reset to a moment at which it waited for the child.
+//! 1. `StartChild` creates the child.
+//! 2. `ReleaseChild` lets it run, once the parent has recorded the start.
+//! 3. `ChildClosed` reports the close of the last run of the child's chain. It may overtake the answer to the start; then the parent records both.
+//! 4. `CloseChild` terminates or cancels the child if the parent closes first, as its parent close policy says.
+//!
+//! An abandoned child is independent: it is started even if the parent has closed since, and then runs at once. If a child outlives its
+//! parent's run, its outcome is kept in that run's rows, because the run may be reset to a point at which it waited for the child.
 
 use mainstay_api::record::{
     AskChild, ChildClosed, ChildRecord, CloseChild, EntityMessage, MessageOutcome, ReleaseChild,
@@ -35,10 +38,10 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::activities::merged_priority;
 use crate::tasks::workflow_task;
 
-/// Resets of resets that are followed.
+/// The most runs that a child's close is passed along, from its parent to the run that this was reset to, and so on.
 const RESETS_MAX: usize = 100;
 
-/// Where a run has the child that this event asked for.
+/// The row of the child that a run initiated with this event.
 #[must_use]
 pub fn row(run: RunId, initiated_event_id: i64) -> Row {
     numbered(Table::Child, run, initiated_event_id)
@@ -52,7 +55,7 @@ fn get(
     Ok(tx.get(&row(run.id, initiated_event_id))?)
 }
 
-/// The children of an open run. Most have none, and a scan costs more than a read.
+/// The pending children of a run. Most runs have none, and the count saves them a scan.
 fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<ChildRecord>, Fault> {
     if run.record.child_count == 0 {
         Ok(Vec::new())
@@ -65,23 +68,24 @@ fn put(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
     tx.put(row(run.id, child.initiated_event_id), child);
 }
 
+/// Removes a child that is no longer pending.
 fn forget(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord) {
     tx.delete(row(run.id, child.initiated_event_id));
     run.record.child_count -= 1;
 }
 
-/// The child that an Initiated event describes.
-pub(crate) fn initiated(initiated_event_id: i64, a: &InitiatedAttributes) -> ChildRecord {
+/// The record of the child that an Initiated event describes. It has no run id yet.
+pub(crate) fn initiated(initiated_event_id: i64, attributes: &InitiatedAttributes) -> ChildRecord {
     ChildRecord {
         initiated_event_id,
-        workflow_id: a.workflow_id.clone(),
-        workflow_type: or_default(&a.workflow_type).name.clone(),
-        policy: a.parent_close_policy,
+        workflow_id: attributes.workflow_id.clone(),
+        workflow_type: or_default(&attributes.workflow_type).name.clone(),
+        policy: attributes.parent_close_policy,
         ..ChildRecord::default()
     }
 }
 
-/// Adds a child that is known to run.
+/// Adds a pending child to a run, without sending it a message.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord) {
     debug_assert!(
         child.initiated_event_id > 0,
@@ -94,97 +98,105 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, child: &ChildRecord) 
 /// The request id of a child's start.
 #[must_use]
 pub fn request_id(parent_run_id: &str, initiated_event_id: i64) -> String {
-    // The version of failover, which Temporal shows last, is always 0 here.
+    // Temporal's format ends with the failover version, which is always 0 here.
     format!("{parent_run_id}:{initiated_event_id}:0")
 }
 
-/// Adds a child and asks for its start.
+/// Sends the start of the child that an Initiated event describes, and adds the child to the run.
 pub(crate) fn initiate(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     initiated_event_id: i64,
-    a: &InitiatedAttributes,
+    attributes: &InitiatedAttributes,
     user_metadata: Option<UserMetadata>,
 ) {
-    let start = start_of(tx, run, initiated_event_id, a, user_metadata);
-    let namespace_id = tx.entity.namespace_id.clone();
-    let to = Address {
-        namespace_id: &namespace_id,
-        workflow_id: &a.workflow_id,
-        initiated_event_id,
-    };
-    let sequence = outbox::send(tx, run, &to, Body::StartChild(start));
-    add(
-        tx,
-        run,
-        &ChildRecord {
-            sequence,
-            ..initiated(initiated_event_id, a)
-        },
-    );
+    let start = start_of(tx, run, initiated_event_id, attributes, user_metadata);
+    let mut child = initiated(initiated_event_id, attributes);
+    child.sequence = send_to_child(tx, run, &child, Body::StartChild(start));
+    add(tx, run, &child);
 }
 
-/// The start that an Initiated event asks for.
+/// Sends a message from a run to one of its children. Returns the message's sequence.
+fn send_to_child(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) -> u64 {
+    let namespace_id = tx.entity.namespace_id.clone();
+    outbox::send(tx, run, &address(&namespace_id, child), body)
+}
+
+/// The address of a child, which is always in its parent's namespace.
+fn address<'a>(namespace_id: &'a str, child: &'a ChildRecord) -> Address<'a> {
+    Address {
+        namespace_id,
+        workflow_id: &child.workflow_id,
+        initiated_event_id: child.initiated_event_id,
+    }
+}
+
+/// Builds the start message of the child that an Initiated event describes, with what the child inherits from `run`.
 #[allow(deprecated)]
 pub(crate) fn start_of(
     tx: &Transaction<'_>,
     run: &Run,
     initiated_event_id: i64,
-    a: &InitiatedAttributes,
+    attributes: &InitiatedAttributes,
     user_metadata: Option<UserMetadata>,
 ) -> StartChild {
     let version = if tx.has(features::WORKFLOW_VERSIONS) {
-        inherited_version::of_child(tx, run, a)
+        inherited_version::of_child(tx, run, attributes)
     } else {
         OfChild {
-            versioning_override: a.versioning_override.clone(),
+            versioning_override: attributes.versioning_override.clone(),
             ..OfChild::default()
         }
     };
+
+    // Time skipping passes to the child only from a parent that has a clock of its own.
+    let has_clock = run.record.clock.is_some();
+
     let request = StartWorkflowExecutionRequest {
-        namespace: a.namespace.clone(),
-        workflow_id: a.workflow_id.clone(),
-        workflow_type: a.workflow_type.clone(),
-        task_queue: a.task_queue.clone(),
-        input: a.input.clone(),
-        workflow_execution_timeout: a.workflow_execution_timeout,
-        workflow_run_timeout: a.workflow_run_timeout,
-        workflow_task_timeout: a.workflow_task_timeout,
+        namespace: attributes.namespace.clone(),
+        workflow_id: attributes.workflow_id.clone(),
+        workflow_type: attributes.workflow_type.clone(),
+        task_queue: attributes.task_queue.clone(),
+        input: attributes.input.clone(),
+        workflow_execution_timeout: attributes.workflow_execution_timeout,
+        workflow_run_timeout: attributes.workflow_run_timeout,
+        workflow_task_timeout: attributes.workflow_task_timeout,
         request_id: request_id(&run.record.run_id, initiated_event_id),
-        workflow_id_reuse_policy: a.workflow_id_reuse_policy,
-        retry_policy: a.retry_policy.clone(),
-        cron_schedule: a.cron_schedule.clone(),
-        memo: a.memo.clone(),
-        search_attributes: a.search_attributes.clone(),
-        header: a.header.clone(),
+        workflow_id_reuse_policy: attributes.workflow_id_reuse_policy,
+        retry_policy: attributes.retry_policy.clone(),
+        cron_schedule: attributes.cron_schedule.clone(),
+        memo: attributes.memo.clone(),
+        search_attributes: attributes.search_attributes.clone(),
+        header: attributes.header.clone(),
         user_metadata,
         versioning_override: version.versioning_override,
-        priority: merged_priority(run.record.priority.as_ref(), a.priority.as_ref()),
-        time_skipping_config: a
+        priority: merged_priority(run.record.priority.as_ref(), attributes.priority.as_ref()),
+        time_skipping_config: attributes
             .time_skipping_config
             .clone()
-            .filter(|_| run.record.clock.is_some()),
+            .filter(|_| has_clock),
         ..StartWorkflowExecutionRequest::default()
     };
+
     StartChild {
         request: Some(request),
-        parent_namespace: a.namespace.clone(),
+        parent_namespace: attributes.namespace.clone(),
         root: Some(WorkflowExecution {
             workflow_id: run.details(tx).root_workflow_id.clone(),
             run_id: run.details(tx).root_run_id.clone(),
         }),
-        control: a.control.clone(),
+        control: attributes.control.clone(),
         pinned_version: version.pinned_version,
         upgrading_from: version.upgrading_from,
         is_version_absent: version.is_version_absent,
-        clock: a
+        clock: attributes
             .time_skipping_state_propagation
-            .filter(|_| run.record.clock.is_some()),
+            .filter(|_| has_clock),
         run_id: String::new(),
     }
 }
 
-/// The answer to a start. A child that has reported its close already is not in the rows any more.
+/// Handles the outcome of a `StartChild` message: records the start or its failure in the parent, and releases a child that started.
 pub(crate) fn start_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -192,43 +204,34 @@ pub(crate) fn start_answered(
     outcome: &Outcome,
 ) -> ApplyResult<()> {
     let Some(mut run) = open_run(tx, &message.source_run_id)? else {
-        // Of a run that closed, only the starts of abandoned children are still under way.
+        // The parent has closed, which withdrew all starts but those of abandoned children. Such a child still waits for its release.
         if let Outcome::ChildStarted(started) = outcome
             && tx.has(features::MESSAGES_OUTLIVE_RUNS)
         {
             sometimes!("child: started after its parent closed");
-            answer(
-                tx,
-                message,
-                Body::ReleaseChild(ReleaseChild {
-                    run_id: started.run_id.clone(),
-                }),
-            );
+            send_follow_up(tx, message, release(&started.run_id));
         }
         return Ok(());
     };
+
+    // If the child's close overtook this answer, the parent has recorded both and removed the row.
     let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
         return Ok(());
     };
-    if !child.run_id.is_empty() {
-        // A child that was lost cannot begin again: for its parent, it has ended.
-        if let Outcome::StartFailed(_) = outcome
-            && start.run_id == child.run_id
-        {
-            lose(tx, run, child)?;
+
+    let is_start_recorded = !child.run_id.is_empty();
+    if is_start_recorded {
+        // A repair tried to start a lost child again under its old run id, and failed. For its parent, that child has ended.
+        if matches!(outcome, Outcome::StartFailed(_)) && start.run_id == child.run_id {
+            record_lost(tx, run, child)?;
         }
         return Ok(());
     }
+
     match outcome {
         Outcome::ChildStarted(started) => {
             record_start(tx, &mut run, &mut child, start, &started.run_id);
-            answer(
-                tx,
-                message,
-                Body::ReleaseChild(ReleaseChild {
-                    run_id: started.run_id.clone(),
-                }),
-            );
+            send_follow_up(tx, message, release(&started.run_id));
         }
         Outcome::StartFailed(cause) => {
             sometimes!("child: start failed");
@@ -236,19 +239,34 @@ pub(crate) fn start_answered(
         }
         _ => return Ok(()),
     }
+
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
     Ok(())
 }
 
-/// The start of a child has another sequence than `earlier_sequence` now.
+/// The message that lets a started child have its first workflow task.
+fn release(child_run_id: &str) -> Body {
+    Body::ReleaseChild(ReleaseChild {
+        run_id: child_run_id.to_string(),
+    })
+}
+
+/// Loads a run of the current workflow, open or closed. Returns `None` if there is none, or if `run_id` is empty or malformed.
+fn find_run(tx: &Transaction<'_>, run_id: &str) -> Result<Option<Run>, Fault> {
+    match run_id.parse() {
+        Ok(id) => Run::find(tx, id),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Updates a child's row after its start message was sent again under a new sequence, so that the parent can still find that message.
 pub(crate) fn renumber(
     tx: &mut Transaction<'_>,
     start: &EntityMessage,
     earlier_sequence: u64,
 ) -> ApplyResult<()> {
-    let run_id = start.source_run_id.parse();
-    let Some(run) = run_id.map_or(Ok(None), |id| Run::find(tx, id))? else {
+    let Some(run) = find_run(tx, &start.source_run_id)? else {
         return Ok(());
     };
 
@@ -261,48 +279,30 @@ pub(crate) fn renumber(
     Ok(())
 }
 
-/// For its parent, a child that is lost has ended.
-fn lose(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
-    let (run_id, close) = (
-        child.run_id.clone(),
-        Some(Close::Terminated(Default::default())),
-    );
-    tell(
-        tx,
-        run,
-        child,
-        &ChildClosed {
-            run_id,
-            close,
-            ..ChildClosed::default()
-        },
-    )
+/// Records a child that no longer exists as terminated, so that its parent does not wait for ever.
+fn record_lost(tx: &mut Transaction<'_>, run: Run, child: ChildRecord) -> ApplyResult<()> {
+    let closed = ChildClosed {
+        run_id: child.run_id.clone(),
+        close: Some(Close::Terminated(Default::default())),
+        ..ChildClosed::default()
+    };
+    record_close(tx, run, child, &closed)
 }
 
-/// Asks for a child that had started before this run went on from a backup.
+/// Asks a started child to take `run` for its parent and to report its close there. An import and a repair need this.
 pub(crate) fn ask(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
     debug_assert!(
         !child.run_id.is_empty(),
         "nobody knows which child is meant"
     );
-    let (namespace_id, initiated_event_id) =
-        (tx.entity.namespace_id.clone(), child.initiated_event_id);
-    let to = Address {
-        namespace_id: &namespace_id,
-        workflow_id: &child.workflow_id,
-        initiated_event_id,
+
+    let ask = AskChild {
+        first_run_id: child.run_id.clone(),
     };
-    outbox::send(
-        tx,
-        run,
-        &to,
-        Body::AskChild(AskChild {
-            first_run_id: child.run_id.clone(),
-        }),
-    );
+    send_to_child(tx, run, child, Body::AskChild(ask));
 }
 
-/// A child that is there tells by itself how it ends.
+/// Handles the outcome of an `AskChild` message. A child that exists reports its close by itself, and any other is recorded as terminated.
 pub(crate) fn ask_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -311,17 +311,18 @@ pub(crate) fn ask_answered(
     if matches!(outcome, Outcome::ChildStarted(_)) {
         return Ok(());
     }
+
     let Some(run) = open_run(tx, &message.source_run_id)? else {
         return Ok(());
     };
     match get(tx, &run, message.initiated_event_id)? {
-        Some(child) => lose(tx, run, child),
+        Some(child) => record_lost(tx, run, child),
         None => Ok(()),
     }
 }
 
-/// Sends something more to where a message went, in the name of the same run: that may be erased by now.
-fn answer(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
+/// Sends another message to the receiver of `message`, from the same run. That run may be erased by now, so it is not loaded.
+fn send_follow_up(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
     let from = Sender {
         run_id: &message.source_run_id,
     };
@@ -333,6 +334,7 @@ fn answer(tx: &mut Transaction<'_>, message: &EntityMessage, body: Body) {
     outbox::send_from(tx, &from, &to, body);
 }
 
+/// Adds the ChildWorkflowExecutionStarted event to the parent, and stores the child's run id in its row.
 fn record_start(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -344,6 +346,7 @@ fn record_start(
         child.run_id.is_empty(),
         "the parent would see the child start twice"
     );
+
     let request = or_default(&start.request);
     let attributes = ChildWorkflowExecutionStartedEventAttributes {
         namespace: request.namespace.clone(),
@@ -356,39 +359,37 @@ fn record_start(
         workflow_type: request.workflow_type.clone(),
         header: request.header.clone(),
     };
+    let event = Attributes::ChildWorkflowExecutionStartedEventAttributes(attributes);
+
     child.run_id = run_id.to_string();
     child.sequence = 0;
-    child.started_event_id = run
-        .add(
-            tx,
-            Attributes::ChildWorkflowExecutionStartedEventAttributes(attributes),
-        )
-        .id();
+    child.started_event_id = run.add(tx, event).id();
     put(tx, run, child);
 }
 
-/// The same event by what the parent knows of a child that it initiated.
+/// Builds a ChildWorkflowExecutionStarted event from the child's Initiated event, for a reset, which does not have the start message.
 pub(crate) fn started_event(
     initiated_event_id: i64,
-    a: &InitiatedAttributes,
+    attributes: &InitiatedAttributes,
     run_id: &str,
 ) -> Attributes {
     let execution = WorkflowExecution {
-        workflow_id: a.workflow_id.clone(),
+        workflow_id: attributes.workflow_id.clone(),
         run_id: run_id.to_string(),
     };
     Attributes::ChildWorkflowExecutionStartedEventAttributes(
         ChildWorkflowExecutionStartedEventAttributes {
-            namespace: a.namespace.clone(),
-            namespace_id: a.namespace_id.clone(),
+            namespace: attributes.namespace.clone(),
+            namespace_id: attributes.namespace_id.clone(),
             initiated_event_id,
             workflow_execution: Some(execution),
-            workflow_type: a.workflow_type.clone(),
-            header: a.header.clone(),
+            workflow_type: attributes.workflow_type.clone(),
+            header: attributes.header.clone(),
         },
     )
 }
 
+/// Adds the StartChildWorkflowExecutionFailed event to the parent, and removes the child.
 #[allow(deprecated)]
 fn record_failed_start(
     tx: &mut Transaction<'_>,
@@ -416,8 +417,9 @@ fn record_failed_start(
     forget(tx, run, child);
 }
 
-/// A child's last run closed: its parent's run is told, or what that was reset to. Runs that are closed keep it, since they may be reset to a
-/// moment at which they waited for the child.
+/// Handles a `ChildClosed` message, in the parent's run and in each run that this was reset to.
+///
+/// An open run records the close. A closed run keeps it in the child's row, since it may be reset to a point at which it waited for the child.
 pub(crate) fn closed(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -425,69 +427,77 @@ pub(crate) fn closed(
 ) -> ApplyResult<MessageOutcome> {
     let mut run_id = closed.parent_run_id.clone();
     for _ in 0..RESETS_MAX {
-        let Some(run) = run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
+        let Some(run) = find_run(tx, &run_id)? else {
             break;
         };
-        let started_here = run.record.run_id == closed.parent_run_id;
-        let is_meant = |child: &ChildRecord| {
-            let same = if child.run_id.is_empty() {
-                started_here
-            } else {
-                child.run_id == closed.first_run_id
-            };
-            same && child.workflow_id == message.source_workflow_id
-        };
-        let child = get(tx, &run, message.initiated_event_id)?.filter(is_meant);
+        let child = get(tx, &run, message.initiated_event_id)?;
         run_id.clone_from(&run.details(tx).reset_run_id);
-        match child {
-            Some(child) if run.is_open() => tell(tx, run, child, closed)?,
-            Some(child) if tx.has(features::MESSAGES_OUTLIVE_RUNS) => {
-                put(
-                    tx,
-                    &run,
-                    &ChildRecord {
-                        closed: Some(closed.clone()),
-                        ..child
-                    },
-                );
-            }
-            _ => {}
+
+        let Some(mut child) = child else {
+            continue;
+        };
+        if !is_sender(&run, &child, message, closed) {
+            continue;
+        }
+
+        if run.is_open() {
+            record_close(tx, run, child, closed)?;
+        } else if tx.has(features::MESSAGES_OUTLIVE_RUNS) {
+            child.closed = Some(closed.clone());
+            put(tx, &run, &child);
         }
     }
     Ok(done())
 }
 
-/// Records a child's end in an open run.
-fn tell(
+/// Whether this child of `run` is the one that reports its close. After a reset, the same event id may have initiated another child.
+fn is_sender(
+    run: &Run,
+    child: &ChildRecord,
+    message: &EntityMessage,
+    closed: &ChildClosed,
+) -> bool {
+    let is_same_chain = if child.run_id.is_empty() {
+        // The start is not recorded, so only the run that sent it can be the parent.
+        run.record.run_id == closed.parent_run_id
+    } else {
+        child.run_id == closed.first_run_id
+    };
+    is_same_chain && child.workflow_id == message.source_workflow_id
+}
+
+/// Records a child's close in an open run, removes the child, schedules a workflow task, and saves the run.
+fn record_close(
     tx: &mut Transaction<'_>,
     mut run: Run,
     mut child: ChildRecord,
     closed: &ChildClosed,
 ) -> ApplyResult<()> {
+    // The close has overtaken the answer to the start. So the start is recorded first, from its message, which is still in the outbox.
     if child.run_id.is_empty() {
-        let id = MessageId {
+        let start_id = MessageId {
             source_slot: tx.slot(),
             sequence: child.sequence,
         };
-        if let Some(EntityMessage {
-            body: Some(Body::StartChild(start)),
-            ..
-        }) = tx.message(id)?
+        if let Some(message) = tx.message(start_id)?
+            && let Some(Body::StartChild(start)) = &message.body
         {
-            record_start(tx, &mut run, &mut child, &start, &closed.first_run_id);
+            record_start(tx, &mut run, &mut child, start, &closed.first_run_id);
         }
     }
+
     let namespace = tx.namespace()?.name.clone();
     if let Some(attributes) = close_event(&namespace, &tx.entity.namespace_id, &child, closed) {
         run.add(tx, attributes);
     }
     forget(tx, &mut run, &child);
+
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
     Ok(())
 }
 
-/// The children of a closed run that ended after it, by Initiated event.
+/// The outcomes of the children that closed after their parent's run did, each with its initiated event id.
 pub(crate) fn ended_since(
     tx: &Transaction<'_>,
     run: RunId,
@@ -499,7 +509,9 @@ pub(crate) fn ended_since(
         .collect())
 }
 
-/// The parent's event: what the child told, and what only the parent knows.
+/// Builds the parent's event for a child's close: the reported outcome, plus the ids and the type that the parent knows.
+///
+/// Returns `None` if the report has no outcome.
 pub(crate) fn close_event(
     namespace: &str,
     namespace_id: &str,
@@ -513,86 +525,96 @@ pub(crate) fn close_event(
     let kind = WorkflowType {
         name: child.workflow_type.clone(),
     };
+
+    // The five events have these fields in common, but share no type.
     macro_rules! filled {
-        ($told:expr, $variant:ident) => {{
-            let mut a = $told.clone();
-            a.namespace = namespace.to_string();
-            a.namespace_id = namespace_id.to_string();
-            a.workflow_execution = Some(execution);
-            a.workflow_type = Some(kind);
-            a.initiated_event_id = child.initiated_event_id;
-            a.started_event_id = child.started_event_id;
-            Attributes::$variant(a)
+        ($outcome:expr, $variant:ident) => {{
+            let mut attributes = $outcome.clone();
+            attributes.namespace = namespace.to_string();
+            attributes.namespace_id = namespace_id.to_string();
+            attributes.workflow_execution = Some(execution);
+            attributes.workflow_type = Some(kind);
+            attributes.initiated_event_id = child.initiated_event_id;
+            attributes.started_event_id = child.started_event_id;
+            Attributes::$variant(attributes)
         }};
     }
+
     Some(match closed.close.as_ref()? {
-        Close::Completed(told) => filled!(told, ChildWorkflowExecutionCompletedEventAttributes),
-        Close::Failed(told) => filled!(told, ChildWorkflowExecutionFailedEventAttributes),
-        Close::Canceled(told) => filled!(told, ChildWorkflowExecutionCanceledEventAttributes),
-        Close::TimedOut(told) => filled!(told, ChildWorkflowExecutionTimedOutEventAttributes),
-        Close::Terminated(told) => filled!(told, ChildWorkflowExecutionTerminatedEventAttributes),
+        Close::Completed(outcome) => {
+            filled!(outcome, ChildWorkflowExecutionCompletedEventAttributes)
+        }
+        Close::Failed(outcome) => filled!(outcome, ChildWorkflowExecutionFailedEventAttributes),
+        Close::Canceled(outcome) => filled!(outcome, ChildWorkflowExecutionCanceledEventAttributes),
+        Close::TimedOut(outcome) => filled!(outcome, ChildWorkflowExecutionTimedOutEventAttributes),
+        Close::Terminated(outcome) => {
+            filled!(outcome, ChildWorkflowExecutionTerminatedEventAttributes)
+        }
     })
 }
 
-/// Applies the parent close policies of a run that closes. An abandoned child is left alone, also if its start is still under way. Of the
-/// others, one whose start is not recorded is not started; if it was already, it ends as its policy says.
+/// Applies the parent close policies of a run that has just closed.
+///
+/// An abandoned child is left alone, even if its start is still under way. Any other start that is not recorded is withdrawn; if that child
+/// had already started, its policy applies when the withdrawal is answered.
 pub(crate) fn leave(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     debug_assert!(!run.is_open(), "an open run would lose its children");
-    let namespace_id = tx.entity.namespace_id.clone();
+
     for child in all(tx, run)? {
         let is_abandoned = child.policy() == Policy::Abandon;
         if is_abandoned && tx.has(features::MESSAGES_OUTLIVE_RUNS) {
             continue;
         }
-        let to = Address {
-            namespace_id: &namespace_id,
-            workflow_id: &child.workflow_id,
-            initiated_event_id: child.initiated_event_id,
-        };
+
         if child.run_id.is_empty() {
-            withdraw(tx, run, &child, &to);
+            withdraw(tx, run, &child);
         }
-        // As recorded, what this run has started under the same id before ends by the policy of a start that is not recorded.
+
+        // This is sent for a withdrawn start too, without a run id. As recorded of Temporal, its policy then applies to a child that this
+        // run started earlier under the same workflow id.
         if !is_abandoned {
             let close = CloseChild {
                 first_run_id: child.run_id.clone(),
                 policy: child.policy,
             };
-            outbox::send(tx, run, &to, Body::CloseChild(close));
+            send_to_child(tx, run, &child, Body::CloseChild(close));
         }
     }
     Ok(())
 }
 
-/// Takes back the starts that are not recorded, of a run that a reset supersedes: its other children live on.
+/// Withdraws the unrecorded child starts of a run that a reset supersedes. Its other children keep running.
 pub(crate) fn withdraw_starts(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
-    let namespace_id = tx.entity.namespace_id.clone();
     for child in all(tx, run)? {
         if child.run_id.is_empty() {
-            let to = Address {
-                namespace_id: &namespace_id,
-                workflow_id: &child.workflow_id,
-                initiated_event_id: child.initiated_event_id,
-            };
-            withdraw(tx, run, &child, &to);
+            withdraw(tx, run, &child);
         }
     }
     Ok(())
 }
 
-fn withdraw(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, to: &Address<'_>) {
+/// Takes back a child's start message. If it may have been delivered already, a `WithdrawStart` takes its place in the outbox.
+fn withdraw(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord) {
     debug_assert!(
         child.run_id.is_empty(),
         "the message that started the child is answered, and cannot be replaced"
     );
     sometimes!("child: start withdrawn");
-    let withdrawn = WithdrawStart {
+
+    let namespace_id = tx.entity.namespace_id.clone();
+    let body = Body::WithdrawStart(WithdrawStart {
         policy: child.policy,
-    };
-    outbox::replace(tx, run, child.sequence, to, Body::WithdrawStart(withdrawn));
+    });
+    outbox::replace(
+        tx,
+        run,
+        child.sequence,
+        &address(&namespace_id, child),
+        body,
+    );
 }
 
-/// The answer to a withdrawal: a child that had started first is left as its policy says.
+/// Handles the outcome of a `WithdrawStart` message. If the child had already started, its parent close policy applies now.
 pub(crate) fn withdrawal_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -602,19 +624,18 @@ pub(crate) fn withdrawal_answered(
     let Outcome::ChildStarted(started) = outcome else {
         return;
     };
+
     let body = match withdrawn.policy() {
-        Policy::Abandon => Body::ReleaseChild(ReleaseChild {
-            run_id: started.run_id.clone(),
-        }),
+        Policy::Abandon => release(&started.run_id),
         _ => Body::CloseChild(CloseChild {
             first_run_id: started.run_id.clone(),
             policy: withdrawn.policy,
         }),
     };
-    answer(tx, message, body);
+    send_follow_up(tx, message, body);
 }
 
-/// Tells the parent, if there is one, that the chain has ended.
+/// Sends the outcome of a chain's last run, which has closed, to its parent. Does nothing if the run is not a child.
 pub(crate) fn report(tx: &mut Transaction<'_>, run: &Run, close: Close) {
     debug_assert!(
         !run.is_open(),
@@ -623,6 +644,7 @@ pub(crate) fn report(tx: &mut Transaction<'_>, run: &Run, close: Close) {
     if !run.record.is_child {
         return;
     }
+
     let details = run.details(tx);
     let closed = ChildClosed {
         parent_run_id: details.parent_run_id.clone(),

@@ -1,4 +1,4 @@
-//! Signals and cancel requests from one workflow to another, as the sender sees them. What the target does is in `messages::external`.
+//! Signals and cancel requests from one workflow to another, from the sender's side. The receiver's side is in `messages::external`.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Signals" and "Children".)
 
@@ -26,15 +26,15 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::workflow_task;
 use crate::{ApplyResult, Error};
 
-/// Sends the signal that an Initiated event describes.
+/// Sends the signal that an Initiated event describes, and records that the run waits for its outcome.
 pub(crate) fn send_signal(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     initiated_event_id: i64,
-    a: &SignalInitiated,
+    initiated: &SignalInitiated,
 ) {
-    let execution = or_default(&a.workflow_execution);
-    let signal = signal_of(a, tx.prng.request_id().to_string());
+    let execution = or_default(&initiated.workflow_execution);
+    let signal = signal_of(initiated, tx.prng.request_id().to_string());
     send(
         tx,
         run,
@@ -45,15 +45,15 @@ pub(crate) fn send_signal(
     run.record.external_signal_count += 1;
 }
 
-/// Sends the cancel request that an Initiated event describes.
+/// Sends the cancel request that an Initiated event describes, and records that the run waits for its outcome.
 pub(crate) fn send_cancel(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     initiated_event_id: i64,
-    a: &CancelInitiated,
+    initiated: &CancelInitiated,
 ) {
-    let execution = or_default(&a.workflow_execution);
-    let cancel = cancel_of(a, tx.prng.request_id().to_string());
+    let execution = or_default(&initiated.workflow_execution);
+    let cancel = cancel_of(initiated, tx.prng.request_id().to_string());
     send(
         tx,
         run,
@@ -65,24 +65,24 @@ pub(crate) fn send_cancel(
 }
 
 #[allow(deprecated)]
-fn signal_of(a: &SignalInitiated, request_id: String) -> SignalExternal {
+fn signal_of(initiated: &SignalInitiated, request_id: String) -> SignalExternal {
     SignalExternal {
-        run_id: or_default(&a.workflow_execution).run_id.clone(),
-        signal_name: a.signal_name.clone(),
-        input: a.input.clone(),
-        header: a.header.clone(),
+        run_id: or_default(&initiated.workflow_execution).run_id.clone(),
+        signal_name: initiated.signal_name.clone(),
+        input: initiated.input.clone(),
+        header: initiated.header.clone(),
         request_id,
-        control: a.control.clone(),
-        child_workflow_only: a.child_workflow_only,
+        control: initiated.control.clone(),
+        child_workflow_only: initiated.child_workflow_only,
     }
 }
 
-fn cancel_of(a: &CancelInitiated, request_id: String) -> CancelExternal {
+fn cancel_of(initiated: &CancelInitiated, request_id: String) -> CancelExternal {
     CancelExternal {
-        run_id: or_default(&a.workflow_execution).run_id.clone(),
+        run_id: or_default(&initiated.workflow_execution).run_id.clone(),
         request_id,
-        reason: a.reason.clone(),
-        child_workflow_only: a.child_workflow_only,
+        reason: initiated.reason.clone(),
+        child_workflow_only: initiated.child_workflow_only,
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn resend(
     tx: &mut Transaction<'_>,
     run: &Run,
     initiated_event_id: i64,
-    initiated: &Attributes,
+    event: &Attributes,
     receiver_run: RunId,
 ) -> ApplyResult<()> {
     let pending_row = numbered(Table::External, run.id, initiated_event_id);
@@ -110,19 +110,19 @@ pub(crate) fn resend(
 
     let request_id = request_id_of_resent(&run.record.run_id, initiated_event_id);
     let run_id = receiver_run.to_string();
-    let (receiver, body) = match initiated {
-        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => (
-            &a.workflow_execution,
+    let (receiver, body) = match event {
+        Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(initiated) => (
+            &initiated.workflow_execution,
             Body::SignalExternal(SignalExternal {
                 run_id,
-                ..signal_of(a, request_id)
+                ..signal_of(initiated, request_id)
             }),
         ),
-        Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => (
-            &a.workflow_execution,
+        Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(initiated) => (
+            &initiated.workflow_execution,
             Body::CancelExternal(CancelExternal {
                 run_id,
-                ..cancel_of(a, request_id)
+                ..cancel_of(initiated, request_id)
             }),
         ),
         _ => {
@@ -141,6 +141,7 @@ pub(crate) fn resend(
     Ok(())
 }
 
+/// Puts a signal or a cancel request into the outbox, and stores the row that waits for its outcome. The caller counts it in the run's record.
 fn send(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -152,7 +153,8 @@ fn send(
         initiated_event_id > 0,
         "the answer would be an event that answers none"
     );
-    let cancel = matches!(body, Body::CancelExternal(_));
+    let is_cancel = matches!(body, Body::CancelExternal(_));
+
     let namespace_id = tx.entity.namespace_id.clone();
     let to = Address {
         namespace_id: &namespace_id,
@@ -160,10 +162,11 @@ fn send(
         initiated_event_id,
     };
     let sequence = outbox::send(tx, run, &to, body);
+
     let pending = ExternalRecord {
         initiated_event_id,
         sequence,
-        cancel,
+        cancel: is_cancel,
     };
     tx.put(
         numbered(Table::External, run.id, initiated_event_id),
@@ -171,19 +174,22 @@ fn send(
     );
 }
 
-/// A closing run no longer waits for outcomes. What it sent arrives all the same, unless a reset supersedes it: the new run sends again
-/// what it still means.
+/// Stops a closing run from waiting for the outcomes of its signals and cancel requests.
+///
+/// The messages are still delivered, unless a reset supersedes the run: then the new run sends again those that its history has.
 pub(crate) fn drop_pending(
     tx: &mut Transaction<'_>,
     run: &mut Run,
     is_superseded: bool,
 ) -> ApplyResult<()> {
-    // Most runs wait for nobody, and a scan costs more than a read.
+    // Most runs have none pending, and the counts save them a scan.
     if run.record.external_signal_count == 0 && run.record.external_cancel_count == 0 {
         return Ok(());
     }
+
+    let drops_messages = is_superseded || !tx.has(features::MESSAGES_OUTLIVE_RUNS);
     for pending in tx.scan_records::<ExternalRecord>(Table::External, run.id)? {
-        if is_superseded || !tx.has(features::MESSAGES_OUTLIVE_RUNS) {
+        if drops_messages {
             tx.remove_message(MessageId {
                 source_slot: tx.slot(),
                 sequence: pending.sequence,
@@ -195,12 +201,13 @@ pub(crate) fn drop_pending(
             pending.initiated_event_id,
         ));
     }
+
     run.record.external_signal_count = 0;
     run.record.external_cancel_count = 0;
     Ok(())
 }
 
-/// A signal or a cancel request has another sequence now.
+/// Updates the row of a signal or cancel request after its message was sent again under a new sequence.
 pub(crate) fn renumber(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<()> {
     let Some(run) = open_run(tx, &message.source_run_id)? else {
         return Ok(());
@@ -214,8 +221,10 @@ pub(crate) fn renumber(tx: &mut Transaction<'_>, message: &EntityMessage) -> App
     Ok(())
 }
 
-/// The run whose item was answered, if it still waits for that; the item is removed.
-fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
+/// Removes the row that waited for the outcome of `message`, and returns the sending run for the caller to save.
+///
+/// Returns `None` if that run is closed or no longer waits.
+fn take_pending(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<Run>> {
     let Some(mut run) = open_run(tx, &message.source_run_id)? else {
         return Ok(None);
     };
@@ -223,23 +232,29 @@ fn answered(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Op
     let Some(pending) = tx.get::<ExternalRecord>(&row)? else {
         return Ok(None);
     };
+
     tx.delete(row);
-    let count = if pending.cancel {
-        &mut run.record.external_cancel_count
+    if pending.cancel {
+        run.record.external_cancel_count -= 1;
     } else {
-        &mut run.record.external_signal_count
-    };
-    *count -= 1;
+        run.record.external_signal_count -= 1;
+    }
     Ok(Some(run))
 }
 
-fn record(tx: &mut Transaction<'_>, mut run: Run, attributes: Attributes) -> ApplyResult<()> {
+/// Adds an outcome event to the run, schedules a workflow task, and saves the run.
+fn record_outcome(
+    tx: &mut Transaction<'_>,
+    mut run: Run,
+    attributes: Attributes,
+) -> ApplyResult<()> {
     run.add(tx, attributes);
     workflow_task::wake(tx, &mut run)?;
     run.save(tx);
     Ok(())
 }
 
+/// Records the outcome of a `SignalExternal` message in the run that sent it.
 #[allow(deprecated)]
 pub(crate) fn signal_answered(
     tx: &mut Transaction<'_>,
@@ -247,9 +262,10 @@ pub(crate) fn signal_answered(
     signal: &SignalExternal,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(run) = answered(tx, message)? else {
+    let Some(run) = take_pending(tx, message)? else {
         return Ok(());
     };
+
     let namespace = tx.namespace()?.name.clone();
     let target = WorkflowExecution {
         workflow_id: message.workflow_id.clone(),
@@ -278,18 +294,20 @@ pub(crate) fn signal_answered(
             },
         )
     };
-    record(tx, run, attributes)
+    record_outcome(tx, run, attributes)
 }
 
+/// Records the outcome of a `CancelExternal` message in the run that sent it.
 pub(crate) fn cancel_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     cancel: &CancelExternal,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(run) = answered(tx, message)? else {
+    let Some(run) = take_pending(tx, message)? else {
         return Ok(());
     };
+
     let namespace = tx.namespace()?.name.clone();
     let target = WorkflowExecution {
         workflow_id: message.workflow_id.clone(),
@@ -316,5 +334,5 @@ pub(crate) fn cancel_answered(
             },
         )
     };
-    record(tx, run, attributes)
+    record_outcome(tx, run, attributes)
 }

@@ -1,4 +1,4 @@
-//! What runs know of other workflows: their children, and those that they signal or ask to cancel.
+//! A run's side of its relations to other entities: its children, the workflows that it signals or cancels, and the schedule that started it.
 
 pub(crate) mod children;
 pub(crate) mod external;

@@ -1,6 +1,6 @@
-//! A run that a schedule started tells it how it ended.
+//! Reports the close of a scheduled workflow to its schedule.
 //!
-//! A run keeps which schedule waits for its close, and hands that on to the run that follows it; the last one reports.
+//! A run records which schedule waits for it, and passes that on to its successor. The last run of the chain reports.
 
 use mainstay_api::record::{
     ScheduledBy, ScheduledClosed, child_closed::Close, entity_message::Body,
@@ -11,7 +11,7 @@ use crate::state::outbox::{self, Address};
 use crate::state::run::Run;
 use crate::state::transaction::Transaction;
 
-/// At the workflow: the last run of a chain closed. Tells the schedule that waits for it, if one does.
+/// Sends the outcome of a chain's last run, which has closed, to the schedule that `by` names.
 pub(crate) fn report(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -23,11 +23,13 @@ pub(crate) fn report(
         !run.is_open(),
         "the schedule would start the next workflow beside this one"
     );
+
     let (result, failure) = match close {
         Close::Completed(attributes) => (attributes.result.clone(), None),
         Close::Failed(attributes) => (None, attributes.failure.clone()),
         _ => (None, None),
     };
+
     let entity_id = by.entity_id.clone();
     let namespace_id = tx.entity.namespace_id.clone();
     let to = Address {
