@@ -1,4 +1,4 @@
-//! What people ask of a schedule: create, update, patch, delete.
+//! The calls of clients on a schedule: create, update, patch and delete.
 
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::record::{ScheduleDefinition, ScheduleRecord};
@@ -24,6 +24,7 @@ impl From<SpecError> for crate::Stop {
     }
 }
 
+/// Handles CreateSchedule. A retry of the request that created the existing schedule succeeds without effect.
 pub(crate) fn create(
     tx: &mut Transaction<'_>,
     request: &CreateScheduleRequest,
@@ -31,92 +32,108 @@ pub(crate) fn create(
     if let Some(existing) = Schedule::find(tx)? {
         if !existing.is_closed() {
             if existing.record.create_request_id == request.request_id {
-                return Ok(created(&existing));
+                return Ok(create_reply(&existing));
             }
             return Err(already_exists(&existing).into());
         }
+
+        // The new schedule overwrites the rows of the deleted one, whose retention timer is no longer needed.
         tx.remove_timer(existing.timer(tx, existing.record.timer_ns));
     }
-    let asked = request.schedule.clone().unwrap_or_default();
+
+    let requested = request.schedule.clone().unwrap_or_default();
     let record = ScheduleRecord {
         schedule_id: request.schedule_id.clone(),
         run_id: tx.new_run_id().to_string(),
         create_request_id: request.request_id.clone(),
         create_ns: tx.now(),
         conflict_token: 1,
-        state: Some(asked.state.clone().unwrap_or_default()),
+        state: Some(requested.state.clone().unwrap_or_default()),
         processed_ns: tx.now(),
         ..ScheduleRecord::default()
     };
     let definition = ScheduleDefinition {
         memo: request.memo.clone().filter(|memo| !memo.fields.is_empty()),
         search_attributes: unless_empty(request.search_attributes.clone()),
-        ..definition(tx, asked)?
+        ..definition(tx, requested)?
     };
     let mut schedule = Schedule::new(tx, record, definition);
     schedule.definition_changed = true;
     schedule.listed_changed = true;
+
     if let Some(patch) = &request.initial_patch {
         schedule.patch(tx, patch);
     }
     schedule.go_on(tx)?;
-    let reply = created(&schedule);
+
+    let reply = create_reply(&schedule);
     schedule.save(tx);
     Ok(reply)
 }
 
-/// Replaces spec, action, policies and state as a whole. An update with an old conflict token changes nothing and is answered
-/// as a success, as with Temporal.
+/// Handles UpdateSchedule, which replaces the spec, action, policies and state as a whole.
+///
+/// An update with an outdated conflict token changes nothing and is answered as a success, as Temporal does.
 pub(crate) fn update(
     tx: &mut Transaction<'_>,
     request: &UpdateScheduleRequest,
 ) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
-    if !request.conflict_token.is_empty() && request.conflict_token != schedule.token() {
+    let is_outdated =
+        !request.conflict_token.is_empty() && request.conflict_token != schedule.conflict_token();
+    if is_outdated {
         return Ok(empty());
     }
-    if tx.has(features::JITTER_SURVIVES_CHANGES) && !requests::is_new(tx, &request.request_id)? {
+    if tx.has(features::JITTER_SURVIVES_CHANGES)
+        && !requests::record_if_new(tx, &request.request_id)?
+    {
         return Ok(empty());
     }
-    let owed = schedule
-        .owed(tx.now())
+
+    let owed_before = schedule
+        .owed_action(tx.now())
         .filter(|_| tx.has(features::JITTER_SURVIVES_CHANGES));
-    let asked = request.schedule.clone().unwrap_or_default();
-    let state = asked.state.clone().unwrap_or_default();
-    let (memo, attributes) = (
-        schedule.definition.memo.take(),
-        schedule.definition.search_attributes.take(),
-    );
+
+    // The memo and the search attributes stay unless the request has new ones.
+    let requested = request.schedule.clone().unwrap_or_default();
+    let new_state = requested.state.clone().unwrap_or_default();
+    let memo = request.memo.clone().or(schedule.definition.memo.take());
+    let search_attributes = request
+        .search_attributes
+        .clone()
+        .or(schedule.definition.search_attributes.take());
     let definition = ScheduleDefinition {
-        memo: request
-            .memo
-            .clone()
-            .or(memo)
-            .filter(|memo| !memo.fields.is_empty()),
-        search_attributes: unless_empty(request.search_attributes.clone().or(attributes)),
-        ..definition(tx, asked)?
+        memo: memo.filter(|memo| !memo.fields.is_empty()),
+        search_attributes: unless_empty(search_attributes),
+        ..definition(tx, requested)?
     };
+
     schedule = Schedule::new(tx, schedule.record, definition);
     schedule.definition_changed = true;
-    schedule.change_state(|old| *old = state);
+    schedule.change_state(|state| *state = new_state);
     schedule.record.update_ns = tx.now();
-    // Times before the update are not made up for, unless the old spec owes the same action.
-    if owed.is_none() || owed != schedule.owed(tx.now()) {
+
+    // The new spec's times before the update are skipped, unless the old spec owed the same action.
+    let owes_same_action = owed_before.is_some() && owed_before == schedule.owed_action(tx.now());
+    if !owes_same_action {
         schedule.skip_until(tx, tx.now());
     }
+
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(empty())
 }
 
+/// Handles PatchSchedule. A retried request has no second effect.
 pub(crate) fn patch(
     tx: &mut Transaction<'_>,
     request: &PatchScheduleRequest,
 ) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
-    if !requests::is_new(tx, &request.request_id)? {
+    if !requests::record_if_new(tx, &request.request_id)? {
         return Ok(empty());
     }
+
     if let Some(patch) = &request.patch {
         schedule.patch(tx, patch);
     }
@@ -125,7 +142,7 @@ pub(crate) fn patch(
     Ok(empty())
 }
 
-/// Workflows that the schedule started go on.
+/// Handles DeleteSchedule. The workflows that the schedule started keep running.
 pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> ApplyResult<Reply> {
     let mut schedule = Schedule::load(tx)?;
     schedule.close(tx)?;
@@ -133,11 +150,12 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, _: &DeleteScheduleRequest) -> App
     Ok(empty())
 }
 
-/// Removes a schedule, if there is one, whatever its state.
+/// Removes all rows of the transaction's schedule at once, if there is one, whatever its state.
 pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     let Some(schedule) = Schedule::find(tx)? else {
         return Ok(());
     };
+
     if schedule.record.timer_ns != 0 {
         tx.remove_timer(schedule.timer(tx, schedule.record.timer_ns));
     }
@@ -149,40 +167,44 @@ pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
 }
 
 impl Schedule {
-    pub(super) fn token(&self) -> Vec<u8> {
+    /// The conflict token in the form that clients see.
+    pub(super) fn conflict_token(&self) -> Vec<u8> {
         self.record.conflict_token.to_be_bytes().to_vec()
     }
 
+    /// Applies a patch: buffers its trigger, queues its backfills, and pauses or unpauses. The caller then calls [`Self::go_on`].
     fn patch(&mut self, tx: &Transaction<'_>, patch: &SchedulePatch) {
         let now = Timestamp::from_nanos(tx.now());
         self.record.last_event_ns = tx.now();
+
         if let Some(trigger) = &patch.trigger_immediately {
-            let asked = trigger
-                .scheduled_time
-                .map(|at| Timestamp::from_parts(at.seconds, at.nanos));
-            let nominal = asked.unwrap_or_else(|| self.time_of_trigger(tx, now));
-            self.buffer(
+            let nominal = match trigger.scheduled_time {
+                Some(requested) => Timestamp::from_parts(requested.seconds, requested.nanos),
+                None => self.time_of_trigger(tx, now),
+            };
+            self.buffer_manual(
                 Occurrence {
                     nominal,
                     actual: now,
                 },
                 trigger.overlap_policy(),
-                true,
             );
         }
+
         for request in &patch.backfill_request {
-            // Both ends of a backfill belong to it; what is kept is the time before its next.
+            // A backfill includes its start time, but the stored one is exclusive: it is the time after which the next action is sought.
             let start_time = time(time_ns(request.start_time.as_ref()).saturating_sub(1));
             self.record.backfills.push(BackfillRequest {
                 start_time,
                 ..*request
             });
         }
+
         if !patch.pause.is_empty() {
             self.set_paused(true, &patch.pause);
         }
         if !patch.unpause.is_empty() {
-            // What came while it was paused is not made up for.
+            // Actions that fell due during the pause are skipped.
             if !self.may_act() || !tx.has(features::JITTER_SURVIVES_CHANGES) {
                 self.skip_until(tx, tx.now());
             }
@@ -190,6 +212,7 @@ impl Schedule {
         }
     }
 
+    /// Pauses or unpauses the schedule, and replaces its notes.
     pub(super) fn set_paused(&mut self, paused: bool, note: &str) {
         self.change_state(|state| {
             state.paused = paused;
@@ -198,24 +221,25 @@ impl Schedule {
     }
 }
 
+/// The definition to store for a client's schedule, with the spec in canonical form, and without memo and search attributes.
+///
+/// Fails if the spec is invalid.
 pub(super) fn definition(
     tx: &Transaction<'_>,
-    asked: Definition,
+    requested: Definition,
 ) -> ApplyResult<ScheduleDefinition> {
+    let spec = canonical_at(tx.context.version, &requested.spec.unwrap_or_default())?;
     Ok(ScheduleDefinition {
-        spec: Some(canonical_at(
-            tx.context.version,
-            &asked.spec.unwrap_or_default(),
-        )?),
-        action: asked.action,
-        policies: asked.policies,
+        spec: Some(spec),
+        action: requested.action,
+        policies: requested.policies,
         ..ScheduleDefinition::default()
     })
 }
 
-fn created(schedule: &Schedule) -> Reply {
+fn create_reply(schedule: &Schedule) -> Reply {
     let response = CreateScheduleResponse {
-        conflict_token: schedule.token().into(),
+        conflict_token: schedule.conflict_token().into(),
     };
     reply_of(reply::Reply::CreateSchedule(response))
 }

@@ -1,9 +1,8 @@
-//! The copy of another server's schedule. It acts when its namespace is opened, and then catches up as after an outage.
+//! Stores the copy of another server's schedule, for a migration. It acts once its namespace is opened, and then catches up as after an outage.
 
 use mainstay_api::log::ScheduleCopy;
 use mainstay_api::record::{RecentAction, RunningAction, ScheduleDefinition, ScheduleRecord};
-use mainstay_api::temporal::common::v1::WorkflowExecution;
-use mainstay_api::temporal::schedule::v1::{ScheduleActionResult, ScheduleInfo};
+use mainstay_api::temporal::schedule::v1::ScheduleInfo;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
 use prost::Message;
 
@@ -14,71 +13,86 @@ use crate::state::convert::{or_default, time_ns};
 use crate::state::transaction::Transaction;
 use crate::{ApplyResult, Error};
 
-/// The number of the action that started the running workflow at this index. Those that are no longer recent have the lowest.
+/// The action number that a copied schedule gives to the workflow at this index of `running_workflows`.
+///
+/// A description has no action numbers. The lowest ones, from 1 on, are reserved for running workflows whose action is no longer among the
+/// recent ones. The recent actions follow, and a running workflow that one of them started has that one's number.
 #[must_use]
 pub fn running_number(info: &ScheduleInfo, index: usize) -> i64 {
-    let id = info
+    let workflow_id = info
         .running_workflows
         .get(index)
         .map(|running| &running.workflow_id);
-    let started_it = |action: &ScheduleActionResult| {
-        action
-            .start_workflow_result
-            .as_ref()
-            .map(|it| &it.workflow_id)
-            == id
-    };
-    info.recent_actions
-        .iter()
-        .rposition(started_it)
-        .map_or(index, |at| info.running_workflows.len() + at) as i64
-        + 1
+    let recent_index = info.recent_actions.iter().rposition(|action| {
+        let started = action.start_workflow_result.as_ref();
+        started.map(|execution| &execution.workflow_id) == workflow_id
+    });
+
+    match recent_index {
+        Some(recent_index) => recent_number(info, recent_index),
+        None => index as i64 + 1,
+    }
 }
 
+/// The action number that a copied schedule gives to the action at this index of `recent_actions`.
+fn recent_number(info: &ScheduleInfo, index: usize) -> i64 {
+    (info.running_workflows.len() + index) as i64 + 1
+}
+
+/// Stores the copy of a schedule, and replaces any schedule with its id.
 pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<()> {
-    let shown = DescribeScheduleResponse::decode(copy.description.clone())
+    let description = DescribeScheduleResponse::decode(copy.description.clone())
         .map_err(|error| Error::invalid(format!("the description cannot be read: {error}")))?;
-    let (info, asked) = (
-        shown.info.unwrap_or_default(),
-        shown.schedule.unwrap_or_default(),
-    );
+    let info = description.info.unwrap_or_default();
+    let described = description.schedule.unwrap_or_default();
+
     let record = ScheduleRecord {
         schedule_id: copy.schedule_id.clone(),
         run_id: copy.run_id.clone(),
-        state: Some(asked.state.clone().unwrap_or_default()),
+        state: Some(described.state.clone().unwrap_or_default()),
         last_event_ns: tx.now(),
         ..record_of(&info)?
     };
     let definition = ScheduleDefinition {
-        memo: shown.memo.filter(|memo| !memo.fields.is_empty()),
-        search_attributes: unless_empty(shown.search_attributes),
-        ..definition(tx, asked)?
+        memo: description.memo.filter(|memo| !memo.fields.is_empty()),
+        search_attributes: unless_empty(description.search_attributes),
+        ..definition(tx, described)?
     };
+
+    // All is valid, so an earlier copy can go.
     erase(tx)?;
+
     let mut schedule = Schedule::new(tx, record, definition);
-    (schedule.definition_changed, schedule.listed_changed) = (true, true);
-    // The source drew another jitter, so the action is found by its nominal time.
-    let earliest = copy
-        .next_action_ns
-        .saturating_sub(schedule.jitter_ns())
-        .saturating_sub(SECOND);
-    let before_next = match copy.next_action_ns {
-        ..=0 => tx.now(),
-        next_ns => schedule
-            .last_between(earliest.max(0), next_ns)
-            .map_or(next_ns, |(before_ns, _)| before_ns),
-    };
-    let taken = schedule
-        .record
-        .recent
-        .iter()
-        .map(|action| action.nominal_ns.min(action.actual_ns));
-    schedule.record.processed_ns = taken.fold(before_next, i64::max);
+    schedule.definition_changed = true;
+    schedule.listed_changed = true;
+    schedule.record.processed_ns = initial_cursor(&schedule, copy.next_action_ns, tx.now());
     schedule.arm(tx, tx.now());
     schedule.save(tx);
     Ok(())
 }
 
+/// The cursor with which a copied schedule goes on at the source's next action, due at `next_action_ns`. Without one it goes on from `now`.
+fn initial_cursor(schedule: &Schedule, next_action_ns: i64, now: i64) -> i64 {
+    let mut cursor_ns = now;
+    if next_action_ns > 0 {
+        // The source drew another jitter, so the action is found by its nominal time: the last one before the source's actual time.
+        let earliest = next_action_ns
+            .saturating_sub(schedule.jitter_ns())
+            .saturating_sub(SECOND);
+        cursor_ns = match schedule.last_between(earliest.max(0), next_action_ns) {
+            Some(action) => action.cursor_ns,
+            None => next_action_ns,
+        };
+    }
+
+    // An action that the source has already taken must not be taken again.
+    for action in &schedule.record.recent {
+        cursor_ns = cursor_ns.max(action.nominal_ns.min(action.actual_ns));
+    }
+    cursor_ns
+}
+
+/// The times, counters, running workflows and recent actions of a described schedule. Fails if a counter is out of range.
 fn record_of(info: &ScheduleInfo) -> Result<ScheduleRecord, Error> {
     let counts = [
         info.action_count,
@@ -91,40 +105,37 @@ fn record_of(info: &ScheduleInfo) -> Result<ScheduleRecord, Error> {
             "the counts of a schedule must be 0 to 2^53, got {count}"
         )));
     }
-    let running = |(index, execution): (usize, &WorkflowExecution)| RunningAction {
-        number: running_number(info, index),
-        workflow_id: execution.workflow_id.clone(),
-        run_id: execution.run_id.clone(),
-        ..RunningAction::default()
-    };
-    let recent = |(index, action): (usize, &ScheduleActionResult)| RecentAction {
-        number: (info.running_workflows.len() + index) as i64 + 1,
-        nominal_ns: time_ns(action.schedule_time.as_ref()),
-        actual_ns: time_ns(action.actual_time.as_ref()),
-        workflow_id: or_default(&action.start_workflow_result)
-            .workflow_id
-            .clone(),
-        run_id: or_default(&action.start_workflow_result).run_id.clone(),
-        status: action.start_workflow_status,
-    };
-    let older = info.recent_actions.len().saturating_sub(RECENT_MAX);
+
+    let mut running = Vec::new();
+    for (index, execution) in info.running_workflows.iter().enumerate() {
+        running.push(RunningAction {
+            number: running_number(info, index),
+            workflow_id: execution.workflow_id.clone(),
+            run_id: execution.run_id.clone(),
+            ..RunningAction::default()
+        });
+    }
+
+    let mut recent = Vec::new();
+    let surplus = info.recent_actions.len().saturating_sub(RECENT_MAX);
+    for (index, action) in info.recent_actions.iter().enumerate().skip(surplus) {
+        let execution = or_default(&action.start_workflow_result);
+        recent.push(RecentAction {
+            number: recent_number(info, index),
+            nominal_ns: time_ns(action.schedule_time.as_ref()),
+            actual_ns: time_ns(action.actual_time.as_ref()),
+            workflow_id: execution.workflow_id.clone(),
+            run_id: execution.run_id.clone(),
+            status: action.start_workflow_status,
+        });
+    }
+
     Ok(ScheduleRecord {
         create_ns: time_ns(info.create_time.as_ref()).max(1),
         update_ns: time_ns(info.update_time.as_ref()).max(0),
         conflict_token: 1,
-        running: info
-            .running_workflows
-            .iter()
-            .enumerate()
-            .map(running)
-            .collect(),
-        recent: info
-            .recent_actions
-            .iter()
-            .enumerate()
-            .skip(older)
-            .map(recent)
-            .collect(),
+        running,
+        recent,
         last_number: (info.running_workflows.len() + info.recent_actions.len()) as i64,
         action_count: info.action_count,
         missed_catchup_window: info.missed_catchup_window,

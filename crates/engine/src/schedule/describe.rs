@@ -1,4 +1,4 @@
-//! What DescribeSchedule and lists show of a schedule, read from its rows.
+//! Reads a schedule's rows for DescribeSchedule, ListSchedules and ListScheduleMatchingTimes.
 
 use mainstay_api::record::RecentAction;
 use mainstay_api::temporal::common::v1::WorkflowExecution;
@@ -18,9 +18,13 @@ use crate::{ApplyResult, Context, Error, Stop};
 
 use super::Schedule;
 
+/// The number of future action times in a description.
 const FUTURE_DESCRIBED: usize = 10;
+/// The number of future action times in a list entry.
 const FUTURE_LISTED: usize = 5;
+/// The number of recent actions in a list entry.
 const RECENT_LISTED: usize = 5;
+/// The most times that [`matching_times`] returns.
 const MATCHING_MAX: usize = 1_000;
 
 /// Describes a schedule as of a time.
@@ -35,7 +39,7 @@ pub fn describe(
     read(store, entity, |schedule| schedule.response(now.as_nanos()))
 }
 
-/// Whether a schedule has asked for workflows that it does not know to be started yet.
+/// Whether a schedule has sent workflow starts that are not answered yet.
 ///
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such schedule.
@@ -57,7 +61,7 @@ pub fn list_entry(
     read(store, entity, |schedule| schedule.entry(now.as_nanos()))
 }
 
-/// The times of a schedule after `from`, up to and with `to`; at most a thousand.
+/// A schedule's action times, with jitter, after `from` and up to and including `to`. At most a thousand are returned.
 ///
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such schedule.
@@ -72,6 +76,7 @@ pub fn matching_times(
     })
 }
 
+/// Loads a schedule outside of apply, and returns what `show` makes of it.
 fn read<T>(
     store: &dyn Store,
     entity: &EntityKey,
@@ -79,14 +84,15 @@ fn read<T>(
 ) -> Result<Result<T, Error>, Fault> {
     let context = Context::of_reader();
     let tx = Transaction::new(context, store, entity.clone().into());
-    match find(&tx) {
+    match load_for_reading(&tx) {
         Ok(schedule) => Ok(Ok(show(&schedule))),
         Err(Stop::Refused(error)) => Ok(Err(error)),
         Err(Stop::Broken(fault)) => Err(fault),
     }
 }
 
-fn find(tx: &Transaction<'_>) -> ApplyResult<Schedule> {
+/// Like [`Schedule::load`], but with the error that Temporal gives to a reader of a deleted schedule.
+fn load_for_reading(tx: &Transaction<'_>) -> ApplyResult<Schedule> {
     match Schedule::find(tx)? {
         Some(schedule) if schedule.is_closed() => {
             Err(Error::not_found("schedule not found").into())
@@ -103,17 +109,19 @@ fn find(tx: &Transaction<'_>) -> ApplyResult<Schedule> {
 impl Schedule {
     fn response(&self, now: i64) -> DescribeScheduleResponse {
         DescribeScheduleResponse {
-            schedule: Some(self.shown()),
+            schedule: Some(self.effective_definition()),
             info: Some(self.info(now)),
             memo: self.definition.memo.clone(),
             search_attributes: self.definition.search_attributes.clone(),
-            conflict_token: self.token().into(),
+            conflict_token: self.conflict_token().into(),
         }
     }
 
-    fn shown(&self) -> Definition {
+    /// The schedule as clients see it: its definition with the defaults filled in, and its state.
+    fn effective_definition(&self) -> Definition {
         let mut spec = self.definition.spec.clone().unwrap_or_default();
         show_defaults(&mut spec);
+
         let policies = SchedulePolicies {
             overlap_policy: self.overlap_policy() as i32,
             catchup_window: duration(self.catchup_ns()),
@@ -127,54 +135,56 @@ impl Schedule {
         }
     }
 
+    /// The counters, actions and times in a description.
     #[allow(deprecated)]
     fn info(&self, now: i64) -> ScheduleInfo {
-        let r = &self.record;
-        let running = r
+        let record = &self.record;
+        let running = record
             .running
             .iter()
             .map(|action| execution(&action.workflow_id, &action.run_id));
-        let unreadable = self
-            .spec
-            .is_none()
-            .then(|| "the spec's time zone is not known here".to_string());
+        let recent = record
+            .recent
+            .iter()
+            .map(|action| self.action_result(action));
+        let spec_error = match self.spec {
+            Some(_) => "",
+            None => "the spec's time zone is not known here",
+        };
+
         ScheduleInfo {
-            action_count: r.action_count,
-            missed_catchup_window: r.missed_catchup_window,
-            overlap_skipped: r.overlap_skipped,
-            buffer_dropped: r.buffer_dropped,
-            buffer_size: r.buffered.len() as i64,
+            action_count: record.action_count,
+            missed_catchup_window: record.missed_catchup_window,
+            overlap_skipped: record.overlap_skipped,
+            buffer_dropped: record.buffer_dropped,
+            buffer_size: record.buffered.len() as i64,
             running_workflows: running.collect(),
-            recent_actions: r.recent.iter().map(|action| self.result(action)).collect(),
-            future_action_times: self.future(now, FUTURE_DESCRIBED),
-            create_time: time(r.create_ns),
-            update_time: time(r.update_ns),
-            invalid_schedule_error: unreadable.unwrap_or_default(),
+            recent_actions: recent.collect(),
+            future_action_times: self.future_times(now, FUTURE_DESCRIBED),
+            create_time: time(record.create_ns),
+            update_time: time(record.update_ns),
+            invalid_schedule_error: spec_error.to_string(),
             ..ScheduleInfo::default()
         }
     }
 
+    /// The schedule's entry in ListSchedules.
     fn entry(&self, now: i64) -> ScheduleListEntry {
-        let Definition { spec, .. } = self.shown();
         let state = self.state();
-        let recent = self.record.recent.len().saturating_sub(RECENT_LISTED);
+        let older = self.record.recent.len().saturating_sub(RECENT_LISTED);
+        let latest = self.record.recent.iter().skip(older);
         let info = ScheduleListInfo {
-            spec,
+            spec: self.effective_definition().spec,
             workflow_type: self
                 .workflow()
                 .and_then(|workflow| workflow.workflow_type.clone()),
             notes: state.notes,
             paused: state.paused,
-            recent_actions: self
-                .record
-                .recent
-                .iter()
-                .skip(recent)
-                .map(|action| self.result(action))
-                .collect(),
-            future_action_times: self.future(now, FUTURE_LISTED),
+            recent_actions: latest.map(|action| self.action_result(action)).collect(),
+            future_action_times: self.future_times(now, FUTURE_LISTED),
             ..ScheduleListInfo::default()
         };
+
         ScheduleListEntry {
             schedule_id: self.record.schedule_id.clone(),
             memo: Some(self.definition.memo.clone().unwrap_or_default()),
@@ -183,49 +193,51 @@ impl Schedule {
         }
     }
 
-    /// Times to come; a pause does not hide them, an end of the remaining actions does.
-    fn future(&self, now: i64, most: usize) -> Vec<ProtoTimestamp> {
+    /// The times of the next actions, at most `limit`. A paused schedule shows them too, but none beyond its remaining actions.
+    fn future_times(&self, now: i64, mut limit: usize) -> Vec<ProtoTimestamp> {
         let state = self.state();
-        let remaining = usize::try_from(state.remaining_actions).unwrap_or(0);
-        let most = if state.limited_actions {
-            most.min(remaining)
-        } else {
-            most
-        };
+        if state.limited_actions {
+            let remaining = usize::try_from(state.remaining_actions).unwrap_or(0);
+            limit = limit.min(remaining);
+        }
+
         // An action whose timer is late is still to come. A migration relies on that.
         let from = if self.may_act() {
             self.record.processed_ns
         } else {
             self.before_next_due(now)
         };
-        self.times(from, i64::MAX, most)
+        self.times(from, i64::MAX, limit)
     }
 
-    fn times(&self, from: i64, to: i64, most: usize) -> Vec<ProtoTimestamp> {
-        let (mut times, mut after) = (Vec::new(), from);
-        while times.len() < most
-            && let Some(next) = self
-                .next_after(after)
-                .filter(|next| next.actual.as_nanos() <= to)
+    /// The actual times of the spec's actions after `from`, up to and including `to`. At most `limit` are returned.
+    fn times(&self, from: i64, to: i64, limit: usize) -> Vec<ProtoTimestamp> {
+        let mut times = Vec::new();
+        let mut cursor_ns = from;
+        while times.len() < limit
+            && let Some(next) = self.next_after(cursor_ns)
+            && next.actual.as_nanos() <= to
         {
-            after = next.actual.as_nanos();
-            times.extend(time(after));
+            cursor_ns = next.actual.as_nanos();
+            times.extend(time(cursor_ns));
         }
         times
     }
 
-    /// The scheduled time includes the jitter. It is computed from today's spec, and is never after the action.
-    fn result(&self, action: &RecentAction) -> ScheduleActionResult {
-        let planned = self.next_after(action.nominal_ns.saturating_sub(1));
-        let planned = planned
-            .filter(|it| it.nominal.as_nanos() == action.nominal_ns)
-            .map(|it| it.actual.as_nanos());
+    /// A recent action as clients see it.
+    fn action_result(&self, action: &RecentAction) -> ScheduleActionResult {
+        // The schedule time includes the jitter, which is not stored and so is computed from the current spec. The nominal time is shown
+        // instead if that spec lacks the action, or would put it after its actual start.
+        let mut schedule_ns = action.nominal_ns;
+        if let Some(planned) = self.next_after(action.nominal_ns.saturating_sub(1))
+            && planned.nominal.as_nanos() == action.nominal_ns
+            && planned.actual.as_nanos() <= action.actual_ns
+        {
+            schedule_ns = planned.actual.as_nanos();
+        }
+
         ScheduleActionResult {
-            schedule_time: time(
-                planned
-                    .filter(|at| *at <= action.actual_ns)
-                    .unwrap_or(action.nominal_ns),
-            ),
+            schedule_time: time(schedule_ns),
             actual_time: time(action.actual_ns),
             start_workflow_result: Some(execution(&action.workflow_id, &action.run_id)),
             start_workflow_status: action.status,

@@ -1,6 +1,6 @@
-//! What schedules and the workflows that they start tell each other: each message as its receiver sees it.
+//! The messages between a schedule and the workflows that it starts, each from its receiver's side.
 //!
-//! How a run tells its schedule that it closed is in `relations::schedule`.
+//! How a run sends its close to its schedule is in `relations::schedule`.
 
 use mainstay_api::record::{
     EntityMessage, MessageOutcome, ScheduleStop, ScheduledClosed, ScheduledStarted, StartScheduled,
@@ -42,7 +42,7 @@ impl Schedule {
     }
 }
 
-/// At the workflow: begin.
+/// Handles `StartScheduled` at the workflow. The outcome has the run id, unless another open run has the workflow id.
 pub(crate) fn start_workflow(
     tx: &mut Transaction<'_>,
     message: &StartScheduled,
@@ -54,14 +54,17 @@ pub(crate) fn start_workflow(
         reuse: Reuse::AllowDuplicate,
         conflict: Conflict::Fail,
     };
+
+    // The message names a run id only if it starts a lost workflow again.
     let id = message.run_id.parse().unwrap_or_else(|_| tx.new_run_id());
+
     let run_id = match start::resolve(tx, &request.request_id, &policies) {
         Ok(StartDecision::Repeated(run, _)) => {
-            // As with children: the schedule has forgotten the answer, and the end.
+            // The schedule sends the start again because it has lost the answer. It may have lost the report of the close too.
             report::end_again(tx, &run)?;
             report::started_run_id(tx, &run)
         }
-        // Another workflow has the id: the action is dropped.
+        // Another workflow has the id, so the action is dropped.
         Err(Stop::Refused(_)) => return Ok(done()),
         Err(broken) => return Err(broken),
         Ok(_) => {
@@ -73,12 +76,13 @@ pub(crate) fn start_workflow(
             id.to_string()
         }
     };
+
     Ok(MessageOutcome {
         outcome: Some(Outcome::ScheduledStarted(ScheduledStarted { run_id })),
     })
 }
 
-/// At the workflow: cancel or terminate it. The chain's current run is meant.
+/// Handles `StopScheduled` at the workflow: cancels or terminates the current run of the chain that the schedule started.
 pub(crate) fn stop_workflow(
     tx: &mut Transaction<'_>,
     message: &StopScheduled,
@@ -87,6 +91,7 @@ pub(crate) fn stop_workflow(
         workflow_id: tx.entity.workflow_id.clone(),
         run_id: String::new(),
     };
+
     match message.stop() {
         ScheduleStop::Unspecified => {}
         ScheduleStop::Cancel => {
@@ -113,31 +118,33 @@ pub(crate) fn stop_workflow(
     Ok(done())
 }
 
-/// At the schedule: a workflow that it waits for closed.
+/// Handles `ScheduledClosed` at the schedule: a workflow that it waits for has closed, so buffered actions may start.
 pub(crate) fn workflow_closed(
     tx: &mut Transaction<'_>,
     closed: &ScheduledClosed,
 ) -> ApplyResult<MessageOutcome> {
     let by = or_default(&closed.by);
-    let Some(mut schedule) = alive(tx, &by.schedule_run_id)? else {
+    let Some(mut schedule) = find_alive(tx, &by.schedule_run_id)? else {
         return Ok(done());
     };
+
     schedule.closed(by.number, closed);
     schedule.go_on(tx)?;
     schedule.save(tx);
     Ok(done())
 }
 
-/// At the schedule: what came of a start.
+/// Handles the outcome of a `StartScheduled` message at the schedule.
 pub(crate) fn start_answered(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     start: &StartScheduled,
     outcome: &Outcome,
 ) -> ApplyResult<()> {
-    let Some(mut schedule) = alive(tx, &message.source_run_id)? else {
+    let Some(mut schedule) = find_alive(tx, &message.source_run_id)? else {
         return Ok(());
     };
+
     let run_id = match outcome {
         Outcome::ScheduledStarted(started) => Some(started.run_id.as_str()),
         _ => None,
@@ -145,6 +152,7 @@ pub(crate) fn start_answered(
     if run_id.is_none() {
         tx.note_schedule(ScheduleNote::ActionFailed);
     }
+
     schedule.start_answered(tx.now(), start.number, run_id);
 
     // A workflow that was lost cannot begin again, since another one has its id. Nothing will report its end.
@@ -157,13 +165,13 @@ pub(crate) fn start_answered(
     Ok(())
 }
 
-/// Whether the schedule of the entity at hand exists, in the life with this run id.
+/// Whether the transaction's schedule exists, is not deleted, and has this run id.
 pub(crate) fn is_alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<bool> {
-    Ok(alive(tx, run_id)?.is_some())
+    Ok(find_alive(tx, run_id)?.is_some())
 }
 
-/// The schedule of the entity at hand, in the life that a message belongs to.
-fn alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Schedule>> {
-    Ok(Schedule::find(tx)?
-        .filter(|schedule| !schedule.is_closed() && schedule.record.run_id == run_id))
+/// Loads the schedule that a message is for. Returns `None` if it was deleted, even if a new one has its id: that has another run id.
+fn find_alive(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Option<Schedule>> {
+    let schedule = Schedule::find(tx)?;
+    Ok(schedule.filter(|schedule| !schedule.is_closed() && schedule.record.run_id == run_id))
 }

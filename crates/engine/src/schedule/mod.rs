@@ -1,15 +1,16 @@
 //! Schedules: entities of their own that start workflows at the times of a spec.
 //!
-//! A schedule has two rows (what people defined, and what changes as it acts), one more if it was patched, one timer
-//! row for its next time, and a row in the list of schedules. It knows calendars through `mainstay-calendar`, and
-//! workflows only by message: it asks one to start, learns its run id or that it did not, cancels or terminates it, and
-//! hears of the close of the last run of its chain.
+//! A schedule has a row with its definition, a row with the state that changes as it acts, a row of recent request ids once it was patched
+//! or updated, one timer row for its next time, and a row in the list of schedules. It gets its times from `mainstay-calendar`, and deals
+//! with workflows only by messages: it asks one to start, learns its run id or that it did not start, cancels or terminates it, and is
+//! told when the last run of its chain closes.
+//!
+//! An *action* is one start of a workflow. Its *nominal* time is the one in the spec, and its *actual* time includes the jitter.
 //!
 //! (Rules: docs/internals/temporal-semantics.md, "Schedules".)
 //!
-//! Each transition ends in `Schedule::go_on`: times that have come are buffered, the buffer is worked off as the
-//! overlap policies say, and the timer is set to what comes next. So no command and no message needs to know what
-//! follows from it.
+//! Each transition ends in `Schedule::go_on`: actions that are due are buffered, the buffer is processed as the overlap policies say, and
+//! the timer is set to what comes next. So no command and no message needs to know what follows from it.
 
 mod actions;
 mod clock;
@@ -51,20 +52,24 @@ use crate::state::store::{Row, Table};
 use crate::state::transaction::Transaction;
 use crate::{ApplyResult, Error};
 
-/// What the rows of schedules are to those who ask for rows of the system.
+/// The namespace division of schedules, which hides their visibility records from lists of workflows.
 const DIVISION: &str = "TemporalScheduler";
+/// The workflow type in a schedule's visibility record. In Temporal a schedule is a workflow of this type.
 const WORKFLOW_TYPE: &str = "temporal-sys-scheduler-workflow";
-/// How late an action may start when the policies do not say.
+/// The default catch-up window: how late an action may still start.
 const CATCHUP_DEFAULT_NS: i64 = 365 * NANOS_PER_DAY;
+/// The shortest catch-up window.
 const CATCHUP_MIN_NS: i64 = 10 * SECOND;
 
-/// A schedule in hand.
+/// A schedule that is loaded from its rows. Changes take effect when it is saved.
 pub(crate) struct Schedule {
     record: ScheduleRecord,
     definition: ScheduleDefinition,
-    /// None if the spec cannot be read, which only another time-zone database can cause: then it has no times.
+    /// The compiled spec. `None` if it does not compile, which only another time zone database can cause; then the schedule has no times.
     spec: Option<Spec>,
+    /// Whether saving must write the definition.
     definition_changed: bool,
+    /// Whether saving must update the visibility record.
     listed_changed: bool,
 }
 
@@ -86,11 +91,9 @@ fn definition_row() -> Row {
 
 impl Schedule {
     fn new(tx: &Transaction<'_>, record: ScheduleRecord, definition: ScheduleDefinition) -> Self {
-        let spec = Spec::compile_at(
-            tx.context.version,
-            &definition.spec.clone().unwrap_or_default(),
-        )
-        .ok();
+        let stored_spec = definition.spec.clone().unwrap_or_default();
+        let spec = Spec::compile_at(tx.context.version, &stored_spec).ok();
+
         Self {
             record,
             definition,
@@ -100,7 +103,7 @@ impl Schedule {
         }
     }
 
-    /// The schedule of the entity at hand, deleted or not.
+    /// Loads the transaction's schedule, even if it was deleted.
     fn find(tx: &Transaction<'_>) -> ApplyResult<Option<Self>> {
         let Some(record) = tx.get::<ScheduleRecord>(&state_row())? else {
             return Ok(None);
@@ -109,26 +112,29 @@ impl Schedule {
         Ok(Some(Self::new(tx, record, definition)))
     }
 
-    /// The schedule of the entity at hand, which must exist.
+    /// Loads the transaction's schedule, and fails if it does not exist or was deleted.
     fn load(tx: &Transaction<'_>) -> ApplyResult<Self> {
-        let id = &tx.entity.workflow_id;
-        let found = Self::find(tx)?
-            .ok_or_else(|| Error::not_found(format!("workflow not found for ID: {id}")))?;
-        if found.is_closed() {
-            Err(already_completed().into())
-        } else {
-            Ok(found)
+        let Some(schedule) = Self::find(tx)? else {
+            let id = &tx.entity.workflow_id;
+            return Err(Error::not_found(format!("workflow not found for ID: {id}")).into());
+        };
+        if schedule.is_closed() {
+            return Err(already_completed().into());
         }
+        Ok(schedule)
     }
 
+    /// Whether the schedule was deleted, by a client or because it was idle.
     fn is_closed(&self) -> bool {
         self.record.close_ns != 0
     }
 
+    /// Writes the schedule's state, and its definition and visibility record if they changed.
     fn save(self, tx: &mut Transaction<'_>) {
         if self.definition_changed {
             tx.put(definition_row(), &self.definition);
         }
+
         if self.listed_changed {
             let row = self.visibility(tx);
             if self.is_closed() {
@@ -137,6 +143,7 @@ impl Schedule {
                 tx.put_visibility(row)
             }
         }
+
         tx.put(state_row(), &self.record);
     }
 
@@ -144,63 +151,54 @@ impl Schedule {
         self.record.state.clone().unwrap_or_default()
     }
 
-    /// Changes the state that people see; whoever read it before must read it again.
+    /// Changes the state that clients see. This advances the conflict token, so an update that is based on the old state has no effect.
     fn change_state(&mut self, change: impl FnOnce(&mut ScheduleState)) {
         change(self.record.state.get_or_insert_with(ScheduleState::default));
         self.record.conflict_token += 1;
         self.listed_changed = true;
     }
 
-    /// Whether an action by the clock may be taken now.
+    /// Whether the spec's actions may be taken: the schedule is not paused, and has actions left. Triggers and backfills ignore this.
     fn may_act(&self) -> bool {
         let state = self.state();
         !state.paused && (!state.limited_actions || state.remaining_actions > 0)
     }
 
+    /// The workflow that the schedule's actions start, if its definition has one.
     fn workflow(&self) -> Option<&NewWorkflowExecutionInfo> {
         use mainstay_api::temporal::schedule::v1::schedule_action::Action;
         let Action::StartWorkflow(workflow) = self.definition.action.as_ref()?.action.as_ref()?;
         Some(workflow)
     }
 
+    /// The schedule's overlap policy, which is `Skip` by default.
     fn overlap_policy(&self) -> Overlap {
-        match self
-            .definition
-            .policies
-            .as_ref()
-            .map_or(Overlap::Unspecified, |policies| policies.overlap_policy())
-        {
+        let policies = self.definition.policies.unwrap_or_default();
+        match policies.overlap_policy() {
             Overlap::Unspecified => Overlap::Skip,
             policy => policy,
         }
     }
 
+    /// The catch-up window: an action that is later than this is counted as missed.
     fn catchup_ns(&self) -> i64 {
-        let window = self
-            .definition
-            .policies
-            .as_ref()
-            .and_then(|policies| policies.catchup_window.as_ref());
-        window.map_or(CATCHUP_DEFAULT_NS, |window| {
-            nanos(Some(window)).max(CATCHUP_MIN_NS)
-        })
+        let policies = self.definition.policies.unwrap_or_default();
+        match &policies.catchup_window {
+            Some(window) => nanos(Some(window)).max(CATCHUP_MIN_NS),
+            None => CATCHUP_DEFAULT_NS,
+        }
     }
 
-    /// Tells the jitter of this schedule from that of others.
+    /// The seed of this schedule's jitter: the last eight bytes of its run id. It is the same on all replicas, and differs between schedules.
     fn jitter_seed(&self) -> u64 {
-        let bytes = self
-            .record
-            .run_id
-            .parse::<RunId>()
-            .map(RunId::to_bytes)
-            .unwrap_or_default();
-        bytes
-            .iter()
-            .rev()
-            .take(8)
-            .fold(0, |seed, byte| seed << 8 | u64::from(*byte))
+        let run_id = self.record.run_id.parse::<RunId>();
+        let bytes = run_id.map(RunId::to_bytes).unwrap_or_default();
+
+        let last_bytes = bytes.iter().rev().take(8);
+        last_bytes.fold(0, |seed, byte| seed << 8 | u64::from(*byte))
     }
 
+    /// The schedule's timer row for a due time.
     fn timer(&self, tx: &Transaction<'_>, due_ns: i64) -> TimerRow {
         TimerRow {
             due_ns,
@@ -212,7 +210,7 @@ impl Schedule {
         }
     }
 
-    /// What filters see of the schedule. What a list shows is read from the schedule's rows.
+    /// The visibility record that list filters match. The entries of a list are then read from the schedule's own rows.
     fn visibility(&self, tx: &Transaction<'_>) -> VisibilityRecord {
         let mut attributes = self
             .definition
@@ -224,6 +222,7 @@ impl Schedule {
             .indexed_fields
             .insert("TemporalSchedulePaused".into(), paused);
         search_attributes::put_division(&mut attributes, DIVISION);
+
         VisibilityRecord {
             namespace_id: tx.entity.namespace_id.clone(),
             workflow_id: tx.entity.workflow_id.clone(),
@@ -240,7 +239,7 @@ impl Schedule {
     }
 }
 
-/// The attributes, if there are any.
+/// Turns an empty set of search attributes into `None`.
 fn unless_empty(attributes: Option<SearchAttributes>) -> Option<SearchAttributes> {
     attributes.filter(|attributes| !attributes.indexed_fields.is_empty())
 }

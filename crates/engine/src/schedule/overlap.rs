@@ -1,36 +1,37 @@
-//! What becomes of buffered actions, given whether a workflow of the schedule runs. Pure.
+//! Applies overlap policies: decides what becomes of a schedule's buffered actions, given whether one of its workflows is running.
 
 use mainstay_api::record::{BufferedAction, ScheduleStop};
 use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
 
-/// What to do with a buffer.
+/// What to do with the buffered actions.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Decision {
-    /// Start these beside whatever runs.
+    /// The actions with the policy `AllowAll`. They start beside whatever runs, and no other action waits for them.
     pub(super) beside: Vec<BufferedAction>,
-    /// Start this one; nothing else of the schedule runs.
+    /// The action that starts because no workflow is running. Later actions may have to wait for it.
     pub(super) alone: Option<BufferedAction>,
-    /// Keep these for later.
+    /// The actions that stay in the buffer.
     pub(super) kept: Vec<BufferedAction>,
-    /// So many are dropped.
+    /// The number of actions that are dropped and counted as skipped.
     pub(super) skipped: i64,
     /// Whether the running workflows are cancelled or terminated.
     pub(super) stop: ScheduleStop,
 }
 
-/// Decides, action by action, in the order in which they came.
+/// Decides for each action, oldest first. `default` is the schedule's policy, which applies to actions without their own.
 pub(super) fn decide(
     buffered: Vec<BufferedAction>,
     is_running: bool,
     default: Overlap,
 ) -> Decision {
     let mut decision = Decision::default();
-    let mut keeps_one = false;
+    let mut has_buffered_one = false;
     let count = buffered.len();
+
     for action in buffered {
         let policy = match action.overlap_policy() {
             Overlap::Unspecified => default,
-            own => own,
+            policy => policy,
         };
         if policy == Overlap::AllowAll {
             decision.beside.push(action);
@@ -40,26 +41,28 @@ pub(super) fn decide(
             decision.alone = Some(action);
             continue;
         }
+
+        // The action overlaps a running workflow, or the one that is about to start.
         match policy {
-            Overlap::BufferOne if !keeps_one => {
-                keeps_one = true;
+            Overlap::BufferOne if !has_buffered_one => {
+                has_buffered_one = true;
                 decision.kept.push(action);
             }
             Overlap::BufferAll => decision.kept.push(action),
-            Overlap::CancelOther | Overlap::TerminateOther if is_running => {
-                let stop = if policy == Overlap::CancelOther {
-                    ScheduleStop::Cancel
-                } else {
-                    ScheduleStop::Terminate
-                };
-                decision.stop = decision.stop.max(stop);
+            Overlap::CancelOther if is_running => {
+                decision.stop = decision.stop.max(ScheduleStop::Cancel);
                 decision.kept.push(action);
             }
-            // What would be cancelled or terminated has not started yet: it never does.
+            Overlap::TerminateOther if is_running => {
+                decision.stop = decision.stop.max(ScheduleStop::Terminate);
+                decision.kept.push(action);
+            }
+            // The workflow to cancel or terminate has not started yet, so this action replaces it.
             Overlap::CancelOther | Overlap::TerminateOther => decision.alone = Some(action),
             _ => decision.skipped += 1,
         }
     }
+
     debug_assert!(
         !is_running || decision.alone.is_none(),
         "two workflows would run where the policy allows one"

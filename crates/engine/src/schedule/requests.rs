@@ -1,4 +1,4 @@
-//! Patches and updates that a schedule has carried out. One whose answer was lost is sent again under the same request id, and has its effect once.
+//! The request ids of a schedule's latest patches and updates. A request whose reply was lost is retried with the same id, and takes effect once.
 
 use bytes::Bytes;
 use mainstay_base::features;
@@ -7,10 +7,10 @@ use prost::Message;
 use crate::state::store::{Fault, Row, Table};
 use crate::state::transaction::Transaction;
 
-/// Requests that are remembered: more than can come between a call and its repetition.
+/// How many request ids are remembered. It must exceed the number of requests that can come between a call and its retry.
 const REMEMBERED_MAX: usize = 32;
 
-/// The row of a schedule that has been patched.
+/// The stored request ids. The row exists once the schedule has been patched or updated.
 #[derive(Clone, PartialEq, Message)]
 struct Requests {
     /// Oldest first.
@@ -31,15 +31,17 @@ fn row() -> Row {
     }
 }
 
-/// Whether a request has not been carried out yet; it is remembered from here on. Requests without an id are always new.
-pub(super) fn is_new(tx: &mut Transaction<'_>, request_id: &str) -> Result<bool, Fault> {
+/// Remembers a request id, and returns whether it is new. A request without an id is always new.
+pub(super) fn record_if_new(tx: &mut Transaction<'_>, request_id: &str) -> Result<bool, Fault> {
     if request_id.is_empty() || !tx.has(features::REQUESTS_PER_WORKFLOW) {
         return Ok(true);
     }
+
     let mut requests: Requests = tx.get(&row())?.unwrap_or_default();
     if requests.ids.iter().any(|known| known == request_id) {
         return Ok(false);
     }
+
     if requests.ids.len() >= REMEMBERED_MAX {
         requests.ids.remove(0);
     }
@@ -48,7 +50,7 @@ pub(super) fn is_new(tx: &mut Transaction<'_>, request_id: &str) -> Result<bool,
     Ok(true)
 }
 
-/// Forgets all of them, when the schedule ends.
+/// Deletes the stored request ids of a schedule that ends.
 pub(super) fn forget(tx: &mut Transaction<'_>) -> Result<(), Fault> {
     let known: Option<Bytes> = tx.get_bytes(&row())?;
     if known.is_some() {
