@@ -1,7 +1,9 @@
-//! Activities that clients start without a workflow. An activity id is an entity with one row for each of its runs, which is kept for the
-//! namespace's retention after it has closed. There is no history.
+//! Standalone activities, which clients start without a workflow.
 //!
-//! Attempts are those of `tasks::activities`. This module stores the record, closes it, and shows it.
+//! An activity id is an entity with one row for each of its runs. A closed run is kept for the namespace's retention period. There is no history.
+//!
+//! The attempts are handled by `tasks::activities`, as those of a workflow's activity are. This module stores the record, closes it, and
+//! describes it.
 //!
 //! (Rules: docs/internals/activities.md.)
 

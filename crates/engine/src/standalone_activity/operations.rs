@@ -1,12 +1,13 @@
-//! What operators do to a standalone activity: pause, unpause, reset, and change of options.
+//! An operator's calls on a standalone activity: pause, unpause, reset, and update of options.
 //!
-//! A running attempt always stays with its worker, and what was asked takes effect when it ends. Each kind of request is applied once for
-//! its id.
+//! A running attempt always stays with its worker, so a pause or a reset takes effect when it ends. The last request id of each kind is
+//! remembered, so that a retry has no second effect.
 
 use mainstay_api::log::operate_activities::{Operation, Reset, UpdateOptions};
 use mainstay_api::log::{OperateActivities, Reply, reply};
-use mainstay_api::record::{ActivityPause, StandaloneActivityRecord};
+use mainstay_api::record::{ActivityPause, ActivityRecord, StandaloneActivityRecord};
 use mainstay_api::temporal::activity::v1::ActivityOptions;
+use mainstay_base::features;
 
 use crate::standalone_activity::run::{ActivityRun, State};
 use crate::state::convert::{duration, nanos, or_default};
@@ -22,33 +23,43 @@ fn refuse<T>(text: impl Into<String>) -> ApplyResult<T> {
     Err(Error::FailedPrecondition(text.into()).into())
 }
 
+/// Applies one operation to a run. An update of options is answered with all current options.
 pub(crate) fn operate(tx: &mut Transaction<'_>, command: &OperateActivities) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &command.run_id)?;
-    let operation = command
-        .operation
-        .as_ref()
-        .ok_or_else(|| Error::Unimplemented("this operation is of a newer version".into()))?;
-    let answer = |run: &ActivityRun| match operation {
-        Operation::UpdateOptions(_) => reply_of(reply::Reply::ActivityOptions(options(run))),
-        _ => empty(),
+    let Some(operation) = &command.operation else {
+        return Err(Error::Unimplemented("this operation is of a newer version".into()).into());
     };
-    let last = last_request(&mut run.record, operation);
-    if !command.request_id.is_empty() && *last == command.request_id {
-        return Ok(answer(&run));
+
+    let last_id = last_request_id(&mut run.record, operation);
+    let is_repeated = !command.request_id.is_empty() && *last_id == command.request_id;
+    if is_repeated {
+        return Ok(reply_to(operation, &run));
     }
-    last.clone_from(&command.request_id);
+    last_id.clone_from(&command.request_id);
+
     match operation {
         Operation::Pause(_) => pause(tx, &mut run)?,
         Operation::Unpause(how) => unpause(tx, &mut run, how.jitter_ns)?,
         Operation::Reset(how) => reset(tx, &mut run, how)?,
-        Operation::UpdateOptions(how) => update_options(tx, &mut run, how)?,
+        Operation::UpdateOptions(update) => update_options(tx, &mut run, update)?,
     }
-    let reply = answer(&run);
+
+    let reply = reply_to(operation, &run);
     run.save(tx);
     Ok(reply)
 }
 
-fn last_request<'a>(
+fn reply_to(operation: &Operation, run: &ActivityRun) -> Reply {
+    match operation {
+        Operation::UpdateOptions(_) => {
+            reply_of(reply::Reply::ActivityOptions(current_options(run)))
+        }
+        _ => empty(),
+    }
+}
+
+/// The field of the record that holds the last request id of this kind of operation.
+fn last_request_id<'a>(
     record: &'a mut StandaloneActivityRecord,
     operation: &Operation,
 ) -> &'a mut String {
@@ -60,7 +71,7 @@ fn last_request<'a>(
     }
 }
 
-/// The attempt to come is due at this time. It has no task row yet.
+/// Makes the next attempt due at `due_ns`: dispatches it if that time has come, and arms the timer. The activity must have no task row.
 pub(super) fn schedule(tx: &mut Transaction<'_>, run: &mut ActivityRun, due_ns: i64) {
     run.activity.attempt_scheduled_ns = due_ns;
     if due_ns <= tx.now() {
@@ -69,15 +80,18 @@ pub(super) fn schedule(tx: &mut Transaction<'_>, run: &mut ActivityRun, due_ns: 
     arm(tx, &run.record, &mut run.activity);
 }
 
+/// A random time from now on, less than `jitter_ns` away.
 fn jittered_now(tx: &mut Transaction<'_>, jitter_ns: i64) -> i64 {
     let wait = tx.prng.below(u64::try_from(jitter_ns).unwrap_or(0)) as i64;
     tx.now().saturating_add(wait)
 }
 
+/// Pauses the activity. A task that waits in its queue is withdrawn, while a running attempt goes on.
 fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> ApplyResult<()> {
     if !matches!(run.state(), State::Scheduled | State::Started) {
         return refuse(format!("activity is in non-pausable state {}", run.state()));
     }
+
     run.activity.pause = Some(ActivityPause {
         time_ns: tx.now(),
         ..ActivityPause::default()
@@ -87,7 +101,7 @@ fn pause(tx: &mut Transaction<'_>, run: &mut ActivityRun) -> ApplyResult<()> {
     Ok(())
 }
 
-/// It cuts neither a backoff nor the start delay short.
+/// Unpauses the activity. Its next attempt is due after a random jitter, but not before the end of its backoff or start delay.
 fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> ApplyResult<()> {
     match run.state() {
         State::PauseRequested => run.activity.pause = None,
@@ -104,6 +118,7 @@ fn unpause(tx: &mut Transaction<'_>, run: &mut ActivityRun, jitter_ns: i64) -> A
     Ok(())
 }
 
+/// Resets the activity to its first attempt. If an attempt is running, the reset is recorded and takes effect when that ends.
 fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyResult<()> {
     match run.state() {
         State::CancelRequested => {
@@ -113,12 +128,17 @@ fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyR
         State::Closed(_) => return refuse("activity execution is not running"),
         State::Scheduled | State::Paused | State::Started | State::PauseRequested => {}
     }
-    run.activity.pause.take_if(|_| !how.keep_paused);
+
+    if !how.keep_paused {
+        run.activity.pause = None;
+    }
     if run.activity.started_ns != 0 {
-        (run.activity.was_reset, run.activity.reset_heartbeat) = (true, how.reset_heartbeat);
+        run.activity.was_reset = true;
+        run.activity.reset_heartbeat = how.reset_heartbeat;
         run.record.reset_restores_options = how.restore_options;
         return Ok(());
     }
+
     withdraw(tx, &run.record, &mut run.activity);
     if how.restore_options {
         restore_delay(tx, run);
@@ -127,139 +147,152 @@ fn reset(tx: &mut Transaction<'_>, run: &mut ActivityRun, how: &Reset) -> ApplyR
     if how.reset_heartbeat {
         forget_heartbeat(&mut run.activity);
     }
+
+    // A reset ends a backoff, but not the start delay, which lasts until `scheduled_ns`.
     run.activity.attempt = 1;
     let due_ns = jittered_now(tx, how.jitter_ns).max(run.activity.scheduled_ns);
     schedule(tx, run, due_ns);
     Ok(())
 }
 
-/// The options as they are now. Unlike those of a workflow's activity they include the final errors.
-fn options(run: &ActivityRun) -> ActivityOptions {
-    let (retry_policy, start_delay) = (
-        run.activity.retry_policy.clone(),
-        run.record.start_delay_ns.and_then(duration),
-    );
+/// The activity's current options. Unlike those of a workflow's activity, they include the non-retryable error types and the start delay.
+fn current_options(run: &ActivityRun) -> ActivityOptions {
     ActivityOptions {
-        retry_policy,
-        start_delay,
+        retry_policy: run.activity.retry_policy.clone(),
+        start_delay: run.record.start_delay_ns.and_then(duration),
         ..activity_operations::options(&run.activity)
     }
 }
 
-/// All but the start delay.
+/// Sets all options but the start delay.
 fn set_options(run: &mut ActivityRun, options: &ActivityOptions) {
     activity_operations::set_options(&mut run.activity, options);
     run.activity.retry_policy.clone_from(&options.retry_policy);
+
+    // The visibility record has the task queue and the end of the start delay, so it is written again.
     run.listed = None;
 }
 
-/// Those of the start come back, but for its delay.
+/// Restores the options that the activity was started with, except for its start delay.
 pub(super) fn restore_options(run: &mut ActivityRun) {
     if let Some(original) = run.activity.original_options.clone() {
         set_options(run, &original);
     }
 }
 
+/// Whether the start delay can still be changed: no attempt has started, and the delay is not over or the activity is paused.
 fn may_change_delay(tx: &Transaction<'_>, run: &ActivityRun) -> bool {
     run.record.last_started_ns == 0
         && (tx.now() < run.activity.scheduled_ns || run.activity.pause.is_some())
 }
 
+/// Sets the start delay to that of `options`. It counts from the run's creation.
 fn set_delay(run: &mut ActivityRun, options: &ActivityOptions) {
-    run.record.start_delay_ns = options.start_delay.as_ref().map(|delay| nanos(Some(delay)));
-    run.activity.scheduled_ns = run
+    let delay_ns = options.start_delay.as_ref().map(|delay| nanos(Some(delay)));
+    run.record.start_delay_ns = delay_ns;
+
+    let due_ns = run
         .record
         .created_ns
-        .saturating_add(run.record.start_delay_ns.unwrap_or(0).max(0));
-    run.activity.attempt_scheduled_ns = run.activity.scheduled_ns;
+        .saturating_add(delay_ns.unwrap_or(0).max(0));
+    run.activity.scheduled_ns = due_ns;
+    run.activity.attempt_scheduled_ns = due_ns;
 }
 
+/// Restores the original start delay, unless an attempt has started. Older feature levels also require [`may_change_delay`].
 fn restore_delay(tx: &Transaction<'_>, run: &mut ActivityRun) {
-    let may_restore = may_change_delay(tx, run)
-        || (run.record.last_started_ns == 0 && tx.has(mainstay_base::features::FAITHFUL_TIMEOUTS));
-    if let Some(original) = run
-        .activity
-        .original_options
-        .clone()
-        .filter(|_| may_restore)
-    {
+    let has_never_started = run.record.last_started_ns == 0;
+    let may_restore =
+        may_change_delay(tx, run) || (has_never_started && tx.has(features::FAITHFUL_TIMEOUTS));
+    if may_restore && let Some(original) = run.activity.original_options.clone() {
         set_delay(run, &original);
     }
 }
 
-/// A change counts at once: for the deadlines of a running attempt, for a backoff, and for a task that waits.
+/// Updates or restores the options. The change applies at once: to the deadlines of a running attempt, to a backoff, and to a waiting task.
 fn update_options(
     tx: &mut Transaction<'_>,
     run: &mut ActivityRun,
-    how: &UpdateOptions,
+    update: &UpdateOptions,
 ) -> ApplyResult<()> {
+    let state = run.state();
     if !matches!(
-        run.state(),
+        state,
         State::Scheduled | State::Paused | State::Started | State::PauseRequested
     ) {
         return refuse(format!(
-            "Cannot update options for activity in state {}",
-            run.state()
+            "Cannot update options for activity in state {state}"
         ));
     }
-    let (present, was_backing_off) = (options(run), is_backing_off(&run.record, &run.activity));
-    // Its task row is in the queue of the old options.
+
+    // A waiting task is in the queue of the old options. Once it is withdrawn, the activity looks as if it were backing off.
+    let was_backing_off = is_backing_off(&run.record, &run.activity);
     withdraw(tx, &run.record, &mut run.activity);
-    if how.restore_original {
+
+    if update.restore_original {
         restore_delay(tx, run);
         restore_options(run);
     } else {
-        let (mask, mut wanted, mut merged) = (
-            Mask::of(how.mask.as_ref()),
-            or_default(&how.options).into_owned(),
-            present.clone(),
-        );
-        wanted.retry_policy.get_or_insert_default();
-        merge(&mut merged, &wanted, &mask)?;
-        merged.retry_policy = Some(retry::with_defaults(merged.retry_policy.as_ref()));
-        let merged = adjusted(tx, &run.activity, merged)?;
-        if mask.has("start_delay") {
-            if !may_change_delay(tx, run) {
-                return refuse(
-                    "cannot update start_delay: the first activity attempt has already been dispatched",
-                );
-            }
-            set_delay(run, &wanted);
-        }
-        set_options(run, &merged);
-        run.activity.original_options.get_or_insert(present);
+        merge_options(tx, run, update)?;
     }
-    let activity = &run.activity;
-    if activity.started_ns != 0 {
+
+    if run.activity.started_ns != 0 {
         arm(tx, &run.record, &mut run.activity);
         return Ok(());
     }
-    let is_workers_choice = activity
+
+    let mut due_ns = next_attempt_ns(&run.activity, was_backing_off);
+    if was_backing_off {
+        // Schedule-to-start must not count from a time at which no worker could have had the task.
+        due_ns = due_ns.max(tx.now());
+    }
+    schedule(tx, run, due_ns);
+    Ok(())
+}
+
+/// Sets the options that the update's mask names, after validating the result. The first change keeps the original options for a restore.
+fn merge_options(
+    tx: &Transaction<'_>,
+    run: &mut ActivityRun,
+    update: &UpdateOptions,
+) -> ApplyResult<()> {
+    let mask = Mask::of(update.mask.as_ref());
+    let mut requested = or_default(&update.options).into_owned();
+    requested.retry_policy.get_or_insert_default();
+
+    let previous = current_options(run);
+    let mut merged = previous.clone();
+    merge(&mut merged, &requested, &mask)?;
+    merged.retry_policy = Some(retry::with_defaults(merged.retry_policy.as_ref()));
+    let merged = adjusted(tx, &run.activity, merged)?;
+
+    if mask.has("start_delay") {
+        if !may_change_delay(tx, run) {
+            return refuse(
+                "cannot update start_delay: the first activity attempt has already been dispatched",
+            );
+        }
+        set_delay(run, &requested);
+    }
+
+    set_options(run, &merged);
+    run.activity.original_options.get_or_insert(previous);
+    Ok(())
+}
+
+/// When the next attempt is due after a change of options.
+///
+/// A pending retry gets its backoff from the new retry policy, unless the worker has requested the delay. Any other time stays.
+fn next_attempt_ns(activity: &ActivityRecord, was_backing_off: bool) -> i64 {
+    let is_retry_pending = activity.attempt > 1 && (was_backing_off || activity.pause.is_some());
+    let requested_delay = activity
         .last_failure
         .as_ref()
-        .and_then(retry::requested_delay)
-        .is_some();
-    let follows_policy =
-        activity.attempt > 1 && !is_workers_choice && (was_backing_off || activity.pause.is_some());
-    let due_ns = if follows_policy {
-        activity
-            .last_attempt_complete_ns
-            .saturating_add(retry::interval(
-                &or_default(&activity.retry_policy),
-                activity.attempt - 1,
-            ))
-    } else {
-        activity.attempt_scheduled_ns
-    };
-    // Schedule-to-start must not count from a time at which no worker could have the task.
-    schedule(
-        tx,
-        run,
-        if was_backing_off {
-            due_ns.max(tx.now())
-        } else {
-            due_ns
-        },
-    );
-    Ok(())
+        .and_then(retry::requested_delay);
+    if !is_retry_pending || requested_delay.is_some() {
+        return activity.attempt_scheduled_ns;
+    }
+
+    let backoff_ns = retry::interval(&or_default(&activity.retry_policy), activity.attempt - 1);
+    activity.last_attempt_complete_ns.saturating_add(backoff_ns)
 }

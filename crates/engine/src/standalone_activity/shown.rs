@@ -1,4 +1,4 @@
-//! What descriptions and lists show of a standalone activity. A list row has the columns of a workflow.
+//! The description and the visibility record of a standalone activity. The visibility record uses the columns of a workflow's.
 
 use mainstay_api::record::{
     ActivityRecord, CallbackRecord, ListSpace, StandaloneActivityRecord, VisibilityRecord,
@@ -24,6 +24,7 @@ use crate::state::search_attributes::show_activity_failures;
 use crate::state::store::{EntityKey, Fault};
 use crate::tasks::activities::{failure_count, is_backing_off};
 
+/// Each status of an activity, with the workflow status that stands for it in a visibility record.
 const STATUSES: [(Status, Listed); 7] = [
     (Status::Running, Listed::Running),
     (Status::Paused, Listed::Paused),
@@ -34,6 +35,7 @@ const STATUSES: [(Status, Listed); 7] = [
     (Status::TimedOut, Listed::TimedOut),
 ];
 
+/// The status that clients see. `Paused` is never stored, and is shown only while no attempt is running.
 pub(super) fn status(record: &StandaloneActivityRecord, activity: &ActivityRecord) -> Status {
     if State::of(record, activity) == State::Paused {
         Status::Paused
@@ -42,6 +44,7 @@ pub(super) fn status(record: &StandaloneActivityRecord, activity: &ActivityRecor
     }
 }
 
+/// A link to a run of a standalone activity.
 pub(super) fn link(namespace: &str, activity_id: &str, run_id: &str) -> Link {
     let to = link::Activity {
         namespace: namespace.into(),
@@ -53,50 +56,53 @@ pub(super) fn link(namespace: &str, activity_id: &str, run_id: &str) -> Link {
     }
 }
 
+/// The run's visibility record. An open run's has its failure count, and a closed run's has its size and its number of transitions.
 pub(super) fn visibility(
     entity: &EntityKey,
     record: &StandaloneActivityRecord,
     activity: &ActivityRecord,
 ) -> VisibilityRecord {
-    let (is_closed, status) = (record.close_ns != 0, status(record, activity));
-    let mut search_attributes = record.listed_attributes.clone();
-    if !is_closed {
-        show_activity_failures(&mut search_attributes, failure_count::of(activity));
-    }
-    VisibilityRecord {
+    let status = status(record, activity);
+    let listed_status = STATUSES
+        .iter()
+        .find(|(activity_status, _)| *activity_status == status)
+        .map_or(0, |(_, listed)| *listed as i32);
+
+    let mut row = VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
         run_id: record.run_id.clone(),
         workflow_type: activity.activity_type.clone(),
         task_queue: activity.task_queue.clone(),
-        status: STATUSES
-            .iter()
-            .find(|(own, _)| *own == status)
-            .map_or(0, |(_, listed)| *listed as i32),
+        status: listed_status,
         start_ns: record.created_ns,
         execution_ns: activity.scheduled_ns,
         close_ns: record.close_ns,
-        state_transition_count: if is_closed { record.transitions } else { 0 },
-        history_size_bytes: if is_closed {
-            (record.encoded_len() + activity.encoded_len()) as i64
-        } else {
-            0
-        },
-        search_attributes,
+        search_attributes: record.listed_attributes.clone(),
         space: ListSpace::Activity as i32,
         ..VisibilityRecord::default()
+    };
+
+    if record.close_ns == 0 {
+        show_activity_failures(&mut row.search_attributes, failure_count::of(activity));
+    } else {
+        row.state_transition_count = record.transitions;
+        row.history_size_bytes = (record.encoded_len() + activity.encoded_len()) as i64;
     }
+    row
 }
 
-/// What a list shows of such a row.
+/// Turns the visibility record of a standalone activity into its entry in ListActivityExecutions.
 #[must_use]
 pub fn list_info(row: VisibilityRecord) -> ActivityExecutionListInfo {
+    let status = STATUSES
+        .iter()
+        .find(|(_, listed)| *listed == row.status())
+        .map_or(0, |(activity_status, _)| *activity_status as i32);
+
     ActivityExecutionListInfo {
         activity_id: EntityKind::Activity.id_of(&row.workflow_id).into(),
-        status: STATUSES
-            .iter()
-            .find(|(_, listed)| *listed == row.status())
-            .map_or(0, |(own, _)| *own as i32),
+        status,
         run_id: row.run_id,
         activity_type: Some(ActivityType {
             name: row.workflow_type,
@@ -107,12 +113,21 @@ pub fn list_info(row: VisibilityRecord) -> ActivityExecutionListInfo {
         task_queue: row.task_queue,
         state_transition_count: row.state_transition_count,
         state_size_bytes: row.history_size_bytes,
-        execution_duration: duration(row.close_ns - row.start_ns).filter(|_| row.close_ns != 0),
+        execution_duration: execution_duration(row.start_ns, row.close_ns),
         execution_time: time(row.execution_ns),
     }
 }
 
-/// What a description includes besides the usual.
+/// The time from a run's creation to its close, or `None` while it is open.
+fn execution_duration(created_ns: i64, close_ns: i64) -> Option<prost_types::Duration> {
+    if close_ns == 0 {
+        None
+    } else {
+        duration(close_ns - created_ns)
+    }
+}
+
+/// Which optional parts a description includes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DescribeOptions<'a> {
     pub outcome: bool,
@@ -122,65 +137,80 @@ pub struct DescribeOptions<'a> {
     pub blocked_callbacks: &'a [i64],
 }
 
-/// What DescribeActivityExecution shows, but for its token. It has the input if the record has.
+/// Builds the response to DescribeActivityExecution, without its long-poll token. It includes the input if the record has it.
 ///
 /// # Errors
 /// If the input or the header does not decode.
 pub fn description(
     mut record: StandaloneActivityRecord,
-    shown: DescribeOptions<'_>,
+    include: DescribeOptions<'_>,
 ) -> Result<DescribeActivityExecutionResponse, Fault> {
     let state_size_bytes = record.encoded_len() as i64;
-    let a = record.activity.take().unwrap_or_default();
-    let (state, status) = (State::of(&record, &a), status(&record, &a));
-    let waits = state == State::Scheduled && is_backing_off(&record, &a);
-    let last_failure = match record
+    let activity = record.activity.take().unwrap_or_default();
+    let state = State::of(&record, &activity);
+    let status = status(&record, &activity);
+
+    // The first attempt may wait too, for the start delay, but that is no retry interval.
+    let mut next_attempt_schedule_time = None;
+    let mut current_retry_interval = None;
+    if state == State::Scheduled && is_backing_off(&record, &activity) {
+        let next_attempt_ns = activity.attempt_scheduled_ns;
+        next_attempt_schedule_time = time(next_attempt_ns);
+        if activity.attempt > 1 {
+            current_retry_interval =
+                duration(next_attempt_ns.saturating_sub(activity.last_attempt_complete_ns));
+        }
+    }
+
+    // A last failure that closed the run is stored only once, as its outcome.
+    let outcome = record
         .outcome
         .as_ref()
-        .and_then(|outcome| outcome.value.as_ref())
-    {
-        _ if !shown.last_failure => None,
+        .and_then(|outcome| outcome.value.as_ref());
+    let last_failure = match outcome {
+        _ if !include.last_failure => None,
         Some(Value::Failure(failure)) if record.outcome_is_last_failure => Some(failure.clone()),
-        _ => a.last_failure,
+        _ => activity.last_failure,
     };
+
     let info = ActivityExecutionInfo {
-        activity_id: a.activity_id,
+        activity_id: activity.activity_id,
         run_id: record.run_id.clone(),
         activity_type: Some(ActivityType {
-            name: a.activity_type,
+            name: activity.activity_type,
         }),
         status: status as i32,
-        run_state: run_state(state, a.pause.is_some()) as i32,
-        task_queue: a.task_queue,
-        schedule_to_close_timeout: duration(a.schedule_to_close_ns),
-        schedule_to_start_timeout: duration(a.schedule_to_start_ns),
-        start_to_close_timeout: duration(a.start_to_close_ns),
-        heartbeat_timeout: duration(a.heartbeat_ns),
-        retry_policy: a.retry_policy,
-        heartbeat_details: a.heartbeat_details.filter(|_| shown.heartbeat_details),
-        last_heartbeat_time: time(a.last_heartbeat_ns),
+        run_state: run_state(state, activity.pause.is_some()) as i32,
+        task_queue: activity.task_queue,
+        schedule_to_close_timeout: duration(activity.schedule_to_close_ns),
+        schedule_to_start_timeout: duration(activity.schedule_to_start_ns),
+        start_to_close_timeout: duration(activity.start_to_close_ns),
+        heartbeat_timeout: duration(activity.heartbeat_ns),
+        retry_policy: activity.retry_policy,
+        heartbeat_details: activity
+            .heartbeat_details
+            .filter(|_| include.heartbeat_details),
+        last_heartbeat_time: time(activity.last_heartbeat_ns),
         last_started_time: time(record.last_started_ns),
-        attempt: a.attempt,
-        execution_duration: duration(record.close_ns - record.created_ns)
-            .filter(|_| record.close_ns != 0),
+        attempt: activity.attempt,
+        execution_duration: execution_duration(record.created_ns, record.close_ns),
         schedule_time: time(record.created_ns),
-        expiration_time: time(deadline(a.scheduled_ns, a.schedule_to_close_ns)),
+        expiration_time: time(deadline(
+            activity.scheduled_ns,
+            activity.schedule_to_close_ns,
+        )),
         close_time: time(record.close_ns),
         last_failure,
-        last_worker_identity: a.last_worker_identity,
-        current_retry_interval: duration(
-            a.attempt_scheduled_ns
-                .saturating_sub(a.last_attempt_complete_ns),
-        )
-        .filter(|_| waits && a.attempt > 1),
-        last_attempt_complete_time: time(a.last_attempt_complete_ns),
-        next_attempt_schedule_time: time(a.attempt_scheduled_ns).filter(|_| waits),
-        last_deployment_version: a.last_version,
-        priority: a.priority,
+        last_worker_identity: activity.last_worker_identity,
+        current_retry_interval,
+        last_attempt_complete_time: time(activity.last_attempt_complete_ns),
+        next_attempt_schedule_time,
+        last_deployment_version: activity.last_version,
+        priority: activity.priority,
         state_transition_count: record.transitions,
         state_size_bytes,
         search_attributes: Some(record.search_attributes.unwrap_or_default()),
-        header: decoded(a.header.as_ref())?,
+        header: decoded(activity.header.as_ref())?,
         user_metadata: record.user_metadata,
         canceled_reason: record.cancel_reason,
         links: record.links,
@@ -188,22 +218,24 @@ pub fn description(
         sdk_name: record.sdk_name,
         sdk_version: record.sdk_version,
         start_delay: record.start_delay_ns.and_then(duration),
-        execution_time: time(a.scheduled_ns),
+        execution_time: time(activity.scheduled_ns),
     };
+
     Ok(DescribeActivityExecutionResponse {
         run_id: record.run_id,
         info: Some(info),
-        input: decoded(a.input.as_ref())?,
-        outcome: record.outcome.filter(|_| shown.outcome),
+        input: decoded(activity.input.as_ref())?,
+        outcome: record.outcome.filter(|_| include.outcome),
         long_poll_token: Default::default(),
         callbacks: record
             .callbacks
             .into_iter()
-            .map(|callback| callback_info(callback, shown.blocked_callbacks))
+            .map(|callback| callback_info(callback, include.blocked_callbacks))
             .collect(),
     })
 }
 
+/// The state as the API names it. The API has none for a pending reset, so such an attempt is shown by whether it is paused.
 fn run_state(state: State, is_paused: bool) -> PendingActivityState {
     match state {
         State::Scheduled => PendingActivityState::Scheduled,
@@ -219,26 +251,29 @@ fn run_state(state: State, is_paused: bool) -> PendingActivityState {
     }
 }
 
-fn callback_info(record: CallbackRecord, blocked: &[i64]) -> CallbackInfo {
+/// Describes a callback. `blocked_ids` has the callbacks that wait for a circuit breaker.
+fn callback_info(record: CallbackRecord, blocked_ids: &[i64]) -> CallbackInfo {
     use mainstay_api::temporal::activity::v1::callback_info::{
         ActivityClosed, Trigger, trigger::Variant,
     };
+
     let attempts = record.attempts.unwrap_or_default();
-    let state = callback_state(&attempts);
-    let is_blocked = state == CallbackState::Scheduled && blocked.contains(&record.id);
+    let mut state = callback_state(&attempts);
+    let mut blocked_reason = "";
+    if state == CallbackState::Scheduled && blocked_ids.contains(&record.id) {
+        state = CallbackState::Blocked;
+        blocked_reason = BLOCKED_REASON;
+    }
+
     let info = Delivery {
         callback: record.callback,
         registration_time: time(record.registered_ns),
-        state: if is_blocked {
-            CallbackState::Blocked
-        } else {
-            state
-        } as i32,
+        state: state as i32,
         attempt: attempts.ended,
         last_attempt_complete_time: time(attempts.last_ended_ns),
         last_attempt_failure: attempts.last_failure,
         next_attempt_schedule_time: time(attempts.next_ns),
-        blocked_reason: if is_blocked { BLOCKED_REASON } else { "" }.into(),
+        blocked_reason: blocked_reason.into(),
         request_id: String::new(),
     };
     CallbackInfo {

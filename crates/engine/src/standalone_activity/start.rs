@@ -1,4 +1,4 @@
-//! StartActivityExecution: the policies of ids, and what a start attaches to a run that is there.
+//! StartActivityExecution: applies the activity id policies, and either starts a run or attaches to the open one.
 
 use mainstay_api::log::{Reply, StartStandaloneActivity, reply};
 use mainstay_api::record::{ActivityRecord, CallbackRecord, StandaloneActivityRecord};
@@ -24,14 +24,16 @@ use crate::tasks::activity_options::{ActivitySpec, Timeouts};
 use crate::tasks::retry;
 use crate::{ApplyResult, Error, reply_of};
 
+/// Handles StartActivityExecution. The reply says whether this very request started the run.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     command: &StartStandaloneActivity,
 ) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
-    let activity = scheduled(tx, &request)?;
+    let activity = new_activity(tx, &request)?;
+
     let namespace = tx.namespace()?;
-    let answer = |run_id: String, started| {
+    let reply_with = |run_id: String, started| {
         let link = Some(shown::link(&namespace.name, &request.activity_id, &run_id));
         reply_of(reply::Reply::StartStandaloneActivity(
             StartActivityExecutionResponse {
@@ -41,38 +43,10 @@ pub(crate) fn start(
             },
         ))
     };
-    if let Some(run) = ACTIVITIES.started_by(tx, &request.request_id)? {
-        sometimes!("standalone activity: duplicate start answered");
-        return Ok(answer(run.to_string(), false));
+    if let Some(run_id) = use_existing(tx, &request)? {
+        return Ok(reply_with(run_id, false));
     }
-    if let Some(current) = ActivityRun::find(tx, "")? {
-        let run_id = current.record.run_id.clone();
-        // A run from before feature level 4 has no row for its request.
-        if !request.request_id.is_empty() && current.record.start_request_id == request.request_id {
-            return Ok(answer(run_id, false));
-        }
-        if current.is_open() && request.id_conflict_policy() == Conflict::UseExisting {
-            return attach(tx, current, &request).map(|()| answer(run_id, false));
-        }
-        if current.is_open()
-            || !allows_reuse(
-                request.id_reuse_policy,
-                current.record.status() == Status::Completed,
-            )
-        {
-            let (message, start_request_id) = (
-                "activity execution already started".into(),
-                current.record.start_request_id,
-            );
-            return Err(Error::AlreadyStarted {
-                message,
-                start_request_id,
-                run_id,
-                first_execution_run_id: String::new(),
-            }
-            .into());
-        }
-    }
+
     let mut record = StandaloneActivityRecord {
         status: Status::Running as i32,
         start_request_id: request.request_id.clone(),
@@ -83,25 +57,71 @@ pub(crate) fn start(
         user_metadata: request.user_metadata.clone(),
         ..StandaloneActivityRecord::default()
     };
-    add(
+    add_callbacks_and_links(
         tx,
         &mut record,
         &request.completion_callbacks,
         &request.links,
     )?;
+
     let mut run = ActivityRun::begin(tx, record, activity);
-    let (run_id, due_ns) = (run.record.run_id.clone(), run.activity.scheduled_ns);
+    let due_ns = run.activity.scheduled_ns;
     schedule(tx, &mut run, due_ns);
+
+    let run_id = run.record.run_id.clone();
     run.save(tx);
-    Ok(answer(run_id, true))
+    Ok(reply_with(run_id, true))
 }
 
-fn scheduled(
+/// Applies deduplication and the id policies to a start.
+///
+/// Returns the id of the existing run that answers the request, or `None` if a new run may start. Fails if the policies allow neither.
+fn use_existing(
+    tx: &mut Transaction<'_>,
+    request: &StartActivityExecutionRequest,
+) -> ApplyResult<Option<String>> {
+    if let Some(run) = ACTIVITIES.started_by(tx, &request.request_id)? {
+        sometimes!("standalone activity: duplicate start answered");
+        return Ok(Some(run.to_string()));
+    }
+    let Some(current) = ActivityRun::find(tx, "")? else {
+        return Ok(None);
+    };
+    let run_id = current.record.run_id.clone();
+
+    // A run from before feature level 4 has no row for its request id, so the lookup above misses its retry.
+    let is_repeated =
+        !request.request_id.is_empty() && current.record.start_request_id == request.request_id;
+    if is_repeated {
+        return Ok(Some(run_id));
+    }
+
+    if current.is_open() && request.id_conflict_policy() == Conflict::UseExisting {
+        attach(tx, current, request)?;
+        return Ok(Some(run_id));
+    }
+
+    let has_succeeded = current.record.status() == Status::Completed;
+    if !current.is_open() && allows_reuse(request.id_reuse_policy, has_succeeded) {
+        return Ok(None);
+    }
+
+    let error = Error::AlreadyStarted {
+        message: "activity execution already started".into(),
+        start_request_id: current.record.start_request_id,
+        run_id,
+        first_execution_run_id: String::new(),
+    };
+    Err(error.into())
+}
+
+/// Validates a start request and builds its activity, whose first attempt is due after the start delay.
+fn new_activity(
     tx: &Transaction<'_>,
     request: &StartActivityExecutionRequest,
 ) -> ApplyResult<ActivityRecord> {
     let policy = retry::with_defaults(request.retry_policy.as_ref());
-    let described = ActivitySpec {
+    let spec = ActivitySpec {
         id: &request.activity_id,
         kind: &or_default(&request.activity_type).name,
         task_queue: &or_default(&request.task_queue).name,
@@ -114,15 +134,17 @@ fn scheduled(
             heartbeat: nanos(request.heartbeat_timeout.as_ref()),
         },
     };
-    described.check(tx).map_err(Error::InvalidArgument)?;
-    let timeouts = described.timeouts.normalised(0);
+    spec.check(tx).map_err(Error::InvalidArgument)?;
+
+    // There is no workflow whose run timeout could fill or cap the timeouts.
+    let timeouts = spec.timeouts.normalised(0);
+    let start_delay_ns = nanos(request.start_delay.as_ref()).max(0);
+
     Ok(ActivityRecord {
         activity_id: request.activity_id.clone(),
-        activity_type: described.kind.into(),
-        task_queue: described.task_queue.into(),
-        scheduled_ns: tx
-            .now()
-            .saturating_add(nanos(request.start_delay.as_ref()).max(0)),
+        activity_type: spec.kind.into(),
+        task_queue: spec.task_queue.into(),
+        scheduled_ns: tx.now().saturating_add(start_delay_ns),
         attempt: 1,
         schedule_to_close_ns: timeouts.schedule_to_close,
         schedule_to_start_ns: timeouts.schedule_to_start,
@@ -136,7 +158,7 @@ fn scheduled(
     })
 }
 
-/// Adds to an open run what a start's `on_conflict_options` ask for, once for each request id.
+/// Attaches a start's callbacks and links to an open run, as far as its `on_conflict_options` say so. A retry attaches nothing.
 fn attach(
     tx: &mut Transaction<'_>,
     mut run: ActivityRun,
@@ -153,58 +175,60 @@ fn attach(
     } else {
         &[]
     };
+
     let attached = &mut run.record.attached_request_ids;
     if (callbacks.is_empty() && links.is_empty()) || attached.contains(&request.request_id) {
         return Ok(());
     }
+
     check_room("starts", attached.len(), 1, ACTIVITY_CALLBACKS_MAX)?;
     attached.push(request.request_id.clone());
-    add(tx, &mut run.record, callbacks, links)?;
+    add_callbacks_and_links(tx, &mut run.record, callbacks, links)?;
+
     ACTIVITIES.link(tx, run.id, &request.request_id);
     run.save(tx);
     Ok(())
 }
 
-fn add(
+/// Adds callbacks and links to a run's record. Fails, and adds nothing, if they would exceed a limit.
+fn add_callbacks_and_links(
     tx: &Transaction<'_>,
     record: &mut StandaloneActivityRecord,
-    more: &[Callback],
+    new_callbacks: &[Callback],
     links: &[Link],
 ) -> ApplyResult<()> {
+    let old_callbacks = record.callbacks.iter().flat_map(|record| &record.callback);
+    let old_bytes = old_callbacks.map(Message::encoded_len).sum();
+    let new_bytes = new_callbacks.iter().map(Message::encoded_len).sum();
+
     check_room(
         "callbacks",
         record.callbacks.len(),
-        more.len(),
+        new_callbacks.len(),
         ACTIVITY_CALLBACKS_MAX,
     )?;
-    let bytes = record
-        .callbacks
-        .iter()
-        .flat_map(|it| &it.callback)
-        .map(Message::encoded_len)
-        .sum();
     check_room(
         "bytes of callbacks",
-        bytes,
-        more.iter().map(Message::encoded_len).sum(),
+        old_bytes,
+        new_bytes,
         CALLBACK_BYTES_MAX,
     )?;
     check_room("links", record.links.len(), links.len(), ACTIVITY_LINKS_MAX)?;
+
     record.links.extend_from_slice(links);
-    for callback in callbacks::records(more, "", tx.now()) {
-        record.callbacks.push(CallbackRecord {
-            id: record.callbacks.len() as i64 + 1,
-            ..callback
-        });
+    for callback in callbacks::records(new_callbacks, "", tx.now()) {
+        let id = record.callbacks.len() as i64 + 1;
+        record.callbacks.push(CallbackRecord { id, ..callback });
     }
     Ok(())
 }
 
-fn check_room(what: &str, has: usize, more: usize, max: usize) -> Result<(), Error> {
-    if has + more <= max {
+/// Fails if `existing` plus `added` exceeds `max`. `what` names the counted things in the error.
+fn check_room(what: &str, existing: usize, added: usize, max: usize) -> Result<(), Error> {
+    if existing + added <= max {
         return Ok(());
     }
     Err(Error::FailedPrecondition(format!(
-        "cannot attach more than {max} {what} to an activity ({has} already attached)"
+        "cannot attach more than {max} {what} to an activity ({existing} already attached)"
     )))
 }

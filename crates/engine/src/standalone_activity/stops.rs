@@ -1,4 +1,4 @@
-//! What clients do to end a standalone activity: cancel, terminate, delete.
+//! The calls by which clients end a standalone activity: cancel, terminate and delete.
 
 use mainstay_api::log::Reply;
 use mainstay_api::temporal::activity::v1::activity_execution_outcome::Value;
@@ -25,43 +25,50 @@ fn refuse(text: String) -> ApplyResult<Reply> {
     Err(Error::FailedPrecondition(text).into())
 }
 
-/// Without a running attempt it is cancelled at once. A worker learns of it from its next heartbeat.
+/// Handles RequestCancelActivityExecution.
+///
+/// Without a running attempt the activity is canceled at once. Otherwise its worker learns of the request from its next heartbeat.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &RequestCancelActivityExecutionRequest,
 ) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &request.run_id)?;
-    let earlier = &run.record.cancel_request_id;
+
+    let earlier_id = &run.record.cancel_request_id;
+    let is_repeated = run.activity.cancel_requested && *earlier_id == request.request_id;
+    if is_repeated {
+        return Ok(empty());
+    }
     match run.state() {
-        _ if run.activity.cancel_requested && *earlier == request.request_id => return Ok(empty()),
         state @ State::Closed(_) => {
             return refuse(format!("activity is in terminal state {state}"));
         }
         State::CancelRequested => {
             return refuse(format!(
-                "cancellation already requested with request ID {earlier}"
+                "cancellation already requested with request ID {earlier_id}"
             ));
         }
         _ => {}
     }
-    let ActivityRun {
-        record, activity, ..
-    } = &mut run;
-    record.cancel_request_id.clone_from(&request.request_id);
-    record.cancel_identity.clone_from(&request.identity);
-    record.cancel_reason.clone_from(&request.reason);
-    (
-        activity.cancel_requested,
-        activity.was_reset,
-        activity.reset_heartbeat,
-    ) = (true, false, false);
-    if activity.started_ns == 0 {
-        close_canceled(tx, &mut run, Some(json_payloads(&quote(&request.reason))))?;
+
+    run.record.cancel_request_id.clone_from(&request.request_id);
+    run.record.cancel_identity.clone_from(&request.identity);
+    run.record.cancel_reason.clone_from(&request.reason);
+
+    // The cancellation replaces a pending reset.
+    run.activity.cancel_requested = true;
+    run.activity.was_reset = false;
+    run.activity.reset_heartbeat = false;
+
+    if run.activity.started_ns == 0 {
+        let details = json_payloads(&quote(&request.reason));
+        close_canceled(tx, &mut run, Some(details))?;
     }
     run.save(tx);
     Ok(empty())
 }
 
+/// Closes a run as canceled, in the name of the client that requested it. The caller saves the run.
 pub(super) fn close_canceled(
     tx: &mut Transaction<'_>,
     run: &mut ActivityRun,
@@ -84,20 +91,25 @@ pub(super) fn close_canceled(
     )
 }
 
+/// Handles TerminateActivityExecution. A closed run refuses it, unless it is a retry of the request that terminated the run.
 pub(crate) fn terminate(
     tx: &mut Transaction<'_>,
     request: &TerminateActivityExecutionRequest,
 ) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, &request.run_id)?;
-    let earlier = &run.record.terminate_request_id;
+
+    let earlier_id = &run.record.terminate_request_id;
     match run.state() {
-        State::Closed(Status::Terminated) if *earlier == request.request_id => return Ok(empty()),
+        State::Closed(Status::Terminated) if *earlier_id == request.request_id => {
+            return Ok(empty());
+        }
         State::Closed(Status::Terminated) => {
-            return refuse(format!("already terminated with request ID {earlier}"));
+            return refuse(format!("already terminated with request ID {earlier_id}"));
         }
         state @ State::Closed(_) => return refuse(format!("invalid transition from {state}")),
         _ => {}
     }
+
     run.record
         .terminate_request_id
         .clone_from(&request.request_id);
@@ -106,6 +118,7 @@ pub(crate) fn terminate(
     Ok(empty())
 }
 
+/// Closes a run as terminated. The caller saves or erases the run.
 fn close_terminated(
     tx: &mut Transaction<'_>,
     run: &mut ActivityRun,
@@ -128,16 +141,22 @@ fn close_terminated(
     )
 }
 
-/// Clients see the run no more. Its callbacks get some time, or their callers would wait for ever.
+/// Handles DeleteActivityExecution. Clients no longer find the run from now on.
+///
+/// A run with undelivered callbacks stays for a limited time, or their receivers would wait for ever.
 pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Reply> {
     let mut run = ActivityRun::load(tx, run_id)?;
+
+    // Only callbacks need an outcome. An open run without any is simply erased.
     if run.is_open() && !run.record.callbacks.is_empty() {
         close_terminated(tx, &mut run, "Delete activity execution", "")?;
     }
-    if run.record.callbacks.iter().any(callbacks::is_under_way)
+
+    // At older feature levels, the deletion of a namespace does not wait for callbacks.
+    let waits_for_callbacks = run.record.callbacks.iter().any(callbacks::is_under_way)
         && (tx.has(features::CALLBACKS_OUTLIVE_NAMESPACES)
-            || tx.namespace()?.state() != NamespaceState::Deleted)
-    {
+            || tx.namespace()?.state() != NamespaceState::Deleted);
+    if waits_for_callbacks {
         run.hide(tx)?;
         run.keep_for(tx, AFTER_DELETION_NS);
         run.save(tx);
