@@ -1,4 +1,4 @@
-//! Brings the commands that workers and operators send for both kinds of activities to the home of the one that is meant.
+//! Dispatches the commands that both kinds of activities share: to the handler for a workflow's activity, or to that for a standalone one.
 
 use mainstay_api::log::{self, ActivityTarget, Reply, activity_target::Target};
 use mainstay_base::features;
@@ -8,12 +8,13 @@ use crate::standalone_activity::{operations, worker};
 use crate::state::transaction::Transaction;
 use crate::tasks::{activities, activity_operations};
 
-/// A standalone activity has no Scheduled event.
+/// Whether a task or a token is that of a standalone activity, which has no Scheduled event.
 fn is_standalone(tx: &Transaction<'_>, scheduled_event_id: i64) -> bool {
     scheduled_event_id == 0 && tx.has(features::STANDALONE_ACTIVITIES)
 }
 
-fn means_standalone(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> bool {
+/// Whether a worker's report, by task token or by id, addresses a standalone activity.
+fn is_standalone_target(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> bool {
     match target.and_then(|target| target.target.as_ref()) {
         Some(Target::Token(token)) => is_standalone(tx, token.scheduled_event_id),
         Some(Target::ById(by_id)) => by_id.is_standalone,
@@ -23,62 +24,74 @@ fn means_standalone(tx: &Transaction<'_>, target: Option<&ActivityTarget>) -> bo
 
 pub(crate) fn start_polled(
     tx: &mut Transaction<'_>,
-    c: &log::StartActivityTask,
+    command: &log::StartActivityTask,
 ) -> ApplyResult<Reply> {
-    if is_standalone(tx, c.scheduled_event_id) {
-        worker::start_polled(tx, c)
+    if is_standalone(tx, command.scheduled_event_id) {
+        worker::start_polled(tx, command)
     } else {
-        activities::start_polled(tx, c)
+        activities::start_polled(tx, command)
     }
 }
 
-pub(crate) fn abandon(tx: &mut Transaction<'_>, c: &log::AbandonAttempt) -> ApplyResult<Reply> {
-    if is_standalone(tx, c.scheduled_event_id) {
-        worker::abandon(tx, c)
+pub(crate) fn abandon(
+    tx: &mut Transaction<'_>,
+    command: &log::AbandonAttempt,
+) -> ApplyResult<Reply> {
+    if is_standalone(tx, command.scheduled_event_id) {
+        worker::abandon(tx, command)
     } else {
-        activities::abandon(tx, c)
+        activities::abandon(tx, command)
     }
 }
 
-pub(crate) fn complete(tx: &mut Transaction<'_>, c: &log::CompleteActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) {
-        worker::complete(tx, c)
+pub(crate) fn complete(
+    tx: &mut Transaction<'_>,
+    command: &log::CompleteActivity,
+) -> ApplyResult<Reply> {
+    if is_standalone_target(tx, command.target.as_ref()) {
+        worker::complete(tx, command)
     } else {
-        activities::complete(tx, c)
+        activities::complete(tx, command)
     }
 }
 
-pub(crate) fn fail(tx: &mut Transaction<'_>, c: &log::FailActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) {
-        worker::fail(tx, c)
+pub(crate) fn fail(tx: &mut Transaction<'_>, command: &log::FailActivity) -> ApplyResult<Reply> {
+    if is_standalone_target(tx, command.target.as_ref()) {
+        worker::fail(tx, command)
     } else {
-        activities::fail(tx, c)
+        activities::fail(tx, command)
     }
 }
 
-pub(crate) fn cancel(tx: &mut Transaction<'_>, c: &log::CancelActivity) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) {
-        worker::cancel(tx, c)
+pub(crate) fn cancel(
+    tx: &mut Transaction<'_>,
+    command: &log::CancelActivity,
+) -> ApplyResult<Reply> {
+    if is_standalone_target(tx, command.target.as_ref()) {
+        worker::cancel(tx, command)
     } else {
-        activities::cancel(tx, c)
+        activities::cancel(tx, command)
     }
 }
 
 pub(crate) fn heartbeat(
     tx: &mut Transaction<'_>,
-    c: &log::HeartbeatActivity,
+    command: &log::HeartbeatActivity,
 ) -> ApplyResult<Reply> {
-    if means_standalone(tx, c.target.as_ref()) {
-        worker::heartbeat(tx, c)
+    if is_standalone_target(tx, command.target.as_ref()) {
+        worker::heartbeat(tx, command)
     } else {
-        activities::heartbeat(tx, c)
+        activities::heartbeat(tx, command)
     }
 }
 
-pub(crate) fn operate(tx: &mut Transaction<'_>, c: &log::OperateActivities) -> ApplyResult<Reply> {
-    if c.is_standalone {
-        operations::operate(tx, c)
+pub(crate) fn operate(
+    tx: &mut Transaction<'_>,
+    command: &log::OperateActivities,
+) -> ApplyResult<Reply> {
+    if command.is_standalone {
+        operations::operate(tx, command)
     } else {
-        activity_operations::operate(tx, c)
+        activity_operations::operate(tx, command)
     }
 }

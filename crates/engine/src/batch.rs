@@ -1,7 +1,8 @@
-//! Batch jobs: one operation on many executions, as an entity that knows what is asked for and how far the work is.
+//! Batch jobs: one operation on many executions. A job is an entity that stores its request and its progress.
 //!
-//! It does none of the work: a leader's worker finds the targets, carries out the operation on each by an ordinary command, and
-//! reports. A report names the place that it began at, so of two workers (an old leader's and a new one's) only one gets on.
+//! The engine does none of the work. A task of the shard's leader, the job's *worker*, finds the targets, applies the operation to each by an
+//! ordinary command, and reports. A report names the position at which it began, so of two workers (an old leader's and a new one's) only one
+//! makes progress.
 
 use mainstay_api::log::{AdvanceBatch, Reply};
 use mainstay_api::record::{BatchRecord, ListSpace, TimerRow, VisibilityRecord, timer_row::Kind};
@@ -26,60 +27,68 @@ use crate::{ApplyResult, Context, Error, Stop, empty};
 
 pub use crate::state::batch_request_ids::request_id;
 
+/// The namespace division of batch jobs, which hides their visibility records from lists of workflows.
 const DIVISION: &str = "TemporalBatcher";
+/// The workflow type in a job's visibility record. In Temporal a batch job is a workflow of this type.
 const WORKFLOW_TYPE: &str = "temporal-sys-batch-workflow-protobuf";
 
-/// A job as its worker needs it.
+/// A batch job, as [`read`] returns it.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// How far it is.
+    /// The job's state and progress.
     pub record: BatchRecord,
-    /// What is asked for.
+    /// The request that started the job.
     pub request: StartBatchOperationRequest,
 }
 
 impl Job {
-    /// Whether there is work left.
+    /// Whether the job has neither completed nor failed.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.record.state() == State::Running
     }
 
-    /// Type of the operation, and who asked for it.
+    /// The type of the job's operation, and the identity of the client that requested it.
     #[must_use]
     pub fn operation(&self) -> (Type, &str) {
-        use Operation as O;
         match self.request.operation.as_ref() {
             None => (Type::Unspecified, ""),
-            Some(O::TerminationOperation(o)) => (Type::TerminateWorkflow, &o.identity),
-            Some(O::SignalOperation(o)) => (Type::SignalWorkflow, &o.identity),
-            Some(O::CancellationOperation(o)) => (Type::CancelWorkflow, &o.identity),
-            Some(O::DeletionOperation(o)) => (Type::DeleteWorkflow, &o.identity),
-            Some(O::ResetOperation(o)) => (Type::ResetWorkflow, &o.identity),
-            Some(O::UpdateWorkflowOptionsOperation(o)) => {
-                (Type::UpdateWorkflowExecutionOptions, &o.identity)
+            Some(Operation::TerminationOperation(op)) => (Type::TerminateWorkflow, &op.identity),
+            Some(Operation::SignalOperation(op)) => (Type::SignalWorkflow, &op.identity),
+            Some(Operation::CancellationOperation(op)) => (Type::CancelWorkflow, &op.identity),
+            Some(Operation::DeletionOperation(op)) => (Type::DeleteWorkflow, &op.identity),
+            Some(Operation::ResetOperation(op)) => (Type::ResetWorkflow, &op.identity),
+            Some(Operation::UpdateWorkflowOptionsOperation(op)) => {
+                (Type::UpdateWorkflowExecutionOptions, &op.identity)
             }
-            Some(O::UnpauseActivitiesOperation(o)) => (Type::UnpauseActivity, &o.identity),
-            Some(O::ResetActivitiesOperation(o)) => (Type::ResetActivity, &o.identity),
-            Some(O::UpdateActivityOptionsOperation(o)) => {
-                (Type::UpdateActivityOptions, &o.identity)
+            Some(Operation::UnpauseActivitiesOperation(op)) => {
+                (Type::UnpauseActivity, &op.identity)
             }
-            Some(O::CancelActivitiesOperation(o)) => (Type::CancelActivity, &o.identity),
-            Some(O::TerminateActivitiesOperation(o)) => (Type::TerminateActivity, &o.identity),
-            Some(O::DeleteActivitiesOperation(_)) => (Type::DeleteActivity, ""),
+            Some(Operation::ResetActivitiesOperation(op)) => (Type::ResetActivity, &op.identity),
+            Some(Operation::UpdateActivityOptionsOperation(op)) => {
+                (Type::UpdateActivityOptions, &op.identity)
+            }
+            Some(Operation::CancelActivitiesOperation(op)) => (Type::CancelActivity, &op.identity),
+            Some(Operation::TerminateActivitiesOperation(op)) => {
+                (Type::TerminateActivity, &op.identity)
+            }
+            Some(Operation::DeleteActivitiesOperation(_)) => (Type::DeleteActivity, ""),
         }
     }
 
-    /// What DescribeBatchOperation shows.
+    /// The response to DescribeBatchOperation.
     #[must_use]
     #[allow(deprecated)]
     pub fn description(&self) -> DescribeBatchOperationResponse {
         let (kind, identity) = self.operation();
+
+        // Targets in the request's deprecated field are converted, and shown before those of the field that replaces it.
         let listed = self.request.executions.iter().map(|execution| Execution {
             r#type: target_type(self.request.operation.as_ref()) as i32,
             business_id: execution.workflow_id.clone(),
             run_id: execution.run_id.clone(),
         });
+
         DescribeBatchOperationResponse {
             operation_type: kind as i32,
             job_id: self.record.job_id.clone(),
@@ -98,7 +107,7 @@ impl Job {
         }
     }
 
-    /// What ListBatchOperations shows.
+    /// The job's entry in ListBatchOperations.
     #[must_use]
     pub fn info(&self) -> BatchOperationInfo {
         BatchOperationInfo {
@@ -111,15 +120,14 @@ impl Job {
     }
 }
 
-/// What an operation is done to.
+/// Whether an operation's targets are workflows or standalone activities.
 #[must_use]
 pub fn target_type(operation: Option<&Operation>) -> ExecutionType {
-    use Operation as O;
     match operation {
         Some(
-            O::CancelActivitiesOperation(_)
-            | O::TerminateActivitiesOperation(_)
-            | O::DeleteActivitiesOperation(_),
+            Operation::CancelActivitiesOperation(_)
+            | Operation::TerminateActivitiesOperation(_)
+            | Operation::DeleteActivitiesOperation(_),
         ) => ExecutionType::Activity,
         _ => ExecutionType::Workflow,
     }
@@ -130,13 +138,8 @@ pub fn target_type(operation: Option<&Operation>) -> ExecutionType {
 /// # Errors
 /// The outer error if the store fails; the inner one if there is no such job.
 pub fn read(store: &dyn Store, entity: &EntityKey) -> Result<Result<Job, Error>, Fault> {
-    let context = Context::of_reader();
-    let tx = Transaction::new(context, store, entity.clone().into());
-    let found = load(&tx).and_then(|record| {
-        let request = tx.get(&request_row())?.unwrap_or_default();
-        Ok(Job { record, request })
-    });
-    match found {
+    let tx = Transaction::new(Context::of_reader(), store, entity.clone().into());
+    match load_job(&tx) {
         Ok(job) => Ok(Ok(job)),
         Err(Stop::Refused(error)) => Ok(Err(error)),
         Err(Stop::Broken(fault)) => Err(fault),
@@ -159,17 +162,27 @@ fn request_row() -> Row {
     }
 }
 
+/// Loads the record of the transaction's job. Fails with NotFound if there is none.
 fn load(tx: &Transaction<'_>) -> ApplyResult<BatchRecord> {
-    let job_id = tx
-        .entity
-        .workflow_id
+    if let Some(record) = tx.get::<BatchRecord>(&record_row())? {
+        return Ok(record);
+    }
+
+    let entity_id = &tx.entity.workflow_id;
+    let job_id = entity_id
         .strip_prefix(EntityKind::BatchJob.prefix())
-        .unwrap_or_default()
-        .to_string();
-    let missing = || Error::not_found(format!("workflow not found for ID: {job_id}"));
-    Ok(tx.get::<BatchRecord>(&record_row())?.ok_or_else(missing)?)
+        .unwrap_or_default();
+    Err(Error::not_found(format!("workflow not found for ID: {job_id}")).into())
 }
 
+/// Like [`load`], with the job's request.
+fn load_job(tx: &Transaction<'_>) -> ApplyResult<Job> {
+    let record = load(tx)?;
+    let request = tx.get(&request_row())?.unwrap_or_default();
+    Ok(Job { record, request })
+}
+
+/// Handles StartBatchOperation. A job id cannot be used again until the retention of its last job has ended.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     request: &StartBatchOperationRequest,
@@ -177,6 +190,7 @@ pub(crate) fn start(
     if let Some(existing) = tx.get::<BatchRecord>(&record_row())? {
         return Err(already_started(&existing).into());
     }
+
     let run_id = tx.new_run_id();
     let record = BatchRecord {
         job_id: request.job_id.clone(),
@@ -191,14 +205,17 @@ pub(crate) fn start(
     Ok(empty())
 }
 
+/// The refusal of a job id that is in use. It has the words for a workflow, since Temporal runs a job as one.
 fn already_started(existing: &BatchRecord) -> Error {
-    let (job, run) = (&existing.job_id, &existing.run_id);
+    let job = &existing.job_id;
+    let run = &existing.run_id;
     let message = if existing.state() == State::Running {
         format!("Workflow execution is already running. WorkflowId: {job}, RunId: {run}.")
     } else {
         let rule = "Workflow Id reuse policy: reject duplicate workflow Id.";
         format!("Workflow execution already finished. WorkflowId: {job}, RunId: {run}. {rule}")
     };
+
     Error::AlreadyStarted {
         message,
         start_request_id: existing.start_request_id.clone(),
@@ -207,85 +224,99 @@ fn already_started(existing: &BatchRecord) -> Error {
     }
 }
 
+/// Handles StopBatchOperation. A stopped job counts as failed.
 pub(crate) fn stop(tx: &mut Transaction<'_>, _: &StopBatchOperationRequest) -> ApplyResult<Reply> {
     let mut record = load(tx)?;
     if record.state() != State::Running {
         return Err(already_completed().into());
     }
+
     close(tx, &mut record, State::Failed)?;
     save(tx, &record);
     Ok(empty())
 }
 
-/// A worker's report.
+/// Records the progress that the job's worker reports, and closes the job if the report has a state.
 pub(crate) fn advance(tx: &mut Transaction<'_>, report: &AdvanceBatch) -> ApplyResult<Reply> {
     let mut record = load(tx)?;
     if record.state() != State::Running {
         return Err(already_completed().into());
     }
-    if record.run_id != report.run_id || record.position != report.from {
+
+    // Another worker has reported first, or the report is for an earlier job with this id. Accepting it would count targets twice.
+    let is_stale = record.run_id != report.run_id || record.position != report.from;
+    if is_stale {
         return Err(Error::FailedPrecondition("the batch job is elsewhere".into()).into());
     }
+
     record.position = report.to.clone();
-    record.total = if report.total == 0 {
-        record.total
-    } else {
-        report.total
-    };
     record.complete += report.complete;
     record.failed += report.failed;
-    if report.state() != State::Unspecified {
+    if report.total != 0 {
+        record.total = report.total;
+    }
+
+    if report.state() == State::Unspecified {
+        // The visibility record does not show progress, so it is not written.
+        tx.put(record_row(), &record);
+    } else {
         close(tx, &mut record, report.state())?;
         save(tx, &record);
-    } else {
-        tx.put(record_row(), &record);
     }
     Ok(empty())
 }
 
+/// Ends a job in this state, and arms its retention timer. The caller saves the record.
 fn close(tx: &mut Transaction<'_>, record: &mut BatchRecord, state: State) -> ApplyResult<()> {
     record.state = state as i32;
     record.close_ns = tx.now();
+
     let due_ns = tx.now().saturating_add(tx.namespace()?.retention_ns);
     tx.add_timer(timer(tx, record, due_ns));
     Ok(())
 }
 
+/// Writes a job's record and its visibility record.
 fn save(tx: &mut Transaction<'_>, record: &BatchRecord) {
     tx.put(record_row(), record);
     tx.put_visibility(visibility(tx, record));
 }
 
-/// The retention of a job is over.
+/// Handles a job's retention timer: deletes the job, unless its id belongs to a later job by now.
 pub(crate) fn forget(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     tx.remove_timer(row.clone());
-    let Some(record) = tx
-        .get::<BatchRecord>(&record_row())?
-        .filter(|record| record.run_id == row.run_id)
-    else {
-        return Ok(());
-    };
-    tx.remove_visibility(visibility(tx, &record));
-    tx.delete(record_row());
-    tx.delete(request_row());
+
+    if let Some(record) = tx.get::<BatchRecord>(&record_row())?
+        && record.run_id == row.run_id
+    {
+        delete_rows(tx, &record);
+    }
     Ok(())
 }
 
-/// Removes a job, if there is one, whatever its state.
+/// Deletes the transaction's job at once, if there is one, whatever its state.
 pub(crate) fn erase(tx: &mut Transaction<'_>) -> ApplyResult<()> {
     let Some(record) = tx.get::<BatchRecord>(&record_row())? else {
         return Ok(());
     };
+
+    // The timer's time is not stored. If the retention period has changed since the close, the timer stays and later finds no job.
     if record.close_ns != 0 {
         let due_ns = record.close_ns.saturating_add(tx.namespace()?.retention_ns);
         tx.remove_timer(timer(tx, &record, due_ns));
     }
-    tx.remove_visibility(visibility(tx, &record));
-    tx.delete(record_row());
-    tx.delete(request_row());
+
+    delete_rows(tx, &record);
     Ok(())
 }
 
+fn delete_rows(tx: &mut Transaction<'_>, record: &BatchRecord) {
+    tx.remove_visibility(visibility(tx, record));
+    tx.delete(record_row());
+    tx.delete(request_row());
+}
+
+/// A job's retention timer.
 fn timer(tx: &Transaction<'_>, record: &BatchRecord, due_ns: i64) -> TimerRow {
     TimerRow {
         due_ns,
@@ -297,7 +328,7 @@ fn timer(tx: &Transaction<'_>, record: &BatchRecord, due_ns: i64) -> TimerRow {
     }
 }
 
-/// What lists show of a job to those who ask for jobs.
+/// A job's visibility record, in which it appears as a system workflow.
 fn visibility(tx: &Transaction<'_>, record: &BatchRecord) -> VisibilityRecord {
     let status = match record.state() {
         State::Completed => Status::Completed,
@@ -306,6 +337,7 @@ fn visibility(tx: &Transaction<'_>, record: &BatchRecord) -> VisibilityRecord {
     };
     let mut attributes = SearchAttributes::default();
     put_division(&mut attributes, DIVISION);
+
     VisibilityRecord {
         namespace_id: tx.entity.namespace_id.clone(),
         workflow_id: record.job_id.clone(),

@@ -1,7 +1,7 @@
-//! Timers that are due: every deadline of a run, a schedule or a batch job comes through the shard's one timer index.
+//! Fires due timers. Every deadline of a run, a schedule or a batch job comes through the shard's one timer index.
 //!
-//! The command lists the exact rows. Those that are gone or not due are skipped. All rows of one run fire in one transition, with one
-//! workflow task.
+//! The command lists the exact rows, and those that are gone or not due are skipped. All rows of one workflow run fire in one transition, and
+//! cause at most one workflow task.
 
 use std::collections::BTreeMap;
 
@@ -19,72 +19,100 @@ use crate::tasks::{activities, speculative, timers, workflow_task};
 use crate::workflow::{early_limits, lifecycle, time_skipping};
 use crate::{ApplyResult, Context, batch, empty, schedule, standalone_activity};
 
-/// Fires the listed rows that are due.
+/// Handles `FireTimers`, whose rows may belong to many entities.
 pub(crate) fn fire(tx: &mut Transaction<'_>, command: &log::FireTimers) -> ApplyResult<Reply> {
     let mut by_run: BTreeMap<(EntityKey, String), Vec<TimerRow>> = BTreeMap::new();
     for row in &command.rows {
         if row.due_ns <= tx.now() {
-            let entity = EntityKey {
-                namespace_id: row.namespace_id.clone(),
-                workflow_id: row.workflow_id.clone(),
-            };
-            by_run
-                .entry((entity, row.run_id.clone()))
-                .or_default()
-                .push(row.clone());
+            let key = (entity_of(row), row.run_id.clone());
+            by_run.entry(key).or_default().push(row.clone());
         }
     }
-    // The release of a restored cluster proposes its rows only once.
+
+    // An entry stops firing when it has written enough, and the leader proposes the remaining rows again. That does not hold for the release of
+    // a restored cluster, which sets `missed_until_ns` and proposes its rows only once.
     let is_bounded = tx.has(features::PACED_WORK) && command.missed_until_ns == 0;
+
     for ((entity, run_id), rows) in by_run {
         tx.switch(entity);
-        // The oldest timer always fires, wherever its entity sorts. The leader proposes the others again.
-        if is_bounded
-            && tx.written_bytes >= PACED_BYTES.get()
-            && rows.first() != command.rows.first()
-        {
+
+        // The oldest timer always fires, wherever its entity sorts, so that none starves.
+        let is_entry_full = is_bounded && tx.written_bytes >= PACED_BYTES.get();
+        if is_entry_full && rows.first() != command.rows.first() {
             continue;
         }
-        match rows.first() {
-            Some(row) if row.kind() == Kind::Schedule => {
-                drop(schedule::fire(tx, row, command.missed_until_ns)?)
-            }
-            Some(row) if row.kind() == Kind::Batch => batch::forget(tx, row)?,
-            Some(row)
-                if matches!(
-                    row.kind(),
-                    Kind::StandaloneOperation | Kind::StandaloneRetention
-                ) =>
-            {
-                rows.iter()
-                    .try_for_each(|row| standalone::timer_fired(tx, row))?;
-            }
-            _ if standalone_activity::has_run(tx, &run_id)? => {
-                rows.iter()
-                    .try_for_each(|row| standalone_activity::timers::fire(tx, row))?;
-            }
-            _ => fire_run(tx, &run_id, rows)?,
-        }
+
+        fire_for_entity(tx, &run_id, rows, command.missed_until_ns)?;
+
+        // These work on the transaction's current entity, so they cannot wait for the end of the command.
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
     Ok(empty())
 }
 
-fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> ApplyResult<()> {
-    let id = run_id.parse().ok();
-    let record = match id {
-        Some(id) => tx.run_record(id)?,
-        None => None,
-    };
-    let Some(record) = record else {
-        // The run is gone; its rows must not fire for ever.
-        rows.into_iter().for_each(|row| tx.remove_timer(row));
+fn entity_of(row: &TimerRow) -> EntityKey {
+    EntityKey {
+        namespace_id: row.namespace_id.clone(),
+        workflow_id: row.workflow_id.clone(),
+    }
+}
+
+/// Passes the due rows of one run to the handler for its kind of entity. A schedule and a batch job have only one timer.
+fn fire_for_entity(
+    tx: &mut Transaction<'_>,
+    run_id: &str,
+    rows: Vec<TimerRow>,
+    missed_until_ns: i64,
+) -> ApplyResult<()> {
+    let Some(first) = rows.first() else {
         return Ok(());
     };
+
+    match first.kind() {
+        Kind::Schedule => {
+            schedule::fire(tx, first, missed_until_ns)?;
+        }
+        Kind::Batch => batch::forget(tx, first)?,
+        Kind::StandaloneOperation | Kind::StandaloneRetention => {
+            for row in &rows {
+                standalone::timer_fired(tx, row)?;
+            }
+        }
+        // Standalone activities use the same kinds of timers as workflows.
+        _ if standalone_activity::has_run(tx, run_id)? => {
+            for row in &rows {
+                standalone_activity::timers::fire(tx, row)?;
+            }
+        }
+        _ => fire_for_workflow(tx, run_id, rows)?,
+    }
+    Ok(())
+}
+
+/// Fires the due rows of one workflow run, and schedules a workflow task if any of them needs one.
+fn fire_for_workflow(
+    tx: &mut Transaction<'_>,
+    run_id: &str,
+    rows: Vec<TimerRow>,
+) -> ApplyResult<()> {
+    let record = match run_id.parse() {
+        Ok(id) => tx.run_record(id)?,
+        Err(_) => None,
+    };
+    let Some(record) = record else {
+        // The run is gone. Its rows are removed, or they would fire for ever.
+        for row in rows {
+            tx.remove_timer(row);
+        }
+        return Ok(());
+    };
+
     let mut run = Run::load(tx, &record.run_id)?;
-    let (mut changed, mut wake) = (false, false);
+    let mut has_changed = false;
+    let mut needs_task = false;
     for mut row in rows {
+        // The command has the shard's time, while handlers work in the run's, which is ahead if it has skipped time.
         row.due_ns = row
             .due_ns
             .saturating_add(run_clock::skipped_ns(&run.record));
@@ -93,39 +121,50 @@ fn fire_run(tx: &mut Transaction<'_>, run_id: &str, rows: Vec<TimerRow>) -> Appl
             continue;
         }
         tx.remove_timer(row.clone());
-        if row.kind() == Kind::Retention {
-            sometimes!(!run.is_open(), "retention: closed run deleted");
-            return if run.is_open() {
-                Ok(())
-            } else {
-                lifecycle::erase(tx, &run)
-            };
-        }
-        if row.kind() == Kind::Callback {
-            callbacks::timer_fired(tx, &run, &row)?;
-        } else if run.is_open() {
-            wake |= fire_row(tx, &mut run, &row)?;
-            changed = true;
+
+        match row.kind() {
+            Kind::Retention => {
+                sometimes!(!run.is_open(), "retention: closed run deleted");
+                if run.is_open() {
+                    return Ok(());
+                }
+                return lifecycle::erase(tx, &run);
+            }
+            // Callbacks are retried after their run has closed.
+            Kind::Callback => callbacks::timer_fired(tx, &run, &row)?,
+            _ if run.is_open() => {
+                needs_task |= fire_row(tx, &mut run, &row)?;
+                has_changed = true;
+            }
+            // The run is closed, perhaps by an earlier row of this command.
+            _ => {}
         }
     }
-    if wake && run.is_open() {
+
+    if needs_task && run.is_open() {
         workflow_task::wake(tx, &mut run)?;
     }
-    if changed {
+    if has_changed {
         run.save(tx);
     }
     Ok(())
 }
 
-/// Fires one row; answers whether the workflow must be told.
+/// Fires one timer of an open run, whose row is already removed. Returns whether the run needs a workflow task.
 fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyResult<bool> {
     debug_assert!(row.due_ns <= tx.now(), "a time would be up before it is");
+
     match row.kind() {
-        Kind::RunTimeout => lifecycle::time_out(tx, run, row).map(|()| false),
+        Kind::RunTimeout => {
+            lifecycle::time_out(tx, run, row)?;
+            Ok(false)
+        }
         Kind::FirstTaskBackoff => {
-            if run.record.backoff_timer_ns != row.due_ns {
+            let is_stale = run.record.backoff_timer_ns != row.due_ns;
+            if is_stale {
                 return Ok(false);
             }
+
             end_backoff(tx, run);
             speculative::make_normal(tx, run);
             Ok(true)
@@ -138,35 +177,37 @@ fn fire_row(tx: &mut Transaction<'_>, run: &mut Run, row: &TimerRow) -> ApplyRes
             time_skipping::target_reached(tx, run, row);
             Ok(false)
         }
-        Kind::Retention | Kind::Callback | Kind::Batch | Kind::Schedule | Kind::Unspecified => {
-            Ok(false)
-        }
-        Kind::StandaloneOperation | Kind::StandaloneRetention => Ok(false),
+        // The caller handles the first two, and the others are not timers of a workflow.
+        Kind::Retention
+        | Kind::Callback
+        | Kind::Batch
+        | Kind::Schedule
+        | Kind::StandaloneOperation
+        | Kind::StandaloneRetention
+        | Kind::Unspecified => Ok(false),
     }
 }
 
-/// Whether a row is the time-out of a task that a worker has, or is about to take.
+/// Whether a row is the timeout of a started activity attempt, or of a workflow task, which a worker has or is about to take.
 ///
 /// # Errors
 /// If the store fails.
 pub fn is_timer_of_running_task(store: &dyn Store, row: &TimerRow) -> Result<bool, Fault> {
-    let (Kind::Activity, Ok(run)) = (row.kind(), row.run_id.parse()) else {
+    if row.kind() != Kind::Activity {
         return Ok(row.kind() == Kind::WorkflowTask);
+    }
+    let Ok(run) = row.run_id.parse() else {
+        return Ok(false);
     };
-    let entity = EntityKey {
-        namespace_id: row.namespace_id.clone(),
-        workflow_id: row.workflow_id.clone(),
-    };
-    let activity = if row.id == 0 {
-        standalone_activity::read(store, &entity, &row.run_id)?
-            .ok()
-            .and_then(|record| record.activity)
+
+    // The row's id is the activity's scheduled event id, which a standalone activity lacks.
+    let entity = entity_of(row);
+    let activity: Option<ActivityRecord> = if row.id == 0 {
+        let record = standalone_activity::read(store, &entity, &row.run_id)?;
+        record.ok().and_then(|record| record.activity)
     } else {
-        Transaction::new(Context::of_reader(), store, entity.into()).get(&numbered(
-            Table::Activity,
-            run,
-            row.id,
-        ))?
+        let tx = Transaction::new(Context::of_reader(), store, entity.into());
+        tx.get(&numbered(Table::Activity, run, row.id))?
     };
-    Ok(activity.is_some_and(|activity: ActivityRecord| activity.started_ns != 0))
+    Ok(activity.is_some_and(|activity| activity.started_ns != 0))
 }

@@ -1,5 +1,5 @@
-//! Why a command was refused. The frontend's table maps each kind to a gRPC status and error detail; `refusal` has the form in which
-//! a refusal is stored and sent between nodes.
+//! Why a command was refused. The frontend maps each kind to a gRPC status and error detail. `error_codec` has the form in which a refusal is
+//! stored and sent between nodes.
 
 use mainstay_base::Reason;
 
@@ -9,19 +9,19 @@ pub enum Error {
     /// The workflow, run, task or activity does not exist, or is closed.
     #[error("{0}")]
     NotFound(String),
-    /// The request cannot be right in any state.
+    /// The request is invalid, whatever the state is.
     #[error("{0}")]
     InvalidArgument(String),
     /// The request does not fit the current state.
     #[error("{0}")]
     FailedPrecondition(String),
-    /// A query or update must wait for the workflow's first good task.
+    /// The workflow cannot take a query or an update until a workflow task has succeeded.
     #[error("{0}")]
     WorkflowNotReady(String),
-    /// A start met an existing run.
+    /// A start was refused because of an existing run with the same id.
     #[error("{message}")]
     AlreadyStarted {
-        /// Text for people.
+        /// The error message.
         message: String,
         /// Request id that started the existing run.
         start_request_id: String,
@@ -30,21 +30,21 @@ pub enum Error {
         /// First run of its chain.
         first_execution_run_id: String,
     },
-    /// No such namespace.
+    /// The namespace with this name or id does not exist.
     #[error("Namespace {0} is not found.")]
     NamespaceNotFound(String),
-    /// Such a namespace exists already.
+    /// A namespace with the requested name already exists.
     #[error("{0}")]
     NamespaceAlreadyExists(String),
     /// Something of this name exists already, other than a namespace or a workflow.
     #[error("{0}")]
     AlreadyExists(String),
-    /// A limit was met; the cause is Temporal's enum.
+    /// A limit was reached.
     #[error("{message}")]
     ResourceExhausted {
-        /// `temporal.api.enums.v1.ResourceExhaustedCause`.
+        /// Which kind of limit it was.
         cause: mainstay_api::temporal::enums::v1::ResourceExhaustedCause,
-        /// Text for people.
+        /// The error message.
         message: String,
     },
     /// The worker answered a query with a failure.
@@ -55,16 +55,16 @@ pub enum Error {
         /// The failure itself.
         failure: Box<mainstay_api::temporal::failure::v1::Failure>,
     },
-    /// Something else came between; the client should try again.
+    /// A concurrent change interfered; the client should retry.
     #[error("{0}")]
     Aborted(String),
-    /// The caller's time is up.
+    /// The caller's deadline has passed.
     #[error("{0}")]
     DeadlineExceeded(String),
-    /// This shard cannot answer now; the client should try again.
+    /// The request cannot be served now; the client should retry.
     #[error("{0}")]
     Unavailable(String),
-    /// This replica does not lead the shard, or not any more. A node's router asks the next one; no client sees it.
+    /// This replica is not the shard's leader. The node's router then tries another replica, so no client sees this.
     #[error("the shard moved to another node; try again")]
     Moved,
     /// The command failed in apply. It has no details: the reply is stored in a row, and replicas may word them differently.
@@ -73,13 +73,13 @@ pub enum Error {
     /// The replicas have yet to confirm an earlier discard for this entity; the client should try again.
     #[error("{}", Reason::DiscardPending.text())]
     DiscardPending,
-    /// A completion was refused before any of its commands was looked at, so it does not fail the task.
+    /// A workflow task's completion was refused before any of its commands was applied, so it does not fail the task.
     #[error("{0}")]
     BadCommandSequence(String),
     /// The worker must send all pages of its completion again.
     #[error("{}", Reason::CompletionPagesLost.text())]
     CompletionPagesLost,
-    /// The answer would need something that is not built yet.
+    /// The request needs a feature that this server, or its feature level, does not have.
     #[error("{0}")]
     Unimplemented(String),
     /// A fault of the server itself.

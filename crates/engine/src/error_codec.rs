@@ -1,4 +1,4 @@
-//! A refusal as a message, for whoever stores it or sends it on. Nothing that a client may see of it is lost.
+//! Converts errors and outcomes to and from the messages in which they are stored and sent between nodes. Nothing that a client sees is lost.
 
 use mainstay_api::log::{Outcome, Refusal, Reply, outcome, refusal::Kind};
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
@@ -8,23 +8,24 @@ use prost::Message;
 
 use crate::Error;
 
-/// Of `Outcome.reply`.
+/// The protobuf field number of `Outcome.reply`.
 const REPLY_TAG: u32 = 1;
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        let of = |kind: Kind, message: String| Self {
+        let refusal = |kind: Kind, message: String| Self {
             kind: kind as i32,
             message,
             ..Self::default()
         };
+
         match error {
-            Error::NotFound(text) => of(Kind::NotFound, text),
+            Error::NotFound(text) => refusal(Kind::NotFound, text),
             Error::InvalidArgument(text) | Error::BadCommandSequence(text) => {
-                of(Kind::InvalidArgument, text)
+                refusal(Kind::InvalidArgument, text)
             }
-            Error::FailedPrecondition(text) => of(Kind::FailedPrecondition, text),
-            Error::WorkflowNotReady(text) => of(Kind::WorkflowNotReady, text),
+            Error::FailedPrecondition(text) => refusal(Kind::FailedPrecondition, text),
+            Error::WorkflowNotReady(text) => refusal(Kind::WorkflowNotReady, text),
             Error::AlreadyStarted {
                 message,
                 start_request_id,
@@ -34,29 +35,30 @@ impl From<Error> for Refusal {
                 start_request_id,
                 run_id,
                 first_execution_run_id,
-                ..of(Kind::AlreadyStarted, message)
+                ..refusal(Kind::AlreadyStarted, message)
             },
-            Error::NamespaceNotFound(name) => of(Kind::NamespaceNotFound, name),
-            Error::NamespaceAlreadyExists(text) => of(Kind::NamespaceAlreadyExists, text),
-            Error::AlreadyExists(text) => of(Kind::AlreadyExists, text),
+            Error::NamespaceNotFound(name) => refusal(Kind::NamespaceNotFound, name),
+            Error::NamespaceAlreadyExists(text) => refusal(Kind::NamespaceAlreadyExists, text),
+            Error::AlreadyExists(text) => refusal(Kind::AlreadyExists, text),
             Error::ResourceExhausted { cause, message } => Self {
                 cause: cause as i32,
-                ..of(Kind::ResourceExhausted, message)
+                ..refusal(Kind::ResourceExhausted, message)
             },
             Error::QueryFailed { message, failure } => Self {
                 failure: Some(*failure),
-                ..of(Kind::QueryFailed, message)
+                ..refusal(Kind::QueryFailed, message)
             },
-            Error::Aborted(text) => of(Kind::Aborted, text),
-            Error::DeadlineExceeded(text) => of(Kind::DeadlineExceeded, text),
-            Error::Unavailable(text) => of(Kind::Unavailable, text),
-            // Nobody stores or sends it as a refusal; if so, it is what a client would be told.
-            Error::Moved => of(Kind::Unavailable, Error::Moved.to_string()),
-            Error::Discarded => of(Kind::Internal, error.to_string()),
-            Error::DiscardPending => of(Kind::Unavailable, error.to_string()),
-            Error::CompletionPagesLost => of(Kind::Aborted, error.to_string()),
-            Error::Unimplemented(text) => of(Kind::Unimplemented, text),
-            Error::Internal(text) => of(Kind::Internal, text),
+            Error::Aborted(text) => refusal(Kind::Aborted, text),
+            Error::DeadlineExceeded(text) => refusal(Kind::DeadlineExceeded, text),
+            Error::Unavailable(text) => refusal(Kind::Unavailable, text),
+            // The router handles this error, so it should never get here. If it does, the client retries.
+            Error::Moved => refusal(Kind::Unavailable, Error::Moved.to_string()),
+            // These travel as kinds that earlier releases know, and are recognized again by their texts.
+            Error::Discarded => refusal(Kind::Internal, error.to_string()),
+            Error::DiscardPending => refusal(Kind::Unavailable, error.to_string()),
+            Error::CompletionPagesLost => refusal(Kind::Aborted, error.to_string()),
+            Error::Unimplemented(text) => refusal(Kind::Unimplemented, text),
+            Error::Internal(text) => refusal(Kind::Internal, text),
         }
     }
 }
@@ -73,8 +75,10 @@ impl From<Refusal> for Error {
             failure,
             ..
         } = refusal;
+
         let reason = Reason::of(&message);
         match kind {
+            // These four errors have no kind of their own, because earlier releases would not know it. Their texts never change.
             Kind::Internal if reason == Some(Reason::Discarded) => Self::Discarded,
             Kind::Unavailable if reason == Some(Reason::DiscardPending) => Self::DiscardPending,
             Kind::InvalidArgument if reason == Some(Reason::BadCommandSequence) => {
@@ -114,12 +118,14 @@ impl From<Refusal> for Error {
     }
 }
 
-/// What came of a command, as an encoded [`Outcome`]: without copying the reply.
+/// Encodes a command's result as an [`Outcome`]. Unlike [`outcome_of`], it does not need a copy of the reply.
 #[must_use]
 pub fn encoded_outcome(result: &Result<Reply, Error>) -> Vec<u8> {
     let Ok(reply) = result else {
         return outcome_of(result.clone()).encode_to_vec();
     };
+
+    // The outcome has only this field. The extra bytes are for its tag and its length.
     let mut encoded = Vec::with_capacity(reply.encoded_len() + 4);
     prost::encoding::message::encode(REPLY_TAG, reply, &mut encoded);
     debug_assert_eq!(
@@ -130,15 +136,15 @@ pub fn encoded_outcome(result: &Result<Reply, Error>) -> Vec<u8> {
     encoded
 }
 
-/// What came of a command, as a message.
+/// Converts a command's result into its message.
 #[must_use]
 pub fn outcome_of(result: Result<Reply, Error>) -> Outcome {
     let outcome = match result {
         Ok(reply) => outcome::Outcome::Reply(reply),
         Err(error) => {
-            let told = || Error::from(Refusal::from(error.clone()));
+            let round_trip = || Error::from(Refusal::from(error.clone()));
             debug_assert!(
-                error == Error::Moved || told() == error,
+                error == Error::Moved || round_trip() == error,
                 "a repeated command would be refused otherwise"
             );
             outcome::Outcome::Refusal(error.into())
@@ -149,10 +155,10 @@ pub fn outcome_of(result: Result<Reply, Error>) -> Outcome {
     }
 }
 
-/// What such a message says.
+/// Converts an outcome back into the command's result.
 ///
 /// # Errors
-/// The refusal, if it is one.
+/// The stored refusal, or `Internal` for an outcome of a kind that this release does not know.
 pub fn result_of(outcome: Outcome) -> Result<Reply, Error> {
     match outcome.outcome {
         Some(outcome::Outcome::Reply(reply)) => Ok(reply),

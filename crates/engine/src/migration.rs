@@ -1,4 +1,4 @@
-//! What a migration does to the entities of its held namespace.
+//! The commands of a migration, which fills a namespace with copies of another server's runs and schedules while the namespace is held.
 
 use mainstay_api::log::{ImportCopy, Reply, import_copy::Change};
 use mainstay_api::record::NamespaceRecord;
@@ -8,20 +8,21 @@ use crate::state::transaction::Transaction;
 use crate::workflow::copy;
 use crate::{ApplyResult, Error, empty, schedule};
 
-/// Refuses work in a namespace that is held.
+/// Refuses work in a namespace that is held for a migration.
 ///
 /// # Errors
 /// UNAVAILABLE, which clients retry.
 pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
-    let reason = match namespace
-        .migration
-        .as_ref()
-        .filter(|_| namespace.is_held())
-        .map(|it| it.phase())
-    {
-        None => return Ok(()),
-        Some(Phase::Aborted) => "its migration was aborted; use the server that it came from",
-        Some(_) => "it can be read, and begins to work when `mainstay migrate` has opened it",
+    let Some(migration) = &namespace.migration else {
+        return Ok(());
+    };
+    if !namespace.is_held() {
+        return Ok(());
+    }
+
+    let reason = match migration.phase() {
+        Phase::Aborted => "its migration was aborted; use the server that it came from",
+        _ => "it can be read, and begins to work when `mainstay migrate` has opened it",
     };
     Err(Error::Unavailable(format!(
         "namespace {} is held: {reason}",
@@ -29,25 +30,28 @@ pub fn ensure_not_held(namespace: &NamespaceRecord) -> Result<(), Error> {
     )))
 }
 
+/// Handles `ImportCopy`: stores or removes the copy of a run, links a run to its schedule, or stores the copy of a schedule.
 pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportCopy) -> ApplyResult<Reply> {
+    // A late command of an earlier pass must not overwrite a newer copy, nor any command a namespace that has been opened.
     let namespace = tx.namespace()?;
-    let copying = namespace
-        .migration
-        .as_ref()
-        .filter(|it| matches!(it.phase(), Phase::Copying | Phase::Fenced));
-    if copying.is_none_or(|migration| command.pass < migration.pass) {
+    let takes_copy = namespace.migration.as_ref().is_some_and(|migration| {
+        matches!(migration.phase(), Phase::Copying | Phase::Fenced)
+            && command.pass >= migration.pass
+    });
+    if !takes_copy {
         let text = format!(
             "namespace {} takes no copies of pass {}: has another `mainstay migrate` taken over?",
             namespace.name, command.pass
         );
         return Err(Error::FailedPrecondition(text).into());
     }
+
     match &command.change {
         Some(Change::Run(run)) => copy::put(tx, run)?,
-        Some(Change::RemovedRunId(id)) => copy::remove(
-            tx,
-            id.parse().map_err(|_| Error::invalid("Invalid RunId."))?,
-        )?,
+        Some(Change::RemovedRunId(id)) => {
+            let id = id.parse().map_err(|_| Error::invalid("Invalid RunId."))?;
+            copy::remove(tx, id)?;
+        }
         Some(Change::ScheduledBy(by)) => copy::link(tx, by)?,
         Some(Change::Schedule(copied)) => schedule::put_copy(tx, copied)?,
         None => return Err(Error::invalid("change must be set").into()),

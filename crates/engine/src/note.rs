@@ -1,30 +1,30 @@
-//! What happened in a transition and no row shows: for metrics and hints, never for the state.
+//! Notes: what happened in a transition that no row shows. They are for metrics and hints, and no state may depend on them.
 //!
-//! An attempt that timed out and is retried leaves no event, and a schedule's missed time only a number in its record; whoever
-//! carries out effects can count such things by the notes that come with an outcome.
+//! An attempt that timed out and is retried leaves no event, and a schedule's missed action only a counter in its record. The leader, which
+//! carries out effects, counts such things by the notes that come with an outcome.
 
 use bytes::Bytes;
 use mainstay_api::temporal::enums::v1::TimeoutType;
 
-/// Something worth counting or passing on.
+/// An occurrence that the leader counts or passes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     /// An attempt of an activity timed out, whether or not another follows.
     ActivityTimedOut {
-        /// Of the workflow.
+        /// The namespace in which it happened.
         namespace_id: String,
-        /// Which of its time-outs.
+        /// Which of its timeouts passed.
         kind: TimeoutType,
     },
     /// A running attempt was cancelled, or its workflow has closed. If this is lost, the worker learns it from its next heartbeat.
     AttemptUnwanted {
-        /// Of the workflow.
+        /// The namespace in which it happened.
         namespace_id: String,
         /// Where the worker polls for commands.
         control_queue: String,
-        /// The encoded token that it has.
+        /// The attempt's encoded task token.
         token: Bytes,
-        /// When it started, in the shard's time.
+        /// When the attempt started, in the shard's time.
         started_ns: i64,
     },
     /// A low-water mark had passed a message that its sender still held. It is sent again under a new id.
@@ -36,32 +36,32 @@ pub enum Note {
     },
     /// A workflow task timed out.
     WorkflowTaskTimedOut {
-        /// Of the workflow.
+        /// The namespace in which it happened.
         namespace_id: String,
-        /// Which of its time-outs.
+        /// Which of its timeouts passed.
         kind: TimeoutType,
     },
-    /// A schedule did something, or did not.
+    /// A schedule took an action, or failed to.
     Schedule {
-        /// Of the schedule.
+        /// The schedule's namespace.
         namespace_id: String,
-        /// What.
+        /// What became of the action.
         what: ScheduleNote,
     },
 }
 
-/// What a schedule did.
+/// What became of one action of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScheduleNote {
-    /// Asked for a start, so long after its time, in nanoseconds.
+    /// The start of its workflow was sent.
     Acted {
-        /// Nanoseconds.
+        /// How long after the action's due time that was.
         delay_ns: i64,
     },
-    /// A start was refused.
+    /// The start of its workflow was refused.
     ActionFailed,
-    /// A time passed that was longer ago than the catch-up window.
+    /// It was not taken, because it was overdue by more than the catch-up window.
     MissedCatchupWindow,
-    /// An action did not fit the buffer.
+    /// It was dropped, because the buffer was full.
     BufferOverrun,
 }

@@ -1,8 +1,8 @@
-//! Starts that ride with their cause: a leader names polls that wait, and a task that the command made for their queue is started in
-//! the same entry.
+//! Starts tasks in the log entry that creates them.
 //!
-//! History is what it would be if the start had come as the next entry, at the same time; half of a busy workflow's entries are
-//! spared. Who reserves what, and gives the tasks to their pollers, is not known here.
+//! A command can carry *reserved polls*: waiting polls that the proposing node took out of their queues. If the command creates a task for
+//! such a queue, that task is started at once. The history is what it would be if the start had come as the next entry, at the same time, and
+//! a busy workflow needs half as many entries. The node decides what to reserve, and hands the started tasks to their pollers.
 
 use mainstay_api::log::{self, ReservedPoll, StartedTask, reply, started_task};
 use mainstay_api::record::{TaskRow, task_row};
@@ -17,7 +17,7 @@ use crate::state::transaction::Transaction;
 use crate::tasks::workflow_task;
 use crate::{ApplyResult, Stop, activity_commands};
 
-/// Starts what the entry at hand made for reserved polls, in the order in which it was made.
+/// Starts the tasks that this entry created, oldest first, each for a reserved poll of its queue. A task without such a poll is left alone.
 pub(crate) fn start<'a>(
     tx: &mut Transaction<'a>,
     polls: &'a [ReservedPoll],
@@ -25,31 +25,21 @@ pub(crate) fn start<'a>(
     if polls.is_empty() {
         return Ok(Vec::new());
     }
-    let mut free: Vec<&'a ReservedPoll> = polls.iter().collect();
+
+    let mut unused: Vec<&'a ReservedPoll> = polls.iter().collect();
     let mut started = Vec::new();
-    // A reserved poll is of a worker without a version.
-    let is_for_workers = |row: &TaskRow| {
-        matches!(
-            row.kind(),
-            task_row::Kind::Workflow | task_row::Kind::Activity
-        )
-    };
-    for row in tx
-        .added_tasks()
-        .into_iter()
-        .filter(|row| row.versioning.is_none() && is_for_workers(row))
-    {
-        let activity = row.kind() == task_row::Kind::Activity;
-        let fits =
-            |poll: &&ReservedPoll| poll.activity == activity && poll.task_queue == row.task_queue;
-        let Some(at) = free.iter().position(fits) else {
+    for row in tx.added_tasks() {
+        let Some(index) = unused.iter().position(|poll| can_take(poll, &row)) else {
             continue;
         };
-        let poll = free.remove(at);
+        let poll = unused.remove(index);
+
+        // The start's events name the worker, not the caller of the command.
         tx.principal = poll
             .principal
             .as_ref()
             .filter(|_| tx.has(features::PRINCIPALS));
+
         match start_for(tx, &row, poll) {
             Ok(Some(task)) => {
                 started.push(StartedTask {
@@ -57,81 +47,41 @@ pub(crate) fn start<'a>(
                     task: Some(task),
                 });
             }
-            // The row stays, and is offered like any other.
+            // The command itself still succeeds. The row stays, and is offered like any other.
             Ok(None) | Err(Stop::Refused(_)) => {}
             Err(stop @ Stop::Broken(_)) => return Err(stop),
         }
     }
+
     debug_assert!(
-        started.len() + free.len() <= polls.len(),
+        started.len() + unused.len() <= polls.len(),
         "a poll that is answered twice loses a task"
     );
     Ok(started)
 }
 
+/// Whether a reserved poll can take a task. Only polls of unversioned workers are reserved, so none can take a versioned task.
+fn can_take(poll: &ReservedPoll, row: &TaskRow) -> bool {
+    let polled_kind = if poll.activity {
+        task_row::Kind::Activity
+    } else {
+        task_row::Kind::Workflow
+    };
+    row.versioning.is_none() && row.kind() == polled_kind && row.task_queue == poll.task_queue
+}
+
+/// Starts a task by the command that an ordinary poll would have proposed. Returns `None` if that command's reply has no task.
 fn start_for(
     tx: &mut Transaction<'_>,
     row: &TaskRow,
     poll: &ReservedPoll,
 ) -> ApplyResult<Option<started_task::Task>> {
-    let kind = if poll.sticky {
-        TaskQueueKind::Sticky
-    } else {
-        TaskQueueKind::Normal
-    };
-    let queue = TaskQueue {
-        name: poll.task_queue.clone(),
-        kind: kind as i32,
-        normal_name: String::new(),
-    };
-    let (identity, task_queue) = (poll.identity.clone(), Some(queue));
     let reply = if poll.activity {
-        let log::PollingWorker {
-            instance_key,
-            control_queue,
-            sdk_name,
-            sdk_version,
-        } = poll.worker.clone().unwrap_or_default();
-        let command = log::StartActivityTask {
-            run_id: row.run_id.clone(),
-            scheduled_event_id: row.scheduled_event_id,
-            attempt: row.attempt,
-            task_sequence: row.sequence,
-            poll_request_id: poll.request_id.clone(),
-            workflow_target: None,
-            permit: None,
-            sdk_name,
-            sdk_version,
-            poll: Some(api::PollActivityTaskQueueRequest {
-                worker_instance_key: instance_key,
-                worker_control_task_queue: control_queue,
-                identity,
-                task_queue,
-                ..api::PollActivityTaskQueueRequest::default()
-            }),
-        };
-        activity_commands::start_polled(tx, &command)?
+        activity_commands::start_polled(tx, &activity_start(row, poll))?
     } else {
-        let command = log::StartWorkflowTask {
-            run_id: row.run_id.clone(),
-            scheduled_event_id: row.scheduled_event_id,
-            attempt: row.attempt,
-            task_sequence: row.sequence,
-            poll_request_id: poll.request_id.clone(),
-            target: None,
-            #[allow(deprecated)]
-            poll: Some(api::PollWorkflowTaskQueueRequest {
-                identity,
-                task_queue,
-                worker_version_capabilities: Some(WorkerVersionCapabilities {
-                    build_id: poll.build_id.clone(),
-                    ..WorkerVersionCapabilities::default()
-                }),
-                ..api::PollWorkflowTaskQueueRequest::default()
-            }),
-        };
-        workflow_task::start_polled(tx, &command)?
+        workflow_task::start_polled(tx, &workflow_task_start(row, poll))?
     };
+
     Ok(match reply.reply {
         Some(reply::Reply::WorkflowTaskStarted(task)) => {
             Some(started_task::Task::WorkflowTask(task))
@@ -141,4 +91,62 @@ fn start_for(
         }
         _ => None,
     })
+}
+
+/// The command that starts an activity task for a reserved poll. It has no permit, so a queue with a concurrency limit refuses it.
+fn activity_start(row: &TaskRow, poll: &ReservedPoll) -> log::StartActivityTask {
+    let worker = poll.worker.clone().unwrap_or_default();
+    log::StartActivityTask {
+        run_id: row.run_id.clone(),
+        scheduled_event_id: row.scheduled_event_id,
+        attempt: row.attempt,
+        task_sequence: row.sequence,
+        poll_request_id: poll.request_id.clone(),
+        workflow_target: None,
+        permit: None,
+        sdk_name: worker.sdk_name,
+        sdk_version: worker.sdk_version,
+        poll: Some(api::PollActivityTaskQueueRequest {
+            worker_instance_key: worker.instance_key,
+            worker_control_task_queue: worker.control_queue,
+            identity: poll.identity.clone(),
+            task_queue: Some(polled_queue(poll)),
+            ..api::PollActivityTaskQueueRequest::default()
+        }),
+    }
+}
+
+/// The command that starts a workflow task for a reserved poll.
+#[allow(deprecated)]
+fn workflow_task_start(row: &TaskRow, poll: &ReservedPoll) -> log::StartWorkflowTask {
+    log::StartWorkflowTask {
+        run_id: row.run_id.clone(),
+        scheduled_event_id: row.scheduled_event_id,
+        attempt: row.attempt,
+        task_sequence: row.sequence,
+        poll_request_id: poll.request_id.clone(),
+        target: None,
+        poll: Some(api::PollWorkflowTaskQueueRequest {
+            identity: poll.identity.clone(),
+            task_queue: Some(polled_queue(poll)),
+            worker_version_capabilities: Some(WorkerVersionCapabilities {
+                build_id: poll.build_id.clone(),
+                ..WorkerVersionCapabilities::default()
+            }),
+            ..api::PollWorkflowTaskQueueRequest::default()
+        }),
+    }
+}
+
+fn polled_queue(poll: &ReservedPoll) -> TaskQueue {
+    let kind = if poll.sticky {
+        TaskQueueKind::Sticky
+    } else {
+        TaskQueueKind::Normal
+    };
+    TaskQueue {
+        name: poll.task_queue.clone(),
+        kind: kind as i32,
+        normal_name: String::new(),
+    }
 }

@@ -1,5 +1,6 @@
-//! The configuration of a task queue: rates and fairness weights that people set. It is kept in the metadata group, one row for each
-//! queue and type, and obeyed by matching.
+//! The configuration of a task queue: the rate limits and fairness weights that operators set.
+//!
+//! It is stored in the metadata group, one row for each queue name and type, and matching enforces it.
 
 use mainstay_api::log::{Reply, reply};
 use mainstay_api::temporal::taskqueue::v1::{ConfigMetadata, RateLimitConfig, TaskQueueConfig};
@@ -13,7 +14,7 @@ use crate::state::store::{Row, Table};
 use crate::state::transaction::Transaction;
 use crate::{ApplyResult, Error, reply_of};
 
-/// Fairness weights that one queue may override.
+/// The most fairness keys whose weight one queue may override.
 const WEIGHTS_MAX: usize = 1_000;
 
 /// The id of a queue's row: its type, then its name.
@@ -23,25 +24,27 @@ pub fn row_id(task_queue_type: i32, name: &str) -> Vec<u8> {
     id
 }
 
-/// What [`row_id`] was made of.
+/// The inverse of [`row_id`]: a queue's type and name. Returns `None` for an empty id.
 pub fn of_row_id(id: &[u8]) -> Option<(i32, String)> {
     let (kind, name) = id.split_first()?;
     Some((i32::from(*kind), String::from_utf8_lossy(name).into_owned()))
 }
 
+/// Handles UpdateTaskQueueConfig. The reply has the whole configuration after the change.
 pub(crate) fn update(
     tx: &mut Transaction<'_>,
     request: &UpdateTaskQueueConfigRequest,
 ) -> ApplyResult<Reply> {
-    let id = row_id(request.task_queue_type, &request.task_queue);
     let row = Row {
         table: Table::TaskQueueConfig,
         run: None,
-        id,
+        id: row_id(request.task_queue_type, &request.task_queue),
     };
     let stored: Option<TaskQueueConfig> = tx.get(&row)?;
-    let mut config = stored.clone().unwrap_or_default();
-    let limit = |update: &RateLimitUpdate| RateLimitConfig {
+    let has_row = stored.is_some();
+    let mut config = stored.unwrap_or_default();
+
+    let rate_limit_config = |update: &RateLimitUpdate| RateLimitConfig {
         rate_limit: update.rate_limit,
         metadata: Some(ConfigMetadata {
             reason: update.reason.clone(),
@@ -50,29 +53,31 @@ pub(crate) fn update(
         }),
     };
     if let Some(update) = &request.update_queue_rate_limit {
-        config.queue_rate_limit = Some(limit(update));
+        config.queue_rate_limit = Some(rate_limit_config(update));
     }
     if let Some(update) = &request.update_fairness_key_rate_limit_default {
-        config.fairness_keys_rate_limit_default = Some(limit(update));
+        config.fairness_keys_rate_limit_default = Some(rate_limit_config(update));
     }
-    config
-        .fairness_weight_overrides
-        .extend(request.set_fairness_weight_overrides.clone());
+
+    let weights = &mut config.fairness_weight_overrides;
+    weights.extend(request.set_fairness_weight_overrides.clone());
     for key in &request.unset_fairness_weight_overrides {
-        config.fairness_weight_overrides.remove(key);
+        weights.remove(key);
     }
-    if config.fairness_weight_overrides.len() > WEIGHTS_MAX {
+    if weights.len() > WEIGHTS_MAX {
         let text = format!("fairness weight overrides count exceeds limit of {WEIGHTS_MAX}");
         return Err(Error::invalid(text).into());
     }
-    if stored.is_some() || config != TaskQueueConfig::default() {
+
+    // A request that sets nothing creates no row.
+    if has_row || config != TaskQueueConfig::default() {
         tx.put(row, &config);
     }
-    Ok(reply_of(reply::Reply::TaskQueueConfig(
-        UpdateTaskQueueConfigResponse {
-            config: Some(config),
-        },
-    )))
+
+    let response = UpdateTaskQueueConfigResponse {
+        config: Some(config),
+    };
+    Ok(reply_of(reply::Reply::TaskQueueConfig(response)))
 }
 
 #[cfg(test)]
