@@ -1,8 +1,8 @@
 //! API keys and the settings of access control, as rows of the metadata group.
 //!
-//! Each row has a revision, and a change must name the one that it was made of: of two changes at one time, one is refused. The day on which a
-//! key was last used is no part of that: it only moves on, and nobody's change is refused because the key was used meanwhile. What a key may
-//! do, and whether its secret is right, is not known here.
+//! Each row has a revision, and a change must name the one that it is based on, so of two concurrent changes one is refused. The day on which a
+//! key was last used is exempt: it only moves forward, and no change is refused because the key was used meanwhile. This module does not know
+//! what a key may do, or whether its secret is right.
 
 use mainstay_api::log::{PutAccess, put_access::Row};
 use mainstay_api::record::{AccessRecord, KeyRecord};
@@ -16,19 +16,19 @@ use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{Shard, decode, decode_or_default};
 
-/// What the rows are called if they do not decode.
+/// The rows' names in the error if they do not decode.
 const KEY: &str = "an API key";
 const SETTINGS: &str = "the settings of access control";
 
-/// For so long one can read who had a key that has ended. The next change of which keys there are removes it after that.
+/// How long a revoked or expired key stays listed. After that, the next change that adds, renames or revokes a key deletes it.
 const KEPT_NS: i64 = 30 * NANOS_PER_DAY;
-/// Every node has all keys in memory.
+/// The most keys, including ended ones. They are limited because every node has all of them in memory.
 const KEYS_MAX: usize = 10_000;
 
-/// What a change does, or why it is refused.
+/// The effects of a change, or why it is refused.
 type Decision = Result<Vec<Effect>, Error>;
 
-/// Sets a row, if its revision is the stored one. Nothing is written by a change that is refused.
+/// Handles `PutAccess`: stores a key or the settings, if the command has the stored revision. A refused change writes nothing.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     put: &PutAccess,
@@ -54,11 +54,13 @@ fn put_settings(
             "the settings of access control were changed meanwhile; try again".into(),
         )));
     }
+
     settings.revision += 1;
     overlay.put(row, settings.encode_to_vec().into());
     Ok(Ok(vec![Effect::AccessPut(Box::new(settings))]))
 }
 
+/// Creates or updates a key, and may delete ended keys to make room.
 fn put_key(
     overlay: &mut Overlay<'_>,
     mut key: KeyRecord,
@@ -72,40 +74,48 @@ fn put_key(
     if let Err(refusal) = follows(stored.as_ref(), &key) {
         return Ok(Err(refusal));
     }
-    let was_used = stored
+
+    // Only a key that is new, renamed or revoked affects the others. Most changes need not read them.
+    let affects_others = stored
         .as_ref()
-        .is_some_and(|stored| only_used(stored, &key));
-    key.last_used_day = key
-        .last_used_day
-        .max(stored.as_ref().map_or(0, |stored| stored.last_used_day));
-    // Most changes leave alone which keys there are, and need not look at the others.
-    let is_known =
-        stored.is_some_and(|stored| stored.name == key.name && stored.revoked_ns == key.revoked_ns);
-    let ended = match if is_known {
-        Ok(Vec::new())
-    } else {
-        make_room(&others(overlay, &key.id)?, &key, now_ns)
-    } {
-        Ok(ended) => ended,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
-    key.revision += u64::from(!was_used);
-    ended
-        .iter()
-        .for_each(|id| overlay.delete(overlay.keys.access_key(id)));
+        .is_none_or(|stored| stored.name != key.name || stored.revoked_ns != key.revoked_ns);
+    let mut dropped_ids = Vec::new();
+    if affects_others {
+        match make_room(&other_keys(overlay, &key.id)?, &key, now_ns) {
+            Ok(ids) => dropped_ids = ids,
+            Err(refusal) => return Ok(Err(refusal)),
+        }
+    }
+
+    // A record of use keeps the revision, so that it does not make a concurrent change fail. That change then keeps the later day.
+    let is_only_use = stored
+        .as_ref()
+        .is_some_and(|stored| only_records_use(stored, &key));
+    if !is_only_use {
+        key.revision += 1;
+    }
+    if let Some(stored) = &stored {
+        key.last_used_day = key.last_used_day.max(stored.last_used_day);
+    }
+
+    for id in &dropped_ids {
+        overlay.delete(overlay.keys.access_key(id));
+    }
     overlay.put(row, key.encode_to_vec().into());
+
     let mut effects = vec![Effect::KeyPut(Box::new(key))];
-    if !ended.is_empty() {
-        effects.push(Effect::KeysDropped(ended));
+    if !dropped_ids.is_empty() {
+        effects.push(Effect::KeysDropped(dropped_ids));
     }
     Ok(Ok(effects))
 }
 
-/// Whether a key was made of the stored one.
+/// Checks that `key` may replace the stored one: it must have the same revision, which is 0 for a new key, and must not undo a revocation.
 fn follows(stored: Option<&KeyRecord>, key: &KeyRecord) -> Result<(), Error> {
     if key.id.is_empty() {
         return Err(Error::invalid("an API key has no id"));
     }
+
     match stored {
         None if key.revision != 0 => Err(Error::not_found(format!(
             "there is no API key {} any more",
@@ -125,44 +135,57 @@ fn follows(stored: Option<&KeyRecord>, key: &KeyRecord) -> Result<(), Error> {
     }
 }
 
-/// Whether a change only tells that the key was used.
-fn only_used(stored: &KeyRecord, key: &KeyRecord) -> bool {
-    key.last_used_day > stored.last_used_day
-        && KeyRecord {
-            last_used_day: key.last_used_day,
-            ..stored.clone()
-        } == *key
+/// Whether `key` differs from the stored one only by a later day of last use.
+fn only_records_use(stored: &KeyRecord, key: &KeyRecord) -> bool {
+    if key.last_used_day <= stored.last_used_day {
+        return false;
+    }
+
+    let stored_with_new_day = KeyRecord {
+        last_used_day: key.last_used_day,
+        ..stored.clone()
+    };
+    stored_with_new_day == *key
 }
 
-/// All keys but one.
-fn others(overlay: &Overlay<'_>, id: &str) -> Result<Vec<KeyRecord>, StorageError> {
+/// Reads all keys except the one with this id.
+fn other_keys(overlay: &Overlay<'_>, id: &str) -> Result<Vec<KeyRecord>, StorageError> {
     let mut keys = all_keys(overlay)?;
     keys.retain(|key| key.id != id);
     Ok(keys)
 }
 
-/// All keys, in the order of their ids.
+/// Reads all keys, in the order of their ids.
 pub(super) fn all_keys(overlay: &Overlay<'_>) -> Result<Vec<KeyRecord>, StorageError> {
-    let from = overlay.keys.access_keys();
-    let (mut found, mut failed) = (Vec::new(), None);
-    overlay.visit(&from, &after(&from), &mut |_, value| {
-        match decode::<KeyRecord>(KEY, &value) {
-            Ok(key) => found.push(key),
-            Err(error) => failed = Some(error),
-        }
-        failed.is_none()
+    let prefix = overlay.keys.access_keys();
+    let mut keys = Vec::new();
+    let mut decoded = Ok(());
+
+    overlay.visit(&prefix, &after(&prefix), &mut |_, value| {
+        decoded = decode::<KeyRecord>(KEY, &value).map(|key| keys.push(key));
+        decoded.is_ok()
     })?;
-    failed.map_or(Ok(found), Err)
+    decoded?;
+
+    Ok(keys)
 }
 
-/// When a key ended, if it has.
+/// When a key was revoked, or else when it expired. `None` if it is still valid.
 fn end_of(key: &KeyRecord, now_ns: i64) -> Option<i64> {
-    let expired = Some(key.expires_ns).filter(|at| *at != 0 && *at <= now_ns);
-    Some(key.revoked_ns).filter(|at| *at != 0).or(expired)
+    if key.revoked_ns != 0 {
+        Some(key.revoked_ns)
+    } else if key.expires_ns != 0 && key.expires_ns <= now_ns {
+        Some(key.expires_ns)
+    } else {
+        None
+    }
 }
 
-/// Whether a key can be among the others. Answers those that go: what ended long ago, and earlier if there are too many.
+/// Checks that `key` can be stored beside `others`, and returns the ids of the ended keys to delete.
+///
+/// Those are the keys that ended more than [`KEPT_NS`] ago, and more recent ones as far as [`KEYS_MAX`] requires.
 fn make_room(others: &[KeyRecord], key: &KeyRecord, now_ns: i64) -> Result<Vec<String>, Error> {
+    // Names are unique among the keys that are not revoked, so an expired key still has its name.
     if key.revoked_ns == 0
         && let Some(same) = others
             .iter()
@@ -173,28 +196,32 @@ fn make_room(others: &[KeyRecord], key: &KeyRecord, now_ns: i64) -> Result<Vec<S
             same.name, same.id
         )));
     }
+
+    // The end time and the id of each ended key, earliest first.
     let mut ended: Vec<(i64, &str)> = others
         .iter()
         .filter_map(|other| Some((end_of(other, now_ns)?, other.id.as_str())))
         .collect();
     ended.sort_unstable();
-    let old = ended.partition_point(|(end, _)| end.saturating_add(KEPT_NS) < now_ns);
-    let too_many = (others.len() + 1).saturating_sub(KEYS_MAX);
-    if too_many > ended.len() {
+
+    let old_count = ended.partition_point(|(end_ns, _)| end_ns.saturating_add(KEPT_NS) < now_ns);
+    let surplus = (others.len() + 1).saturating_sub(KEYS_MAX);
+    if surplus > ended.len() {
         return Err(Error::FailedPrecondition(format!(
             "there are {KEYS_MAX} API keys, which is the most; revoke those that nobody needs"
         )));
     }
-    let going: Vec<String> = ended
+
+    let dropped_ids: Vec<String> = ended
         .into_iter()
-        .take(old.max(too_many))
+        .take(old_count.max(surplus))
         .map(|(_, id)| id.to_string())
         .collect();
     debug_assert!(
-        others.len() + 1 - going.len() <= KEYS_MAX,
+        others.len() + 1 - dropped_ids.len() <= KEYS_MAX,
         "every node has all keys in memory"
     );
-    Ok(going)
+    Ok(dropped_ids)
 }
 
 impl Shard {
@@ -203,12 +230,13 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn access_keys(&self) -> Result<Vec<KeyRecord>, StorageError> {
-        let (from, mut found) = (self.keys().access_keys(), Vec::new());
-        self.records(KEY, &from, &after(&from), &mut |key| {
-            found.push(key);
+        let prefix = self.keys().access_keys();
+        let mut keys = Vec::new();
+        self.records(KEY, &prefix, &after(&prefix), &mut |key| {
+            keys.push(key);
             true
         })?;
-        Ok(found)
+        Ok(keys)
     }
 
     /// The settings of access control, as this group's log says.

@@ -1,4 +1,4 @@
-//! Where histories go at the end of their retention, as a row of the metadata group.
+//! The location of archival, to which histories move at the end of their retention, as a row of the metadata group.
 
 use mainstay_api::record::ArchivalRecord;
 use mainstay_storage::StorageError;
@@ -7,6 +7,7 @@ use prost::Message;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
+/// Sets the location. An empty address removes it.
 pub(crate) fn put(overlay: &mut Overlay<'_>, record: &ArchivalRecord) {
     if record.address.is_empty() {
         overlay.delete(overlay.keys.archival());

@@ -8,18 +8,16 @@ use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 use prost::Message;
 
+use super::ChangeResult;
 use crate::apply::Effect;
 use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
-/// What a row is called if it does not decode.
+/// A row's name in the error if it does not decode.
 const DEPLOYMENT: &str = "a worker deployment";
 
-/// What a change does, or why it is refused.
-type ChangeResult = Result<(Reply, Vec<Effect>), Error>;
-
-/// Changes a deployment of a namespace. Nothing is written by a change that is refused.
+/// Handles `ChangeDeployment` for a deployment of this namespace. A refused change writes nothing.
 pub(crate) fn change(
     overlay: &mut Overlay<'_>,
     namespace_id: &str,
@@ -31,11 +29,14 @@ pub(crate) fn change(
         .value(&row)?
         .map(|value| decode(DEPLOYMENT, &value))
         .transpose()?;
+
+    // Most changes do not depend on the namespace's other deployments, which saves a scan.
     let mut others = Vec::new();
     if needs_others(stored.as_ref(), change) {
         others = of_namespace(overlay, namespace_id)?;
         others.retain(|other| other.name != change.name);
     }
+
     let (decision, answer) = match decide(stored, change, &others, now_ns) {
         Ok(decided) => decided,
         Err(refusal) => return Ok(Err(error_of(&refusal))),
@@ -55,6 +56,7 @@ pub(crate) fn change(
             )]
         }
     };
+
     let reply = Reply {
         reply: Some(reply::Reply::DeploymentChanged(answer)),
         ..Reply::default()
@@ -67,32 +69,33 @@ pub(crate) fn remove_all(
     overlay: &mut Overlay<'_>,
     namespace_id: &str,
 ) -> Result<Vec<Effect>, StorageError> {
-    let gone = of_namespace(overlay, namespace_id)?
-        .into_iter()
-        .map(|record| record.name);
-    let removed = gone.map(|name| {
-        overlay.delete(overlay.keys.deployment(namespace_id, &name));
-        Effect::DeploymentRemoved(namespace_id.into(), name)
-    });
-    Ok(removed.collect())
+    let mut effects = Vec::new();
+    for record in of_namespace(overlay, namespace_id)? {
+        overlay.delete(overlay.keys.deployment(namespace_id, &record.name));
+        effects.push(Effect::DeploymentRemoved(namespace_id.into(), record.name));
+    }
+    Ok(effects)
 }
 
+/// Reads all deployments of a namespace.
 fn of_namespace(
     overlay: &Overlay<'_>,
     namespace_id: &str,
 ) -> Result<Vec<DeploymentRecord>, StorageError> {
-    let from = overlay.keys.deployments_of(namespace_id);
-    let (mut found, mut failed) = (Vec::new(), None);
-    overlay.visit(&from, &after(&from), &mut |_, value| {
-        match decode(DEPLOYMENT, &value) {
-            Ok(record) => found.push(record),
-            Err(error) => failed = Some(error),
-        }
-        failed.is_none()
+    let prefix = overlay.keys.deployments_of(namespace_id);
+    let mut deployments = Vec::new();
+    let mut decoded = Ok(());
+
+    overlay.visit(&prefix, &after(&prefix), &mut |_, value| {
+        decoded = decode(DEPLOYMENT, &value).map(|record| deployments.push(record));
+        decoded.is_ok()
     })?;
-    failed.map_or(Ok(found), Err)
+    decoded?;
+
+    Ok(deployments)
 }
 
+/// The error that a client gets for a refused change.
 fn error_of(refusal: &Refusal) -> Error {
     let text = refusal.to_string();
     match refusal {
@@ -126,11 +129,12 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn deployments(&self) -> Result<Vec<DeploymentRecord>, StorageError> {
-        let (from, mut found) = (self.keys().deployments(), Vec::new());
-        self.records(DEPLOYMENT, &from, &after(&from), &mut |record| {
-            found.push(record);
+        let prefix = self.keys().deployments();
+        let mut deployments = Vec::new();
+        self.records(DEPLOYMENT, &prefix, &after(&prefix), &mut |record| {
+            deployments.push(record);
             true
         })?;
-        Ok(found)
+        Ok(deployments)
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn name_freed_by(
         .filter(|name| Some(name) != next_name))
 }
 
-/// Ends every grant for exactly this name.
+/// Ends every grant for exactly this namespace name, in all keys that are not revoked. Older feature levels only report those keys.
 pub(crate) fn end_all(
     context: &Context,
     overlay: &mut Overlay<'_>,
@@ -94,6 +94,7 @@ pub(crate) fn end_all(
     Ok(effects)
 }
 
+/// Moves a key's grants for this namespace to its ended ones, and revokes the key if none is left.
 fn end_grants(key: &mut KeyRecord, namespace: &str, now_ns: i64) {
     let ending = key.grants.extract_if(.., |grant| is_for(grant, namespace));
     key.ended_grants.extend(ending.map(|grant| EndedGrant {
@@ -107,10 +108,12 @@ fn end_grants(key: &mut KeyRecord, namespace: &str, now_ns: i64) {
         key.revoked_by = REVOKER.into();
     }
 
-    // A change that was made of the previous record, such as a rotation, must not bring the grant back.
+    // A change that is based on the previous record, such as a rotation, must not bring the grant back.
     key.revision += 1;
 }
 
+/// Whether a grant is for exactly this namespace.
+///
 /// The text cannot simply be compared: a namespace may be called `cluster` or `team-*`, and those scopes mean something else.
 fn is_for(grant: &str, namespace: &str) -> bool {
     matches!(grant.parse(), Ok(Grant { scope: Scope::Namespace(name), .. }) if name == namespace)

@@ -1,4 +1,4 @@
-//! The last backup of the cluster that was reported to be whole, as a row of the metadata group: so that it can be told when there is none any more.
+//! The cluster's last backup that was reported as complete, as a row of the metadata group. It lets operators see when backups have stopped.
 
 use mainstay_api::record::BackupRecord;
 use mainstay_storage::StorageError;
@@ -7,16 +7,17 @@ use prost::Message;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
-/// What the row is called if it does not decode.
+/// The row's name in the error if it does not decode.
 const WHAT: &str = "the last backup";
 
-/// Stores a backup, unless a later one is known.
+/// Records a backup, unless the recorded one is at least as recent.
 pub(crate) fn put(overlay: &mut Overlay<'_>, backup: &BackupRecord) -> Result<(), StorageError> {
     let key = overlay.keys.last_backup();
     let stored = overlay
         .value(&key)?
         .map(|value| decode::<BackupRecord>(WHAT, &value))
         .transpose()?;
+
     if stored.is_none_or(|stored| stored.taken_ns < backup.taken_ns) {
         overlay.put(key, backup.encode_to_vec().into());
     }

@@ -1,6 +1,6 @@
-//! The cluster's members, as rows of the metadata group: who they are, where they are reached, who is alive.
+//! The cluster's members, as a row of the metadata group: their ids and addresses, and which of them are alive.
 //!
-//! The epoch rises with every change that others must act on, so that two nodes with the same epoch agree on everything.
+//! The epoch rises with every change, so that two nodes with the same epoch have the same list.
 
 use mainstay_api::log::PutMember;
 use mainstay_api::record::{ClusterRecord, MemberRecord};
@@ -11,10 +11,10 @@ use crate::apply::Effect;
 use crate::overlay::Overlay;
 use crate::{Shard, decode_or_default};
 
-/// What the row is called if it does not decode.
+/// The row's name in the error if it does not decode.
 const WHAT: &str = "the members";
 
-/// Sets a member. None if that changes nothing, or another incarnation or epoch was expected.
+/// Adds or updates a member. Returns no effect if that changes nothing, or if the command expected another incarnation or epoch.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     put: &PutMember,
@@ -24,48 +24,54 @@ pub(crate) fn put(
     if !change(&mut cluster, put) {
         return Ok(None);
     }
+
     overlay.put(key, cluster.encode_to_vec().into());
     Ok(Some(Effect::MembersChanged(Box::new(cluster))))
 }
 
+/// Applies a `PutMember` to the record, whose members are sorted by node id. Returns whether it changed.
 fn change(cluster: &mut ClusterRecord, put: &PutMember) -> bool {
     let Some(mut member) = put.member.clone() else {
         return false;
     };
-    let place = cluster
+    let position = cluster
         .members
-        .binary_search_by_key(&member.node_id, |known| known.node_id);
-    let known = place.ok().and_then(|at| cluster.members.get(at));
-    let incarnation = known.map_or(0, |known| known.incarnation);
-    match known {
-        Some(known) if put.sets_wishes => {
-            let MemberRecord {
-                drained, leaving, ..
-            } = member;
-            member = MemberRecord {
-                drained,
-                leaving,
-                ..known.clone()
-            };
-        }
-        // A node that does not know what is wanted of it does not undo it.
-        Some(known) => (member.drained, member.leaving) = (known.drained, known.leaving),
-        None if put.sets_wishes => return false,
-        None => {}
+        .binary_search_by_key(&member.node_id, |stored| stored.node_id);
+    let stored = position.ok().map(|index| &cluster.members[index]);
+
+    // An operator's command sets only the operator's flags, and any other command all but those. So a node that has not yet heard that it
+    // is drained or leaving does not undo that.
+    if put.sets_wishes {
+        let Some(stored) = stored else {
+            return false;
+        };
+        let requested = std::mem::replace(&mut member, stored.clone());
+        copy_operator_flags(&requested, &mut member);
+    } else if let Some(stored) = stored {
+        copy_operator_flags(stored, &mut member);
     }
+
+    // An expected value of 0 accepts any.
     let is_expected = |expected: u64, actual: u64| expected == 0 || expected == actual;
-    if known == Some(&member)
-        || !is_expected(put.expected_incarnation, incarnation)
-        || !is_expected(put.expected_epoch, cluster.epoch)
-    {
+    let incarnation = stored.map_or(0, |stored| stored.incarnation);
+    let is_up_to_date = is_expected(put.expected_incarnation, incarnation)
+        && is_expected(put.expected_epoch, cluster.epoch);
+    if stored == Some(&member) || !is_up_to_date {
         return false;
     }
-    match place {
-        Ok(at) => cluster.members.splice(at..=at, [member]).for_each(drop),
-        Err(at) => cluster.members.insert(at, member),
+
+    match position {
+        Ok(index) => cluster.members[index] = member,
+        Err(index) => cluster.members.insert(index, member),
     }
     cluster.epoch += 1;
     true
+}
+
+/// Copies the fields that only an operator sets.
+fn copy_operator_flags(from: &MemberRecord, to: &mut MemberRecord) {
+    to.drained = from.drained;
+    to.leaving = from.leaving;
 }
 
 impl Shard {
@@ -78,19 +84,20 @@ impl Shard {
     }
 }
 
-/// The members that lead groups and own task queues: those that live and are wanted for it. All that live, if there are no others.
+/// The members that may lead groups and own task queues: the live ones that are neither drained nor leaving, or all live ones if there is none.
 pub fn working(cluster: &ClusterRecord) -> Vec<&MemberRecord> {
-    let wanted: Vec<&MemberRecord> = live(cluster)
+    let eligible: Vec<&MemberRecord> = live(cluster)
         .filter(|member| !member.drained && !member.leaving)
         .collect();
-    if wanted.is_empty() {
+
+    if eligible.is_empty() {
         live(cluster).collect()
     } else {
-        wanted
+        eligible
     }
 }
 
-/// The members that are alive.
+/// The members that are alive and not removed.
 pub fn live(cluster: &ClusterRecord) -> impl Iterator<Item = &MemberRecord> {
     cluster
         .members

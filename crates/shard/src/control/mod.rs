@@ -24,7 +24,12 @@ use crate::moving;
 use crate::overlay::Overlay;
 use crate::serving::ServedSlots;
 
-/// Applies an operation whose executor is the shard.
+/// The reply and the effects of an operation, or why it is refused.
+type ChangeResult = Result<(Reply, Vec<Effect>), Error>;
+
+/// Applies an operation whose executor is the shard, and appends its effects.
+///
+/// The outer error means that the store failed. The inner one is a refusal, which is the command's reply.
 pub(crate) fn apply(
     overlay: &mut Overlay<'_>,
     serving: &mut ServedSlots,
@@ -32,58 +37,67 @@ pub(crate) fn apply(
     now_ns: i64,
     effects: &mut Vec<Effect>,
 ) -> Result<Result<Reply, Error>, StorageError> {
-    let (namespace_id, mut outcome, mut is_serving_changed) =
-        (&command.namespace_id, Ok((empty(), Vec::new())), false);
+    let namespace_id = &command.namespace_id;
+    let mut outcome: ChangeResult = Ok((empty(), Vec::new()));
+    let mut is_serving_changed = false;
+
     match command.op.as_ref() {
+        // These are never refused. One that no longer applies just has no effect.
         Some(Op::PutMember(put)) => effects.extend(members::put(overlay, put)?),
         Some(Op::PutReplicas(put)) => effects.extend(replicas::put(overlay, put)?),
         Some(Op::PutSplit(put)) => effects.extend(splits::put(overlay, put)?),
-        Some(Op::CommitSplit(commit)) => {
-            outcome = splits::commit(overlay, commit)?.map(|changed| (empty(), changed))
-        }
-        Some(Op::AbortSplit(abort)) => {
-            outcome = splits::abort(overlay, abort)?.map(|changed| (empty(), changed))
-        }
-        Some(Op::UndoSplit(undo)) => is_serving_changed = serving.undo(overlay.keys.0, undo.target),
         Some(Op::ImportRows(import)) => effects.extend(moving::import(overlay, serving, import)?),
         Some(Op::DropSlots(dropped)) => moving::drop_some(overlay, serving, dropped)?,
-        Some(Op::BeginArrival(begin)) => is_serving_changed = serving.begin(begin),
-        Some(Op::EndArrival(end)) => is_serving_changed = serving.end(end),
-        Some(Op::HoldSlots(hold)) => is_serving_changed = serving.freeze(hold),
         Some(Op::ReleaseCluster(_)) => effects.extend(restored::release(overlay, now_ns)?),
         Some(Op::ReportBackup(backup)) => last_backup::put(overlay, backup)?,
         Some(Op::PutArchive(record)) => effects.extend(archive::put(overlay, record, now_ns)?),
         Some(Op::PutArchival(record)) => archival::put(overlay, record),
-        Some(Op::PutFence(record)) => {
-            outcome = fence::put(overlay, record)?.map(|changed| (empty(), changed))
+
+        // These change which slots the shard serves, which is written below.
+        Some(Op::UndoSplit(undo)) => is_serving_changed = serving.undo(overlay.keys.0, undo.target),
+        Some(Op::BeginArrival(begin)) => is_serving_changed = serving.begin(begin),
+        Some(Op::EndArrival(end)) => is_serving_changed = serving.end(end),
+        Some(Op::HoldSlots(hold)) => is_serving_changed = serving.freeze(hold),
+
+        // These can be refused.
+        Some(Op::CommitSplit(commit)) => {
+            outcome = with_empty_reply(splits::commit(overlay, commit)?)
         }
-        Some(Op::PutAccess(put)) => {
-            outcome = access::put(overlay, put, now_ns)?.map(|changed| (empty(), changed))
-        }
+        Some(Op::AbortSplit(abort)) => outcome = with_empty_reply(splits::abort(overlay, abort)?),
+        Some(Op::PutFence(record)) => outcome = with_empty_reply(fence::put(overlay, record)?),
+        Some(Op::PutAccess(put)) => outcome = with_empty_reply(access::put(overlay, put, now_ns)?),
         Some(Op::ChangeDeployment(change)) => {
-            outcome = deployments::change(overlay, namespace_id, change, now_ns)?
+            outcome = deployments::change(overlay, namespace_id, change, now_ns)?;
         }
         Some(Op::ChangeNexusEndpoint(change)) => {
-            outcome = nexus_endpoints::change(overlay, change, now_ns)?
+            outcome = nexus_endpoints::change(overlay, change, now_ns)?;
         }
-        Some(Op::FencePermits(fence)) => {
-            return permits::fence(overlay, serving, namespace_id, fence);
+        Some(Op::FencePermits(command)) => {
+            return permits::raise_lowest(overlay, serving, namespace_id, command);
         }
+
         // `level::raise` and `isolation` see every entry, and act on these.
         Some(Op::RaiseLevel(_) | Op::ConfirmDiscards(_) | Op::ResumeWorkflow(_)) => {}
         op => {
-            outcome = Err(Error::Internal(format!(
-                "the shard has no handler for {}",
-                OpSpec::of(op).metric
-            )))
+            let text = format!("the shard has no handler for {}", OpSpec::of(op).metric);
+            outcome = Err(Error::Internal(text));
         }
     }
+
     if is_serving_changed {
         serving.write(overlay);
         effects.push(serving.effect());
     }
-    Ok(outcome.map(|(reply, changed)| {
-        effects.extend(changed);
-        reply
-    }))
+
+    match outcome {
+        Ok((reply, new_effects)) => {
+            effects.extend(new_effects);
+            Ok(Ok(reply))
+        }
+        Err(refusal) => Ok(Err(refusal)),
+    }
+}
+
+fn with_empty_reply(result: Result<Vec<Effect>, Error>) -> ChangeResult {
+    result.map(|effects| (empty(), effects))
 }

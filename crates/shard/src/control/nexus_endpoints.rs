@@ -10,61 +10,70 @@ use mainstay_engine::Error;
 use mainstay_storage::StorageError;
 use prost::Message;
 
+use super::ChangeResult;
 use crate::apply::Effect;
 use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
-/// What a row is called if it does not decode.
+/// A row's name in the error if it does not decode.
 const ENDPOINT: &str = "a Nexus endpoint";
 
-/// Changes an endpoint. Nothing is written by a change that is refused.
+/// Handles `ChangeNexusEndpoint`, which creates, updates or deletes an endpoint. A refused change writes nothing.
 pub(crate) fn change(
     overlay: &mut Overlay<'_>,
     command: &ChangeNexusEndpoint,
     now_ns: i64,
-) -> Result<Result<(Reply, Vec<Effect>), Error>, StorageError> {
-    let (keys, id) = (overlay.keys, &command.id);
-    let stored: Option<NexusEndpointRecord> = overlay.record(&keys.nexus_endpoint(id), ENDPOINT)?;
-    let record = match decide(command, stored, now_ns) {
+) -> Result<ChangeResult, StorageError> {
+    let keys = overlay.keys;
+    let key = keys.nexus_endpoint(&command.id);
+    let stored: Option<NexusEndpointRecord> = overlay.record(&key, ENDPOINT)?;
+
+    let record = match changed_endpoint(command, stored, now_ns) {
         Ok(Some(record)) => record,
         Ok(None) => {
-            overlay.delete(keys.nexus_endpoint(id));
-            return Ok(Ok((
-                Reply::default(),
-                vec![Effect::NexusEndpointRemoved(id.clone())],
-            )));
+            overlay.delete(key);
+            let effects = vec![Effect::NexusEndpointRemoved(command.id.clone())];
+            return Ok(Ok((Reply::default(), effects)));
         }
         Err(refusal) => return Ok(Err(refusal)),
     };
-    if let Some(refusal) = conflict(overlay, &record)? {
+    if let Some(refusal) = find_conflict(overlay, &record)? {
         return Ok(Err(refusal));
     }
+
+    // The first signing key that a command brings stays. Replacing it would invalidate the tokens that it has signed.
     let mut effects = Vec::new();
     if !command.signing_key.is_empty() && overlay.value(&keys.nexus_signing_key())?.is_none() {
         overlay.put(keys.nexus_signing_key(), command.signing_key.clone());
         effects.push(Effect::NexusKeyPut(command.signing_key.clone()));
     }
-    overlay.put(keys.nexus_endpoint(id), record.encode_to_vec().into());
+
+    overlay.put(key, record.encode_to_vec().into());
     effects.push(Effect::NexusEndpointPut(Box::new(record.clone())));
-    Ok(Ok((
-        Reply {
-            reply: Some(reply::Reply::NexusEndpoint(record)),
-            ..Reply::default()
-        },
-        effects,
-    )))
+
+    let reply = Reply {
+        reply: Some(reply::Reply::NexusEndpoint(record)),
+        ..Reply::default()
+    };
+    Ok(Ok((reply, effects)))
 }
 
-/// The endpoint after the change; none if it is deleted.
-fn decide(
+/// The endpoint as it is after the command, or `None` if the command deletes it. Other endpoints are not considered.
+fn changed_endpoint(
     command: &ChangeNexusEndpoint,
     stored: Option<NexusEndpointRecord>,
     now_ns: i64,
 ) -> Result<Option<NexusEndpointRecord>, Error> {
     let id = command.id.clone();
-    Ok(Some(match (command.change.clone(), stored) {
-        (Some(Change::Create(new)), None) => NexusEndpointRecord {
+    let Some(change) = command.change.clone() else {
+        return Err(Error::Unimplemented(
+            "this change is of a newer version".into(),
+        ));
+    };
+
+    let record = match (change, stored) {
+        (Change::Create(new), None) => NexusEndpointRecord {
             id,
             version: 1,
             created_ns: now_ns,
@@ -73,75 +82,70 @@ fn decide(
             ..new
         },
         // Its id is random, so this is a retry.
-        (Some(Change::Create(_)), Some(stored)) => stored,
-        (
-            Some(Change::Update(new)),
-            Some(NexusEndpointRecord {
-                version,
-                created_ns,
-                callers,
-                ..
-            }),
-        ) => {
-            if new.version != version {
-                let text = format!(
-                    "nexus endpoint version mismatch. received: {} expected {version}",
-                    new.version
-                );
-                return Err(Error::FailedPrecondition(text));
+        (Change::Create(_), Some(stored)) => stored,
+
+        (Change::Update(new), Some(stored)) => {
+            if new.version != stored.version {
+                return Err(Error::FailedPrecondition(format!(
+                    "nexus endpoint version mismatch. received: {} expected {}",
+                    new.version, stored.version
+                )));
             }
             NexusEndpointRecord {
                 id,
-                version: version + 1,
-                created_ns,
+                version: stored.version + 1,
+                created_ns: stored.created_ns,
                 modified_ns: now_ns,
-                callers,
+                callers: stored.callers,
                 ..new
             }
         }
-        (Some(Change::RestrictCallers(callers)), Some(stored)) => NexusEndpointRecord {
+
+        // Only these two change the allowed callers, and they leave the version as it is.
+        (Change::RestrictCallers(callers), Some(stored)) => NexusEndpointRecord {
             callers: Some(callers),
             ..stored
         },
-        (Some(Change::AllowAllCallers(_)), Some(stored)) => NexusEndpointRecord {
+        (Change::AllowAllCallers(_), Some(stored)) => NexusEndpointRecord {
             callers: None,
             ..stored
         },
-        (Some(Change::Delete(_)), Some(_)) => return Ok(None),
-        (Some(Change::Delete(_)), None) => {
+
+        (Change::Delete(_), Some(_)) => return Ok(None),
+        (Change::Delete(_), None) => {
             return Err(Error::not_found(format!(
                 "error deleting nexus endpoint with ID: {id}"
             )));
         }
-        (Some(_), None) => {
+        (_, None) => {
             return Err(Error::not_found(format!(
                 "error updating Nexus endpoint. endpoint ID {id} not found"
             )));
         }
-        (None, _) => {
-            return Err(Error::Unimplemented(
-                "this change is of a newer version".into(),
-            ));
-        }
-    }))
+    };
+    Ok(Some(record))
 }
 
-/// Why other rows do not allow an endpoint: its name is taken, there are too many, or its namespace is deleted.
-fn conflict(
+/// The refusal of an endpoint that other rows do not allow: its name is taken, there are too many, or its target namespace is deleted.
+fn find_conflict(
     overlay: &Overlay<'_>,
     record: &NexusEndpointRecord,
 ) -> Result<Option<Error>, StorageError> {
-    let from = overlay.keys.nexus_endpoints();
-    let (mut others, mut is_taken) = (0, Ok(false));
-    overlay.visit(&from, &after(&from), &mut |key, value| {
-        if key.get(from.len()..) != Some(record.id.as_bytes()) {
+    // The scan stops at the first endpoint that has the name or does not decode. Otherwise it counts them all.
+    let prefix = overlay.keys.nexus_endpoints();
+    let mut others = 0;
+    let mut is_name_taken = Ok(false);
+    overlay.visit(&prefix, &after(&prefix), &mut |key, value| {
+        let is_other = key.get(prefix.len()..) != Some(record.id.as_bytes());
+        if is_other {
             others += 1;
-            is_taken = decode::<NexusEndpointRecord>(ENDPOINT, &value)
+            is_name_taken = decode::<NexusEndpointRecord>(ENDPOINT, &value)
                 .map(|other| other.name == record.name);
         }
-        matches!(is_taken, Ok(false))
+        matches!(is_name_taken, Ok(false))
     })?;
-    if is_taken? {
+
+    if is_name_taken? {
         let doing = if record.version == 1 {
             "creating"
         } else {
@@ -159,13 +163,17 @@ fn conflict(
         );
         return Ok(Some(Error::FailedPrecondition(text)));
     }
+
+    // An endpoint with an external target has no namespace.
     let target: Option<NamespaceRecord> =
         overlay.record(&overlay.keys.namespace(&record.namespace_id), "a namespace")?;
-    let is_gone = !record.namespace_id.is_empty()
-        && target.is_none_or(|it| it.state() == NamespaceState::Deleted);
-    Ok(is_gone.then(|| {
-        Error::FailedPrecondition("the target namespace of the endpoint is deleted".into())
-    }))
+    let is_target_gone =
+        target.is_none_or(|namespace| namespace.state() == NamespaceState::Deleted);
+    if !record.namespace_id.is_empty() && is_target_gone {
+        let text = "the target namespace of the endpoint is deleted";
+        return Ok(Some(Error::FailedPrecondition(text.into())));
+    }
+    Ok(None)
 }
 
 impl Shard {
@@ -174,16 +182,14 @@ impl Shard {
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn nexus_endpoints(&self) -> Result<(Vec<NexusEndpointRecord>, Bytes), StorageError> {
-        let (from, mut found) = (self.keys().nexus_endpoints(), Vec::new());
-        self.records(ENDPOINT, &from, &after(&from), &mut |record| {
-            found.push(record);
+        let prefix = self.keys().nexus_endpoints();
+        let mut endpoints = Vec::new();
+        self.records(ENDPOINT, &prefix, &after(&prefix), &mut |record| {
+            endpoints.push(record);
             true
         })?;
-        Ok((
-            found,
-            self.store()
-                .get(&self.keys().nexus_signing_key())?
-                .unwrap_or_default(),
-        ))
+
+        let signing_key = self.store().get(&self.keys().nexus_signing_key())?;
+        Ok((endpoints, signing_key.unwrap_or_default()))
     }
 }

@@ -1,8 +1,8 @@
-//! The shard's part in concurrency limits: it knows the lowest valid permit of each limited queue, and lists the permits that its attempts hold.
+//! The shard's part in concurrency limits: it stores the lowest valid permit of each limited queue, and lists the permits that its attempts hold.
 //!
-//! Both happen in one entry. So a queue's owner learns of every attempt that has started with an older permit, and no such attempt starts
-//! afterwards. A shard that a split has made has no fence, and accepts no permit until an owner has begun a session there.
-//! (Design: docs/internals/activities.md.)
+//! One entry, `FencePermits`, both raises the lowest permit and makes the list. So a queue's owner learns of every attempt that has started
+//! with an older permit, and no such attempt starts afterwards. A shard that a split has made has no lowest permit, and accepts none until an
+//! owner has begun a session there. (Design: docs/internals/activities.md.)
 
 use std::collections::BTreeSet;
 
@@ -21,13 +21,15 @@ use crate::overlay::Overlay;
 use crate::serving::{ServedSlots, slot_of_task};
 use crate::{Shard, decode};
 
+/// The row's name in the error if it does not decode.
 const WHAT: &str = "the fence of a task queue";
 
+/// The session of the queue's owner that granted a permit. A later session compares as greater.
 fn session(permit: &Permit) -> (u64, u64) {
     (permit.term, permit.nonce)
 }
 
-/// Whether a command would start an attempt with a permit that its grantor may no longer count.
+/// Whether a command would start an attempt with a permit that the queue's owner may no longer count. Such a command must be refused.
 pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, StorageError> {
     let Some(Op::StartActivityTask(start)) = &command.op else {
         return Ok(false);
@@ -35,15 +37,15 @@ pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, 
     let Some(permit) = &start.permit else {
         return Ok(false);
     };
+
     let queue = start
         .poll
         .as_ref()
         .and_then(|poll| poll.task_queue.as_ref())
         .map_or("", |queue| &queue.name);
-    let lowest: Option<Permit> = overlay.record(
-        &overlay.keys.permit_fence(&command.namespace_id, queue),
-        WHAT,
-    )?;
+    let key = overlay.keys.permit_fence(&command.namespace_id, queue);
+    let lowest: Option<Permit> = overlay.record(&key, WHAT)?;
+
     let is_valid = lowest.is_some_and(|lowest| {
         session(&lowest) == session(permit) && lowest.number <= permit.number
     });
@@ -51,7 +53,10 @@ pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, 
     Ok(!is_valid)
 }
 
-pub(crate) fn fence(
+/// Handles `FencePermits`: raises a queue's lowest valid permit, and replies with it and with the permits that running attempts hold.
+///
+/// If the command is of an outdated session, the stored permit stays, and the caller sees that from the reply.
+pub(crate) fn raise_lowest(
     overlay: &mut Overlay<'_>,
     serving: &ServedSlots,
     namespace_id: &str,
@@ -68,28 +73,47 @@ pub(crate) fn fence(
             "the split that made the shard was aborted".into(),
         )));
     }
+
     let key = overlay.keys.permit_fence(namespace_id, &command.task_queue);
-    let (stored, wanted) = (
-        overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default(),
-        command.lowest.unwrap_or_default(),
-    );
-    let is_own = session(&stored) == session(&wanted);
-    let lowest = if (is_own && stored.number < wanted.number)
-        || (command.begins && session(&stored) < session(&wanted))
-    {
-        overlay.put(key, wanted.encode_to_vec().into());
-        wanted
+    let stored = overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default();
+    let requested = command.lowest.unwrap_or_default();
+
+    let raises_in_session =
+        session(&stored) == session(&requested) && stored.number < requested.number;
+    let begins_later_session = command.begins && session(&stored) < session(&requested);
+    let lowest = if raises_in_session || begins_later_session {
+        overlay.put(key, requested.encode_to_vec().into());
+        requested
     } else {
         stored
     };
+
+    let answer = FencedPermits {
+        lowest: Some(lowest),
+        held: held_permits(overlay, serving, namespace_id, &command.task_queue)?,
+        left: serving.0.left.clone(),
+    };
+    Ok(Ok(Reply {
+        reply: Some(reply::Reply::FencedPermits(answer)),
+        ..Reply::default()
+    }))
+}
+
+/// The permits that a queue's running attempts hold in this shard.
+fn held_permits(
+    overlay: &Overlay<'_>,
+    serving: &ServedSlots,
+    namespace_id: &str,
+    task_queue: &str,
+) -> Result<Vec<HeldPermit>, StorageError> {
+    let prefix = overlay
+        .keys
+        .tasks_of(Kind::Permit, namespace_id, Some(task_queue));
     let mut held = Vec::new();
-    for (_, value) in rows_below(
-        overlay,
-        &overlay
-            .keys
-            .tasks_of(Kind::Permit, namespace_id, Some(&command.task_queue)),
-    )? {
+    for (_, value) in rows_below(overlay, &prefix)? {
         let row: TaskRow = decode("a permit", &value)?;
+
+        // After a split the shard may still have rows of slots that it has given away. Their new shard lists those.
         let slot = slot_of_task(&row);
         if serving.serves(slot) {
             held.push(HeldPermit {
@@ -99,37 +123,30 @@ pub(crate) fn fence(
             });
         }
     }
-    let fenced = FencedPermits {
-        lowest: Some(lowest),
-        held,
-        left: serving.0.left.clone(),
-    };
-    Ok(Ok(Reply {
-        reply: Some(reply::Reply::FencedPermits(fenced)),
-        ..Reply::default()
-    }))
+    Ok(held)
 }
 
-/// Removes a namespace's fences, except those of the queues that are still `limited`. Without its fence no permit is valid.
+/// Deletes the lowest valid permits of a namespace's queues, except for the queues that are still `limited`. Without that row no permit is valid.
 pub(crate) fn remove_fences<'a>(
     overlay: &mut Overlay<'_>,
     namespace_id: &str,
     limited: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), StorageError> {
-    let kept: BTreeSet<_> = limited
+    let limited_keys: BTreeSet<_> = limited
         .into_iter()
         .map(|queue| overlay.keys.permit_fence(namespace_id, queue))
         .collect();
-    let fences = rows_below(overlay, &overlay.keys.permit_fences(namespace_id))?;
-    fences
-        .into_iter()
-        .filter(|(key, _)| !kept.contains(key))
-        .for_each(|(key, _)| overlay.delete(key));
+
+    for (key, _) in rows_below(overlay, &overlay.keys.permit_fences(namespace_id))? {
+        if !limited_keys.contains(&key) {
+            overlay.delete(key);
+        }
+    }
     Ok(())
 }
 
 impl Shard {
-    /// Visits a namespace's task rows of one kind, or those of one queue, by queue and sequence, until `visit` answers false.
+    /// Visits a namespace's task rows of one kind, or those of one queue, by queue and sequence, until `visit` returns false.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.

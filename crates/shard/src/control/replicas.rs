@@ -1,7 +1,8 @@
-//! Which members have replicas of which shards, as rows of the metadata group.
+//! Which members have replicas of which shards, as a row of the metadata group.
 //!
-//! A shard that is not in the record has a replica at every member. Decisions about a shard are numbered, so that two who decide at one
-//! time do not both succeed, and a report about an old one is told apart. Who decides, and why, is not known here.
+//! A shard that is not in the record has a replica at every member. A `PutReplicas` is either a *decision*, which names the members that a
+//! shard is to have, or a *report* (`placed`), which says that its group now has exactly these. Decisions about a shard are numbered, so that of
+//! two concurrent ones only one succeeds, and a report about an earlier one is ignored. The callers decide where replicas go.
 
 use mainstay_api::log::PutReplicas;
 use mainstay_api::record::{ReplicasRecord, ShardReplicas, SplitRecord};
@@ -11,31 +12,34 @@ use prost::Message;
 use crate::apply::Effect;
 use crate::control::splits;
 use crate::overlay::Overlay;
-use crate::{Shard, decode_or_default};
+use crate::{METADATA_GROUP, Shard, decode_or_default};
 
-/// What the row is called if it does not decode.
+/// The row's name in the error if it does not decode.
 const WHAT: &str = "the shards' replicas";
-/// Replicas of one shard at most.
+/// The most replicas of one shard.
 const NODES_MAX: usize = 16;
 
-/// Takes a decision, or the report that the last one is carried out. None if it comes too late.
+/// Records a decision, or the report that the last one is carried out. Returns no effect if it is outdated or invalid, or a split forbids it.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     put: &PutReplicas,
 ) -> Result<Option<Effect>, StorageError> {
     let key = overlay.keys.replicas();
     let mut record = decode_or_default(WHAT, overlay.value(&key)?)?;
-    let begins = put.replicas.as_ref().is_some_and(|new| !new.placed);
-    let group = put.replicas.as_ref().map_or(0, |new| new.group);
 
-    // The leader of a split's source needs a replica of its target. So the two move together, or not at all.
-    let split = if begins {
-        splits::under_way(overlay, group)?
-    } else {
-        None
-    };
-    let moves_both = |split: &SplitRecord| put.includes_split_target && split.source == group;
-    if !split.as_ref().is_none_or(moves_both) || !change(&mut record, put) {
+    // The leader of a split's source needs a replica of its target. So during a split the two move together, or not at all.
+    let mut split = None;
+    if let Some(decision) = put.replicas.as_ref().filter(|new| !new.placed) {
+        split = splits::under_way(overlay, decision.group)?;
+        if let Some(split) = &split {
+            let moves_both = put.includes_split_target && split.source == decision.group;
+            if !moves_both {
+                return Ok(None);
+            }
+        }
+    }
+
+    if !change(&mut record, put) {
         return Ok(None);
     }
     if let Some(split) = split {
@@ -63,43 +67,59 @@ fn move_target_along(record: &mut ReplicasRecord, split: &SplitRecord) {
     debug_assert!(is_changed, "the same decision was just accepted");
 }
 
+/// Applies a decision or a report to the record. Returns whether it was accepted.
 fn change(record: &mut ReplicasRecord, put: &PutReplicas) -> bool {
-    let Some(new) = put.replicas.clone() else {
+    match &put.replicas {
+        Some(report) if report.placed => apply_report(record, report),
+        Some(decision) => apply_decision(record, decision),
+        None => false,
+    }
+}
+
+/// Marks a shard as placed, if the report is about its latest decision and is the first to say so.
+fn apply_report(record: &mut ReplicasRecord, report: &ShardReplicas) -> bool {
+    let Ok(index) = position_of(record, report.group) else {
         return false;
     };
-    let place = record
-        .shards
-        .binary_search_by_key(&new.group, |known| known.group);
-    if new.placed {
-        let known = place.ok().and_then(|at| record.shards.get_mut(at));
-        let Some(known) = known.filter(|known| known.version == new.version && !known.placed)
-        else {
-            return false;
-        };
-        known.placed = true;
-        return true;
-    }
-    let version = place
-        .ok()
-        .and_then(|at| record.shards.get(at))
-        .map_or(0, |known| known.version);
-    let in_order = new.nodes.windows(2).all(|two| two.first() < two.last());
-    if new.version != version + 1
-        || new.nodes.is_empty()
-        || new.nodes.len() > NODES_MAX
-        || !in_order
-        || new.group == 0
-    {
+    let stored = &mut record.shards[index];
+    if stored.version != report.version || stored.placed {
         return false;
     }
-    match place {
-        Ok(at) => record.shards.splice(at..=at, [new]).for_each(drop),
-        Err(at) => record.shards.insert(at, new),
+
+    stored.placed = true;
+    true
+}
+
+/// Stores a decision, if it is valid and its version is the next one for its shard.
+fn apply_decision(record: &mut ReplicasRecord, decision: &ShardReplicas) -> bool {
+    let position = position_of(record, decision.group);
+    let last_version = position.map_or(0, |index| record.shards[index].version);
+    if decision.version != last_version + 1 {
+        return false;
+    }
+
+    let nodes = &decision.nodes;
+    let is_strictly_ascending = nodes.windows(2).all(|pair| pair[0] < pair[1]);
+    let are_nodes_valid = (1..=NODES_MAX).contains(&nodes.len()) && is_strictly_ascending;
+    if !are_nodes_valid || decision.group == METADATA_GROUP {
+        return false;
+    }
+
+    match position {
+        Ok(index) => record.shards[index] = decision.clone(),
+        Err(index) => record.shards.insert(index, decision.clone()),
     }
     true
 }
 
-/// A split began: its new shard has replicas where the old one has. None if those are all members.
+/// A shard's index in the record, which is sorted by group. The error is the index at which to insert it.
+fn position_of(record: &ReplicasRecord, group: u32) -> Result<usize, usize> {
+    record
+        .shards
+        .binary_search_by_key(&group, |stored| stored.group)
+}
+
+/// Gives the new shard of a split that has just begun the replicas of its source. Returns no effect if the source has one at every member.
 pub(crate) fn follow_split(
     overlay: &mut Overlay<'_>,
     split: &SplitRecord,
@@ -109,6 +129,7 @@ pub(crate) fn follow_split(
     let Some(source) = replicas_of(&record, split.source) else {
         return Ok(None);
     };
+
     let reason = format!("where shard {} was when it was split", split.source);
     let target = ShardReplicas {
         group: split.target,
@@ -118,29 +139,25 @@ pub(crate) fn follow_split(
         load_move: None,
         ..source.clone()
     };
-    if let Err(at) = record
-        .shards
-        .binary_search_by_key(&split.target, |known| known.group)
-    {
-        record.shards.insert(at, target);
+    if let Err(index) = position_of(&record, split.target) {
+        record.shards.insert(index, target);
     }
+
     overlay.put(key, record.encode_to_vec().into());
     Ok(Some(Effect::ReplicasChanged(Box::new(record))))
 }
 
-/// Whether a replica of a shard is moving.
+/// Whether the latest decision about a shard's replicas is not yet carried out.
 pub(crate) fn is_moving(overlay: &Overlay<'_>, group: u32) -> Result<bool, StorageError> {
     let record: ReplicasRecord = decode_or_default(WHAT, overlay.value(&overlay.keys.replicas())?)?;
     Ok(replicas_of(&record, group).is_some_and(|known| !known.placed))
 }
 
-/// What is decided about a shard; none: all members have it.
+/// The latest decision about a shard's replicas. `None` means that every member has one.
 #[must_use]
 pub fn replicas_of(record: &ReplicasRecord, group: u32) -> Option<&ShardReplicas> {
-    let place = record
-        .shards
-        .binary_search_by_key(&group, |known| known.group);
-    place.ok().and_then(|at| record.shards.get(at))
+    let index = position_of(record, group).ok()?;
+    record.shards.get(index)
 }
 
 impl Shard {

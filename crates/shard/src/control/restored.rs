@@ -1,11 +1,12 @@
-//! A cluster that was made of a backup: what becomes of the backup's rows, and whether it works yet.
+//! A cluster that was restored from a backup: how the backup's rows are converted for it (*settled*), and whether it has been released.
 //!
-//! It is another cluster than the one that was backed up, with nodes of its own. At first it is held: people look at it, and then release it.
+//! It is a different cluster from the one that was backed up, with nodes of its own. At first it is held, so that an operator can inspect it
+//! before releasing it.
 
 use bytes::Bytes;
 use mainstay_api::record::{DeploymentRecord, RestoredRecord, RunRecord, ScheduleRecord};
 use mainstay_base::{Knob, features};
-use mainstay_engine::Table;
+use mainstay_engine::{Row, Table};
 use mainstay_storage::{StateBatch, StorageError};
 use prost::Message;
 
@@ -16,75 +17,107 @@ use crate::listed::entity_of;
 use crate::overlay::Overlay;
 use crate::{METADATA_GROUP, Shard, decode};
 
-/// What the row is called if it does not decode.
+/// The row's name in the error if it does not decode.
 const WHAT: &str = "what the cluster was restored from";
 
-/// Numbers that clients hand back jump by so much. They count from 1, so one that was given out after the backup would fit another state.
+/// What a restore adds to conflict tokens. They are counters, so a token that was given out after the backup would otherwise match another state.
 const JUMP: i64 = 1 << 32;
 
-/// The tokens of so many earlier clusters stay valid.
+/// The most ancestors of a restored cluster whose tokens stay valid.
 const EARLIER_CLUSTERS_MAX: usize = 64;
+/// Bounds the memory of [`Shard::settle`]: it collects this many bytes of keys at a time, and writes after reading a quarter as many of rows.
 const SETTLED_BYTES: Knob<usize> = Knob::new(
     "restore: bytes of keys that are converted together",
     32 << 20,
     &[256],
 );
 
-/// What a row of a backup is in the cluster that is made of it. None: it is left out, since it tells of the old cluster's nodes, logs or backups.
+/// Converts a row of a backup for the restored cluster.
+///
+/// Returns `None` for a row that is left out, since it describes the old cluster's nodes, logs or backups.
 ///
 /// # Errors
-/// If it does not decode.
+/// If a row that must be changed does not decode.
 pub fn settled(key: &[u8], value: Bytes) -> Result<Option<Bytes>, StorageError> {
-    let Some(number) = key.first_chunk().map(|number| u32::from_be_bytes(*number)) else {
+    // Every key begins with the number of its group.
+    let Some(group) = key.first_chunk() else {
         return Ok(None);
     };
-    let keys = Keys(number);
-    let Some((_, row)) = keys.read_row(key) else {
-        if number == METADATA_GROUP && key.starts_with(&keys.deployments()) {
-            let mut record: DeploymentRecord = decode("a worker deployment", &value)?;
-            record.token = record.token.saturating_add(JUMP.unsigned_abs());
-            return Ok(Some(record.encode_to_vec().into()));
-        }
-        return Ok(Some(value).filter(|_| !of_old_cluster(keys).any(|old| key == old)));
-    };
+    let keys = Keys(u32::from_be_bytes(*group));
+
+    match keys.read_row(key) {
+        Some((_, row)) => settled_entity_row(&row, value).map(Some),
+        None => settled_control_row(keys, key, value),
+    }
+}
+
+/// Converts a row that belongs to an entity. Only the records of schedules and runs change.
+fn settled_entity_row(row: &Row, value: Bytes) -> Result<Bytes, StorageError> {
     match row.table {
         Table::Schedule if row.is_schedule() => {
             let mut record: ScheduleRecord = decode("a schedule", &value)?;
             record.conflict_token = record.conflict_token.saturating_add(JUMP);
-            Ok(Some(record.encode_to_vec().into()))
+            Ok(record.encode_to_vec().into())
         }
-        // A worker that has the run in its cache may remember what is no longer true.
         Table::Run => {
             let mut record: RunRecord = decode("a run", &value)?;
             if record.sticky_queue.is_empty() {
-                return Ok(Some(value));
+                return Ok(value);
             }
+
+            // A worker that has the run in its cache may remember events that the backup lacks. Without a sticky queue it gets the whole history.
             record.sticky_queue.clear();
             record.sticky_timeout_ns = 0;
-            Ok(Some(record.encode_to_vec().into()))
+            Ok(record.encode_to_vec().into())
         }
-        _ => Ok(Some(value)),
+        _ => Ok(value),
     }
 }
 
-/// The location of archived histories is among them, or a drill would write to that of production.
-fn of_old_cluster(keys: Keys) -> impl Iterator<Item = Vec<u8>> {
-    let of_metadata = [
-        Keys::members,
-        Keys::replicas,
-        Keys::last_backup,
-        Keys::archive,
-        Keys::archival,
-    ];
-    let of_metadata = of_metadata
-        .into_iter()
-        .filter(move |_| keys.0 == METADATA_GROUP);
-    of_metadata
-        .chain([Keys::applied, Keys::fence])
+/// Converts a row that belongs to no entity, or returns `None` to leave it out.
+fn settled_control_row(
+    keys: Keys,
+    key: &[u8],
+    value: Bytes,
+) -> Result<Option<Bytes>, StorageError> {
+    if keys.0 == METADATA_GROUP && key.starts_with(&keys.deployments()) {
+        let mut record: DeploymentRecord = decode("a worker deployment", &value)?;
+        record.token = record.token.saturating_add(JUMP.unsigned_abs());
+        return Ok(Some(record.encode_to_vec().into()));
+    }
+
+    let is_of_old_cluster = keys_of_old_cluster(keys).any(|old| key == old);
+    if is_of_old_cluster {
+        Ok(None)
+    } else {
+        Ok(Some(value))
+    }
+}
+
+/// The keys of a group's rows that describe the old cluster itself, and that a restore leaves out.
+///
+/// The location of archival is among them, or a restore drill would write to that of production.
+fn keys_of_old_cluster(keys: Keys) -> impl Iterator<Item = Vec<u8>> {
+    let of_metadata_group: &[fn(Keys) -> Vec<u8>] = if keys.0 == METADATA_GROUP {
+        &[
+            Keys::members,
+            Keys::replicas,
+            Keys::last_backup,
+            Keys::archive,
+            Keys::archival,
+        ]
+    } else {
+        &[]
+    };
+    let of_every_group: &[fn(Keys) -> Vec<u8>] = &[Keys::applied, Keys::fence];
+
+    of_metadata_group
+        .iter()
+        .chain(of_every_group)
         .map(move |key| key(keys))
 }
 
-/// The last restore point after which work was lost, so that workers may remember what never happened; 0 if there is none.
+/// The time of the last restore point after which work was lost, or 0 if there is none. Workers may remember work from after it.
 #[must_use]
 pub fn last_loss_ns(record: &RestoredRecord) -> i64 {
     if record.is_lossless {
@@ -94,7 +127,7 @@ pub fn last_loss_ns(record: &RestoredRecord) -> i64 {
     }
 }
 
-/// Lets the cluster work, if it is held.
+/// Handles `ReleaseCluster`, which lets a held cluster work. Returns no effect if the cluster was never restored, or is already released.
 pub(crate) fn release(
     overlay: &mut Overlay<'_>,
     now_ns: i64,
@@ -107,6 +140,7 @@ pub(crate) fn release(
     if record.released_ns != 0 {
         return Ok(None);
     }
+
     debug_assert!(now_ns != 0, "0 stands for a cluster that is held");
     let released = RestoredRecord {
         released_ns: now_ns,
@@ -117,8 +151,9 @@ pub(crate) fn release(
 }
 
 impl Shard {
-    /// The row of the metadata group by which a cluster knows that it was restored. It keeps what the row before says of
-    /// earlier clusters.
+    /// Builds the key and value of the metadata group's row which marks a cluster as restored. The caller writes it.
+    ///
+    /// If the old cluster was itself restored, the row keeps that one's ancestors and the time of its last loss.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -127,7 +162,7 @@ impl Shard {
         mut record: RestoredRecord,
     ) -> Result<(Vec<u8>, Bytes), StorageError> {
         match self.restored()? {
-            // An interrupted promotion has written it.
+            // An interrupted promotion of a standby has already written the row.
             Some(old) if old.cluster_id == record.cluster_id => record = old,
             Some(old) if self.level()? >= features::FENCING => {
                 record.earlier_loss_ns = last_loss_ns(&old);
@@ -139,23 +174,25 @@ impl Shard {
         Ok((self.keys().restored(), record.encode_to_vec().into()))
     }
 
-    /// Converts the rows of a group in place, as [`settled`] does, without reading closed runs. Can be repeated. After a
-    /// lossless restore, all that clients and workers remember is still true.
+    /// Converts the rows of a group in place, as [`settled`] does, without reading closed runs. It can be repeated.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
     pub fn settle(&self, is_lossless: bool) -> Result<(), StorageError> {
         let keys = self.keys();
-        self.settle_rows(of_old_cluster(keys).collect())?;
+        self.settle_rows(keys_of_old_cluster(keys).collect())?;
+
+        // After a lossless restore, all that clients and workers remember is still true. So tokens and sticky queues stay.
         if is_lossless {
             return Ok(());
         }
-        self.settle_rows(
-            self.deployments()?
-                .iter()
-                .map(|it| keys.deployment(&it.namespace_id, &it.name))
-                .collect(),
-        )?;
+
+        let deployments = self.deployments()?;
+        let deployment_keys = deployments
+            .iter()
+            .map(|record| keys.deployment(&record.namespace_id, &record.name));
+        self.settle_rows(deployment_keys.collect())?;
+
         let mut namespace_ids = Vec::new();
         self.namespaces(&mut |namespace| {
             namespace_ids.push(namespace.id);
@@ -168,34 +205,51 @@ impl Shard {
         Ok(())
     }
 
+    /// Converts the record in `table` of each entity that a namespace lists in `space`, one page of the list at a time.
     fn settle_listed(
         &self,
         namespace_id: &str,
         space: ListSpace,
         table: Table,
     ) -> Result<(), StorageError> {
-        let mut position = None;
+        let mut next_page = None;
         loop {
-            let (mut found, mut bytes) = (Vec::new(), 0);
-            self.list(namespace_id, space, position.take().as_ref(), &mut |row| {
-                let run = row.run_id.parse().ok().filter(|_| table == Table::Run);
+            let page_start = next_page.take();
+            let mut keys = Vec::new();
+            let mut bytes = 0;
+            self.list(namespace_id, space, page_start.as_ref(), &mut |row| {
+                // A schedule's list row has a run id too, but its record is not stored under one.
+                let run = if table == Table::Run {
+                    row.run_id.parse().ok()
+                } else {
+                    None
+                };
                 let key = self.keys().rows(&entity_of(&row), table, run);
                 bytes += key.capacity();
-                found.push(key);
-                position = (bytes >= SETTLED_BYTES.get()).then(|| ListPosition::of(&row));
-                position.is_none()
+                keys.push(key);
+
+                let is_page_full = bytes >= SETTLED_BYTES.get();
+                if is_page_full {
+                    next_page = Some(ListPosition::of(&row));
+                }
+                !is_page_full
             })?;
-            self.settle_rows(found)?;
-            if position.is_none() {
+
+            self.settle_rows(keys)?;
+            if next_page.is_none() {
                 return Ok(());
             }
         }
     }
 
+    /// Converts the rows with these keys in place, in batches of limited size. Keys without a row are skipped.
     fn settle_rows(&self, mut keys: Vec<Vec<u8>>) -> Result<(), StorageError> {
-        // Neighbours share a block of the store.
+        // Neighbouring keys share a block of the store, so reading them in order is faster.
         keys.sort_unstable();
-        let (view, mut batch, mut bytes) = (self.store().view(), StateBatch::new(), 0);
+
+        let view = self.store().view();
+        let mut batch = StateBatch::new();
+        let mut bytes = 0;
         for key in keys {
             let Some(old) = view.get(&key)? else { continue };
             bytes += key.len() + old.len();
@@ -204,6 +258,7 @@ impl Shard {
                 Some(new) if new != old => batch.put(key, new),
                 Some(_) => {}
             }
+
             if bytes >= SETTLED_BYTES.get() / 4 {
                 self.store().write(std::mem::take(&mut batch))?;
                 bytes = 0;
@@ -212,7 +267,7 @@ impl Shard {
         self.store().write(batch)
     }
 
-    /// Which backup the cluster was restored from, as this group's log says; none for most clusters.
+    /// Which backup the cluster was restored from, as this group's log says. `None` if it was never restored.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
