@@ -1,6 +1,6 @@
-//! Removes an entity's rows by their keys, without the engine and without decoding them.
+//! Removes an entity's rows by their keys, without the engine and without relying on their contents.
 //!
-//! Usually an entity's own rows say which tasks and timers it has. Here they are found by a scan of the shard's indexes, which is slow and
+//! Usually an entity's own rows say which tasks and timers it has. Here they are found by a scan of the shard's indexes, which is slow but
 //! depends on nothing that could be wrong with the entity.
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{decode, listed};
 
-/// Whether a command ends its entity, so that it is tried again with `force` if it is discarded.
+/// Whether a command terminates or deletes its entity. If such a command is discarded, it is retried with `force`.
 #[must_use]
 pub fn takes_force(command: &Command) -> bool {
     matches!(
@@ -34,7 +34,9 @@ pub fn takes_force(command: &Command) -> bool {
     )
 }
 
-/// Does what a command with `force` needs of the shard. Returns whether there was anything to do it to.
+/// Does the shard's part of a command with `force`. Returns false if the command's target had no rows.
+///
+/// Below the feature level `NARROW_FORCE` this may remove more than the command names.
 pub(super) fn by_force(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
@@ -44,44 +46,53 @@ pub(super) fn by_force(
 ) -> Result<bool, StorageError> {
     let is_narrow = level >= features::NARROW_FORCE;
     match &command.op {
-        // Only the open run had tasks and timers, but for those of retention and of callbacks.
         Some(Op::Terminate(_)) => {
-            let open = current_run(overlay, entity)?.filter(|_| is_narrow);
-            let is_its = |run_id: &String| open.as_ref().is_none_or(|open| open == run_id);
-            let task_goes =
-                |task: &TaskRow| is_its(&task.run_id) && task.kind() != task_row::Kind::Callback;
-            let timer_goes = |timer: &TimerRow| {
-                is_its(&timer.run_id)
-                    && !matches!(
-                        timer.kind(),
-                        timer_row::Kind::Retention | timer_row::Kind::Callback
-                    )
-            };
-            remove_work(overlay, entity, task_goes, timer_goes, effects)?;
+            let only_run = current_run(overlay, entity)?.filter(|_| is_narrow);
+            remove_work_of_terminated(overlay, entity, only_run.as_deref(), effects)?;
             Ok(true)
         }
         Some(Op::Delete(request)) => {
-            let named = request
-                .workflow_execution
-                .as_ref()
-                .map(|execution| execution.run_id.clone());
-            let run_id = match named.filter(|run_id| !run_id.is_empty()) {
-                Some(run_id) => run_id,
-                None => current_run(overlay, entity)?.unwrap_or_default(),
+            let run_id = match &request.workflow_execution {
+                Some(execution) if !execution.run_id.is_empty() => execution.run_id.clone(),
+                _ => current_run(overlay, entity)?.unwrap_or_default(),
             };
             run(overlay, entity, &run_id, effects)
         }
-        Some(Op::DeleteStandaloneActivity(it)) if is_narrow => {
-            standalone_run(overlay, entity, &it.run_id, effects)
+        Some(Op::DeleteStandaloneActivity(request)) if is_narrow => {
+            remove_standalone_run(overlay, entity, &request.run_id, effects)
         }
-        Some(Op::DeleteNexusOperation(it)) if is_narrow => {
-            standalone_run(overlay, entity, &it.run_id, effects)
+        Some(Op::DeleteNexusOperation(request)) if is_narrow => {
+            remove_standalone_run(overlay, entity, &request.run_id, effects)
         }
-        _ => whole(overlay, entity, is_narrow, effects),
+        _ if is_narrow => remove_schedule_or_batch(overlay, entity, effects),
+        _ => remove_entity(overlay, entity, effects),
     }
 }
 
-/// Removes a run. Returns whether it had rows.
+/// Removes the tasks and timers of a workflow that the engine terminates by force: those of `only_run`, or with `None` those of all its runs.
+///
+/// Those of retention and of callbacks stay. A closed run has no others, so only the open run loses anything.
+fn remove_work_of_terminated(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    only_run: Option<&str>,
+    effects: &mut Vec<Effect>,
+) -> Result<(), StorageError> {
+    let is_of_run = |run_id: &str| only_run.is_none_or(|only_run| only_run == run_id);
+    let removes_task =
+        |task: &TaskRow| is_of_run(&task.run_id) && task.kind() != task_row::Kind::Callback;
+    let removes_timer = |timer: &TimerRow| {
+        let outlives_run = matches!(
+            timer.kind(),
+            timer_row::Kind::Retention | timer_row::Kind::Callback
+        );
+        is_of_run(&timer.run_id) && !outlives_run
+    };
+
+    remove_work(overlay, entity, &removes_task, &removes_timer, effects)
+}
+
+/// Removes a workflow run with its tasks, timers and visibility record. Returns whether it had rows of its own.
 pub(super) fn run(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
@@ -91,77 +102,78 @@ pub(super) fn run(
     let Ok(id) = run_id.parse::<RunId>() else {
         return Ok(false);
     };
-    let (keys, run_id) = (overlay.keys, id.to_string());
-    let mut found = false;
+    let keys = overlay.keys;
+
+    // Rows have the id in its canonical spelling, which the caller's may not be.
+    let run_id = id.to_string();
+
+    let mut had_rows = false;
     for table in Table::ALL.iter().filter(|table| table.is_of_run()) {
         for (key, _) in rows_below(overlay, &keys.rows(entity, *table, Some(id)))? {
             overlay.delete(key);
-            found = true;
+            had_rows = true;
         }
     }
+
+    // The workflow's own rows that lead to the run: from request ids, and as its current run. An unreadable execution record goes too.
     for (key, value) in rows_below(overlay, &keys.rows(entity, Table::Request, None))? {
         if value[..] == id.to_bytes() {
             overlay.delete(key);
         }
     }
-    if found && current_run(overlay, entity)?.is_none_or(|current| current == run_id) {
+    if had_rows && current_run(overlay, entity)?.is_none_or(|current| current == run_id) {
         overlay.delete(keys.rows(entity, Table::Execution, None));
     }
+
     remove_work(
         overlay,
         entity,
-        |task| task.run_id == run_id,
-        |timer| timer.run_id == run_id,
+        &|task| task.run_id == run_id,
+        &|timer| timer.run_id == run_id,
         effects,
     )?;
-    let EntityKey {
-        namespace_id,
-        workflow_id,
-    } = entity.clone();
-    listed::remove(
-        overlay,
-        &VisibilityRecord {
-            namespace_id,
-            workflow_id,
-            run_id,
-            ..VisibilityRecord::default()
-        },
-    )?;
+
+    let visibility = VisibilityRecord {
+        namespace_id: entity.namespace_id.clone(),
+        workflow_id: entity.workflow_id.clone(),
+        run_id,
+        ..VisibilityRecord::default()
+    };
+    listed::remove(overlay, &visibility)?;
+
     effects.push(Effect::RunDeleted(entity.clone(), id));
-    Ok(found)
+    Ok(had_rows)
 }
 
-/// Removes a run of a standalone activity or operation: the current one if `run_id` is empty. Returns whether it had rows.
-fn standalone_run(
+/// Removes a run of a standalone activity or Nexus operation: the current one if `run_id` is empty. Returns whether it had rows.
+fn remove_standalone_run(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
     run_id: &str,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
+    // The value of a pointer row is a run id. The one whose key has nothing after the table's prefix leads to the current run.
     let pointers = rows_of(
         overlay,
         entity,
         &[Table::StandaloneActivityRun, Table::StandaloneOperationRun],
     )?;
-    let is_current = |key: &[u8]| {
-        key.len()
-            == overlay
-                .keys
-                .rows(entity, Table::StandaloneActivityRun, None)
-                .len()
-    };
-    let current = pointers
-        .iter()
-        .find(|(key, _)| is_current(key))
-        .and_then(|(_, id)| id[..].try_into().ok());
-    let Some(id) = (if run_id.is_empty() {
-        current.map(RunId::from_bytes)
+    let id = if run_id.is_empty() {
+        let prefix = overlay
+            .keys
+            .rows(entity, Table::StandaloneActivityRun, None);
+        let current = pointers.iter().find(|(key, _)| key.len() == prefix.len());
+        current
+            .and_then(|(_, id)| id[..].try_into().ok())
+            .map(RunId::from_bytes)
     } else {
         run_id.parse().ok()
-    }) else {
+    };
+    let Some(id) = id else {
         return Ok(false);
     };
-    let mut found = false;
+
+    let mut had_rows = false;
     for row in [
         standalone_activity::row(id),
         activity_input_row(id, 0),
@@ -170,116 +182,140 @@ fn standalone_run(
         let key = overlay.row_key(entity, &row);
         if overlay.value(&key)?.is_some() {
             overlay.delete(key);
-            found = true;
+            had_rows = true;
         }
     }
-    if !found {
+    if !had_rows {
         return Ok(false);
     }
-    pointers
-        .into_iter()
-        .filter(|(_, to)| to[..] == id.to_bytes())
-        .for_each(|(key, _)| overlay.delete(key));
-    // Its tasks, timers and list row are found as those of a workflow's run.
+
+    for (key, target) in pointers {
+        if target[..] == id.to_bytes() {
+            overlay.delete(key);
+        }
+    }
+
+    // Its tasks, timers and visibility record are found as those of a workflow's run are.
     run(overlay, entity, &id.to_string(), effects)?;
     Ok(true)
 }
 
+/// The keys and values of an entity's rows in these tables, which must not belong to a run.
 fn rows_of(
     overlay: &Overlay<'_>,
     entity: &EntityKey,
     tables: &[Table],
 ) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
-    let each = tables
-        .iter()
-        .map(|table| rows_below(overlay, &overlay.keys.rows(entity, *table, None)));
-    Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
+    let mut rows = Vec::new();
+    for table in tables {
+        let prefix = overlay.keys.rows(entity, *table, None);
+        rows.extend(rows_below(overlay, &prefix)?);
+    }
+    Ok(rows)
 }
 
-/// Removes a schedule or a batch job, and unless `is_narrow` everything else with its entity id. Returns whether it had rows.
-fn whole(
+/// Removes a schedule or a batch job with its timer, and leaves any workflow with the same entity id. Returns whether it had rows.
+fn remove_schedule_or_batch(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
-    is_narrow: bool,
     effects: &mut Vec<Effect>,
 ) -> Result<bool, StorageError> {
-    let keys = overlay.keys;
-    let own = [
+    let tables = [
         Table::Schedule,
         Table::ScheduleDefinition,
         Table::Batch,
         Table::BatchRequest,
     ];
-    let rows = if is_narrow {
-        rows_of(overlay, entity, &own)?
-    } else {
-        rows_below(overlay, &keys.entity(entity))?
-    };
-    let found = !rows.is_empty();
-    rows.into_iter().for_each(|(key, _)| overlay.delete(key));
-    let is_own = |timer: &TimerRow| {
+    let rows = rows_of(overlay, entity, &tables)?;
+    let had_rows = !rows.is_empty();
+    for (key, _) in rows {
+        overlay.delete(key);
+    }
+
+    let removes_timer = |timer: &TimerRow| {
         matches!(
             timer.kind(),
             timer_row::Kind::Schedule | timer_row::Kind::Batch
         )
     };
-    remove_work(
-        overlay,
-        entity,
-        |_| !is_narrow,
-        |timer| !is_narrow || is_own(timer),
-        effects,
-    )?;
+    remove_work(overlay, entity, &|_| false, &removes_timer, effects)?;
     listed::remove_unindexed(overlay, entity)?;
-    Ok(found)
+    Ok(had_rows)
 }
 
-/// None if there is none, or the row that names it does not decode.
+/// Removes all rows, tasks and timers with this entity id, of whatever kind. Returns whether there were rows.
+fn remove_entity(
+    overlay: &mut Overlay<'_>,
+    entity: &EntityKey,
+    effects: &mut Vec<Effect>,
+) -> Result<bool, StorageError> {
+    let rows = rows_below(overlay, &overlay.keys.entity(entity))?;
+    let had_rows = !rows.is_empty();
+    for (key, _) in rows {
+        overlay.delete(key);
+    }
+
+    remove_work(overlay, entity, &|_| true, &|_| true, effects)?;
+    listed::remove_unindexed(overlay, entity)?;
+    Ok(had_rows)
+}
+
+/// The id of a workflow's current run. `None` if it has none, or if the row that names it does not decode.
 fn current_run(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<Option<String>, StorageError> {
     let value = overlay.value(&overlay.keys.rows(entity, Table::Execution, None))?;
     let record = value.and_then(|value| decode::<ExecutionRecord>("a workflow", &value).ok());
     Ok(record.map(|record| record.current_run_id))
 }
 
-/// Removes some tasks and timers of an entity.
+/// Removes those of an entity's tasks and timers that the two predicates select. It scans both indexes of the whole shard.
 fn remove_work(
     overlay: &mut Overlay<'_>,
     entity: &EntityKey,
-    task_goes: impl Fn(&TaskRow) -> bool,
-    goes: impl Fn(&TimerRow) -> bool,
+    removes_task: &dyn Fn(&TaskRow) -> bool,
+    removes_timer: &dyn Fn(&TimerRow) -> bool,
     effects: &mut Vec<Effect>,
 ) -> Result<(), StorageError> {
     let keys = overlay.keys;
-    let is_its = |namespace_id: &str, workflow_id: &str| {
+    let is_entity = |namespace_id: &str, workflow_id: &str| {
         workflow_id == entity.workflow_id && namespace_id == entity.namespace_id
     };
-    let is_its_task = |row: &TaskRow| is_its(&row.namespace_id, &row.workflow_id) && task_goes(row);
-    for row in find(overlay, &keys.tasks(), is_its_task)? {
-        overlay.delete(keys.task(&row));
-        effects.push(Effect::TaskRemoved(row));
+
+    let tasks = find(overlay, &keys.tasks(), |task: &TaskRow| {
+        is_entity(&task.namespace_id, &task.workflow_id) && removes_task(task)
+    })?;
+    for task in tasks {
+        overlay.delete(keys.task(&task));
+        effects.push(Effect::TaskRemoved(task));
     }
-    for row in find(overlay, &keys.timers(), |row: &TimerRow| {
-        is_its(&row.namespace_id, &row.workflow_id) && goes(row)
-    })? {
-        overlay.delete(keys.timer(&row));
+
+    let timers = find(overlay, &keys.timers(), |timer: &TimerRow| {
+        is_entity(&timer.namespace_id, &timer.workflow_id) && removes_timer(timer)
+    })?;
+    for timer in timers {
+        overlay.delete(keys.timer(&timer));
     }
     Ok(())
 }
 
-/// The rows of an index that are wanted.
+/// The rows of the index below `prefix` that `is_wanted` selects. Rows that do not decode are skipped.
 pub(crate) fn find<M: NamedMessage>(
     overlay: &Overlay<'_>,
     prefix: &[u8],
-    wanted: impl Fn(&M) -> bool,
+    is_wanted: impl Fn(&M) -> bool,
 ) -> Result<Vec<M>, StorageError> {
-    let mut found = Vec::new();
+    let mut rows = Vec::new();
     overlay.visit(prefix, &after(prefix), &mut |_, value| {
-        found.extend(decode("a row of an index", &value).ok().filter(&wanted));
+        if let Ok(row) = decode("a row of an index", &value)
+            && is_wanted(&row)
+        {
+            rows.push(row);
+        }
         true
     })?;
-    Ok(found)
+    Ok(rows)
 }
 
+/// The keys and values of all rows whose key begins with `prefix`.
 pub(crate) fn rows_below(
     overlay: &Overlay<'_>,
     prefix: &[u8],
