@@ -28,6 +28,7 @@ pub(super) enum ChainState {
 }
 
 impl ChainState {
+    /// Follows the chain that begins with the run `first` to its last retained run.
     pub(super) fn of(home: &Home<'_>, first: RunId) -> Result<Self, StorageError> {
         let Some((last, record)) = last_of_chain(home, first)? else {
             return Ok(Self::Gone);
@@ -106,7 +107,7 @@ impl Search<'_> {
         }
     }
 
-    /// A start that has no answer must be in the outbox. Both are rows of the parent's shard.
+    /// Reports an unanswered child start that is not in the outbox. Both are rows of the parent's shard, so no lag can explain that.
     fn check_start(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -130,6 +131,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Checks that a child whose run `last` is open has got the message that it is due: its parent's close policy, or else its release.
     fn compare_open_child(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -163,6 +165,7 @@ impl Search<'_> {
         self.suspect_release(&parent.home, child_home, last, sent_task_id)
     }
 
+    /// Suspects a lost `CloseChild`, if the parent closed in this cluster and the child shows no sign of its parent close policy.
     fn suspect_close(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -204,6 +207,7 @@ impl Search<'_> {
         })
     }
 
+    /// Suspects a lost `ReleaseChild`, for a child that still waits for its first workflow task.
     fn suspect_release(
         &mut self,
         parent_home: &Home<'_>,
@@ -224,6 +228,7 @@ impl Search<'_> {
         })
     }
 
+    /// Suspects a lost `ChildClosed`, for a child whose chain has ended with the run `last` while its parent still waits.
     fn suspect_end(
         &mut self,
         parent: &ScannedRun<'_>,
@@ -244,16 +249,13 @@ impl Search<'_> {
             let task_id = task_id_of(child_home, last, record.next_event_id - 1)?;
             (Remedy::new(child_home, Kind::TellEnd, last, 0), task_id)
         } else {
+            let event_id = child.initiated_event_id;
             (
-                Remedy::new(
-                    &parent.home,
-                    Kind::AskChild,
-                    parent.id,
-                    child.initiated_event_id,
-                ),
+                Remedy::new(&parent.home, Kind::AskChild, parent.id, event_id),
                 None,
             )
         };
+
         self.suspect(Suspicion {
             sender: child_home,
             receiver: &parent.home,
@@ -287,8 +289,9 @@ impl Search<'_> {
         };
 
         let row = child_row(parent_run, details.parent_initiated_event_id);
-        let known: Option<ChildRecord> = parent_home.shard.record(&parent_home.entity, &row)?;
-        if known.is_some() {
+        let child_record: Option<ChildRecord> =
+            parent_home.shard.record(&parent_home.entity, &row)?;
+        if child_record.is_some() {
             return Ok(());
         }
         self.suspect_release(&parent_home, &child.home, child.id, None)
@@ -347,6 +350,7 @@ fn may_be_superseded(run: &ScannedRun<'_>) -> Result<bool, StorageError> {
     Ok(!is_current && terminated.identity != HISTORY_SERVICE)
 }
 
+/// The `task_id` of an event, which shows the log entry that wrote it. `None` if the run has no such event.
 pub(super) fn task_id_of(
     home: &Home<'_>,
     run: RunId,

@@ -107,15 +107,15 @@ impl Remedy {
 
 /// The replicas in a data directory.
 pub struct LocalReplicas<'a> {
-    /// The usable shards, by number. Nobody may change them during the search.
+    /// The usable shards, by number. They must not change during the search.
     pub shards: &'a BTreeMap<u32, Shard>,
     /// Which shard has which slots.
     pub placement: &'a Placement,
-    /// Whether every shard has all that the others have heard from it, as on a single node.
+    /// Whether no replica can lag behind what another has acknowledged from it, as on a single node.
     pub are_consistent: bool,
 }
 
-/// What a search had to leave open.
+/// The number of cases that a search could not decide, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Undecided {
     /// Relations whose other side is in a shard that is not here, or in the middle of a split.
@@ -163,6 +163,7 @@ pub fn find_lost_messages(
 /// A search under way.
 struct Search<'a> {
     replicas: &'a LocalReplicas<'a>,
+    /// The slots that each shard serves, by group.
     served: BTreeMap<u32, ServedSlots>,
     progress: &'a mut dyn FnMut(u64),
     report: &'a mut dyn FnMut(LostMessage),
@@ -215,6 +216,7 @@ impl NamespaceFacts {
 }
 
 impl<'a> Search<'a> {
+    /// Reads all rows of one shard, and compares each of its runs and schedules with the entities that they relate to.
     fn scan(&mut self, group: u32, shard: &'a Shard) -> Result<(), StorageError> {
         let mut current = None;
         let mut outcome = Ok(());
@@ -224,24 +226,28 @@ impl<'a> Search<'a> {
             if self.rows_read.is_multiple_of(PROGRESS_ROWS) {
                 (self.progress)(self.rows_read);
             }
+
+            // The scan cannot be stopped, so the rows after an error are only counted.
             if outcome.is_ok() {
                 let home = Home {
                     group: group as usize,
                     shard,
                     entity,
                 };
-                outcome = self.take_row(&mut current, home, &row, &value);
+                outcome = self.scan_row(&mut current, home, &row, &value);
             }
         })?;
         outcome?;
 
+        // No further row ends the shard's last run.
         match current {
             Some((run, requests)) => self.compare_requests(&run, requests),
             None => Ok(()),
         }
     }
 
-    fn take_row(
+    /// Handles the next row in key order. `current` is the run whose rows are being read, with the requests found in its history so far.
+    fn scan_row(
         &mut self,
         current: &mut Option<(ScannedRun<'a>, SentRequests)>,
         home: Home<'a>,
@@ -258,8 +264,8 @@ impl<'a> Search<'a> {
 
         if let Some((run, requests)) = current {
             return match row.table {
-                Table::History => requests.take_batch(value),
-                Table::Buffered => requests.take_event(value),
+                Table::History => requests.add_batch(value),
+                Table::Buffered => requests.add_event(value),
                 Table::Child => self.compare_child(run, &decode("a child", value)?),
                 _ => Ok(()),
             };
@@ -289,6 +295,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
+    /// Whether the placement gives a slot to this group, and the group's replica here agrees. During a split they may differ.
     fn serves(&self, group: u32, slot: u16) -> bool {
         self.replicas.placement.group_of(slot) == group
             && self
@@ -297,7 +304,7 @@ impl<'a> Search<'a> {
                 .is_some_and(|slots| slots.serves(slot))
     }
 
-    /// Finds another entity of the same namespace. Returns none if no replica here serves it.
+    /// Locates another entity of the same namespace. If no replica here serves it, counts the case as undecided and returns `None`.
     fn home_of(&mut self, neighbour: &Home<'_>, workflow_id: &str) -> Option<Home<'a>> {
         let entity = EntityKey {
             namespace_id: neighbour.entity.namespace_id.clone(),
@@ -328,6 +335,7 @@ impl<'a> Search<'a> {
         Ok(self.has_message(one, other)? || self.has_message(other, one)?)
     }
 
+    /// Whether the sender's outbox may have a message for the receiver, other than a signal or a cancel request.
     fn has_message(
         &mut self,
         sender: &Home<'_>,
@@ -405,6 +413,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
+    /// Passes a finding to the caller.
     fn report(&mut self, sender: &Home<'_>, loss: Loss, text: String, remedy: Option<Remedy>) {
         (self.report)(LostMessage {
             loss,

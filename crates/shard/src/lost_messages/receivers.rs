@@ -60,14 +60,17 @@ impl Receiver {
         self.periods[..earlier].last().copied()
     }
 
+    /// How often the signal with this fingerprint has arrived.
     pub(super) fn count_of(&self, signal: u64) -> usize {
         self.signals.get(&signal).copied().unwrap_or_default()
     }
 
+    /// Whether a repair has already delivered the signal with this request id.
     pub(super) fn has_resent(&self, request_id: &str) -> bool {
         self.resent.contains(&fingerprint(&[request_id.as_bytes()]))
     }
 
+    /// The summary's size, for [`ITEMS_MAX`].
     fn items(&self) -> usize {
         SUMMARY_ITEMS + self.periods.len() + self.signals.len() + self.resent.len()
     }
@@ -105,7 +108,7 @@ pub(super) struct ReceiverCache {
 }
 
 impl ReceiverCache {
-    /// Returns none if the summary would be too large.
+    /// Returns a workflow's summary, which is built on first use. Returns `None` if it would be too large.
     pub(super) fn get(&mut self, home: &Home<'_>) -> Result<Option<Arc<Receiver>>, StorageError> {
         if let Some(summary) = self.summaries.get(&home.entity) {
             return Ok(summary.clone());
@@ -123,6 +126,7 @@ impl ReceiverCache {
     }
 }
 
+/// Reads all rows of a workflow into a summary. Gives up and returns `None` beyond [`ITEMS_MAX`].
 fn summarize(home: &Home<'_>) -> Result<Option<Receiver>, StorageError> {
     let keys = home.shard.keys();
     let prefix = keys.entity(&home.entity);
@@ -133,7 +137,7 @@ fn summarize(home: &Home<'_>) -> Result<Option<Receiver>, StorageError> {
         .store()
         .scan(&prefix, &after(&prefix), &mut |key, value| {
             if let Some((_, row)) = keys.read_row(key) {
-                outcome = builder.take_row(row.table, value);
+                outcome = builder.add_row(row.table, value);
             }
             outcome.is_ok() && builder.receiver.items() <= ITEMS_MAX
         })?;
@@ -145,6 +149,7 @@ fn summarize(home: &Home<'_>) -> Result<Option<Receiver>, StorageError> {
     Ok(Some(builder.finish()))
 }
 
+/// Builds a [`Receiver`] from a workflow's rows, which must come in key order.
 #[derive(Default)]
 struct SummaryBuilder {
     receiver: Receiver,
@@ -152,6 +157,7 @@ struct SummaryBuilder {
     run: Option<ReceivingRun>,
 }
 
+/// What has been read of one run so far.
 #[derive(Default)]
 struct ReceivingRun {
     record: RunRecord,
@@ -163,7 +169,8 @@ struct ReceivingRun {
 }
 
 impl SummaryBuilder {
-    fn take_row(&mut self, table: Table, value: &[u8]) -> Result<(), StorageError> {
+    /// Adds the next row. A run's record is the first of its rows, so it ends the run before it.
+    fn add_row(&mut self, table: Table, value: &[u8]) -> Result<(), StorageError> {
         match table {
             Table::Run => {
                 self.finish_run();
@@ -180,16 +187,17 @@ impl SummaryBuilder {
             Table::History => {
                 let batch: RawHistory = decode("a batch of history", value)?;
                 for encoded in &batch.events {
-                    self.take_event(decode("an event", encoded)?);
+                    self.add_event(decode("an event", encoded)?);
                 }
             }
-            Table::Buffered => self.take_event(decode("an event", value)?),
+            Table::Buffered => self.add_event(decode("an event", value)?),
             _ => {}
         }
         Ok(())
     }
 
-    fn take_event(&mut self, event: HistoryEvent) {
+    /// Records an event of the current run, if it is a signal.
+    fn add_event(&mut self, event: HistoryEvent) {
         let (Some(run), Some(attributes)) = (&mut self.run, event.attributes) else {
             return;
         };
@@ -220,6 +228,7 @@ impl SummaryBuilder {
         }
     }
 
+    /// Adds the run that has been read, if there is one, to the summary.
     fn finish_run(&mut self) {
         let Some(ReceivingRun {
             record,

@@ -35,6 +35,7 @@ pub(super) struct SentRequests {
     terminated_children: Vec<WorkflowExecution>,
 }
 
+/// A signal or a cancel request, with the id and the `task_id` of its Initiated event.
 struct Request {
     event_id: i64,
     task_id: i64,
@@ -72,44 +73,50 @@ impl SentRequests {
         }
     }
 
-    pub(super) fn take_batch(&mut self, value: &[u8]) -> Result<(), StorageError> {
+    /// Adds the events of an encoded batch of the run's history.
+    pub(super) fn add_batch(&mut self, value: &[u8]) -> Result<(), StorageError> {
         let batch: RawHistory = decode("a batch of history", value)?;
         for encoded in &batch.events {
-            self.take_event(encoded)?;
+            self.add_event(encoded)?;
         }
         Ok(())
     }
 
-    pub(super) fn take_event(&mut self, encoded: &[u8]) -> Result<(), StorageError> {
+    /// Adds an encoded event of the run's history or buffer. Events must come in order.
+    pub(super) fn add_event(&mut self, encoded: &[u8]) -> Result<(), StorageError> {
         let event: HistoryEvent = decode("an event", encoded)?;
         let Some(attributes) = &event.attributes else {
             return Ok(());
         };
 
         match attributes {
-            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+            Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(fields) => {
                 let signal = SentSignal {
-                    name: a.signal_name.clone(),
-                    fingerprint: signal_fingerprint(&self.sender, &a.signal_name, a.input.as_ref()),
+                    name: fields.signal_name.clone(),
+                    fingerprint: signal_fingerprint(
+                        &self.sender,
+                        &fields.signal_name,
+                        fields.input.as_ref(),
+                    ),
                 };
-                self.add(&event, a.workflow_execution.as_ref(), Some(signal));
+                self.add(&event, fields.workflow_execution.as_ref(), Some(signal));
             }
-            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a) => {
-                self.add(&event, a.workflow_execution.as_ref(), None);
+            Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(fields) => {
+                self.add(&event, fields.workflow_execution.as_ref(), None);
             }
-            Attributes::ExternalWorkflowExecutionSignaledEventAttributes(a) => {
-                self.acknowledge(a.initiated_event_id, &event);
+            Attributes::ExternalWorkflowExecutionSignaledEventAttributes(fields) => {
+                self.acknowledge(fields.initiated_event_id, &event);
             }
-            Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(a) => {
-                self.acknowledge(a.initiated_event_id, &event);
+            Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(fields) => {
+                self.acknowledge(fields.initiated_event_id, &event);
             }
-            Attributes::ChildWorkflowExecutionTerminatedEventAttributes(a) => {
+            Attributes::ChildWorkflowExecutionTerminatedEventAttributes(fields) => {
                 // A fork ends the children that it leaves behind, in the entry that makes it.
                 let entry = last_sequence_of_entry(event.task_id);
                 let is_later = |task_id| last_sequence_of_entry(task_id) != entry;
                 if self.copied_task_id.is_some_and(is_later) {
                     self.terminated_children
-                        .extend(a.workflow_execution.clone());
+                        .extend(fields.workflow_execution.clone());
                 }
             }
             // What came before was sent by another run, perhaps in another cluster.
@@ -123,6 +130,7 @@ impl SentRequests {
         Ok(())
     }
 
+    /// Records the request that an Initiated event sends.
     fn add(
         &mut self,
         event: &HistoryEvent,
@@ -140,6 +148,7 @@ impl SentRequests {
         self.requests.insert(event.event_id, request);
     }
 
+    /// Records that `event` reports the success of a request.
     fn acknowledge(&mut self, initiated_event_id: i64, event: &HistoryEvent) {
         if let Some(request) = self.requests.get_mut(&initiated_event_id) {
             request.acknowledged_ns = Some(time_of(event));
@@ -179,6 +188,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Reports those of a run's acknowledged `requests` to one workflow that certainly did not arrive.
     fn compare_receiver(
         &mut self,
         sender: &ScannedRun<'_>,
@@ -239,31 +249,33 @@ impl Search<'_> {
         signals: &[Traceable<'r>],
         arrived: usize,
     ) -> Result<Vec<Traceable<'r>>, StorageError> {
-        let mut due = Vec::new();
+        // Only the signals that the receiver's replica has caught up with must show there.
+        let mut caught_up = Vec::new();
         for signal in signals {
             if self.has_caught_up(&sender.home, home, Some(signal.request.task_id))? {
-                due.push(*signal);
+                caught_up.push(*signal);
             }
         }
-        let lost = due.len().saturating_sub(arrived);
+        let lost = caught_up.len().saturating_sub(arrived);
         self.undecided.lagging += (signals.len() - arrived - lost) as u64;
 
         // The receiver would ignore a signal that an earlier repair has sent already.
-        due.retain(|signal| {
+        caught_up.retain(|signal| {
             let request_id = request_id_of_resent(&sender.record.run_id, signal.request.event_id);
             !receiver.has_resent(&request_id)
         });
-        due.truncate(lost);
+        caught_up.truncate(lost);
 
         // If some were meant for a workflow that has closed, the lost one may be among those.
         if signals.iter().any(|signal| !signal.can_be_resent) {
-            for signal in &mut due {
+            for signal in &mut caught_up {
                 signal.can_be_resent = false;
             }
         }
-        Ok(due)
+        Ok(caught_up)
     }
 
+    /// Reports a lost request. If it can be sent again, its remedy addresses the receiver's current run.
     fn report_request(
         &mut self,
         sender: &ScannedRun<'_>,
@@ -302,7 +314,9 @@ fn earliest_ns(sender: &ScannedRun<'_>, request: &Request) -> i64 {
     shard_ns(&sender.record, request.initiated_ns)
 }
 
-/// Looks for the run that a request names. A cancel request that may have arrived is left out.
+/// Decides whether the absence of a request that names `run` would prove its loss.
+///
+/// Returns `None` if that run is erased, or if the request is a cancel request that may have arrived.
 fn trace_in_run<'a>(
     home: &Home<'_>,
     run: RunId,
@@ -329,7 +343,7 @@ fn trace_in_run<'a>(
     }))
 }
 
-/// The same for a request that names no run.
+/// Like [`trace_in_run`], for a request that names no run. A retained run must have been open all the time in which it may have arrived.
 fn trace_in_workflow<'a>(
     sender: &ScannedRun<'_>,
     home: &Home<'_>,

@@ -27,6 +27,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Reports a running action whose workflow has missed its cancellation or termination, has ended, or no longer exists.
     fn compare_action(
         &mut self,
         home: &Home<'_>,
@@ -46,7 +47,7 @@ impl Search<'_> {
                 schedule.schedule_id, action.workflow_id
             )
         };
-        let of_schedule = |kind| Remedy::new(home, kind, &schedule.run_id, action.number);
+        let schedule_remedy = |kind| Remedy::new(home, kind, &schedule.run_id, action.number);
 
         match ChainState::of(&workflow, first)? {
             ChainState::Open(last, _) => {
@@ -66,7 +67,7 @@ impl Search<'_> {
                     sent_task_id: None,
                     loss: Loss::ScheduleStop,
                     text: waits_for(how),
-                    remedy: of_schedule(Kind::StopAction),
+                    remedy: schedule_remedy(Kind::StopAction),
                 })
             }
             ChainState::Ended(last, record) => {
@@ -75,7 +76,7 @@ impl Search<'_> {
                     let task_id = task_id_of(&workflow, last, record.next_event_id - 1)?;
                     (Remedy::new(&workflow, Kind::TellEnd, last, 0), task_id)
                 } else {
-                    (of_schedule(Kind::ForgetAction), None)
+                    (schedule_remedy(Kind::ForgetAction), None)
                 };
                 self.suspect(Suspicion {
                     sender: &workflow,
@@ -92,7 +93,7 @@ impl Search<'_> {
                 sent_task_id: None,
                 loss: Loss::ScheduledEnd,
                 text: waits_for("no longer exists"),
-                remedy: of_schedule(Kind::ForgetAction),
+                remedy: schedule_remedy(Kind::ForgetAction),
             }),
             ChainState::Superseded => Ok(()),
         }
