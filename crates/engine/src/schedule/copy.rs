@@ -59,7 +59,7 @@ pub(crate) fn put(tx: &mut Transaction<'_>, copy: &ScheduleCopy) -> ApplyResult<
         ..definition(tx, described)?
     };
 
-    // All is valid, so an earlier copy can go.
+    // Overwriting an earlier copy would leave its timer and its visibility record behind.
     erase(tx)?;
 
     let mut schedule = Schedule::new(tx, record, definition);

@@ -34,7 +34,7 @@ pub(crate) fn import(tx: &mut Transaction<'_>, command: &ImportWorkflow) -> Appl
         return Ok(reset::reply_with_run(run.id));
     }
 
-    // Rebuild the state at the end of the history. This can refuse the request, so it comes before any change.
+    // Rebuild the state at the end of the history. A fork's deadlines are moved before they are checked.
     let past = past::read(&tx.entity.workflow_id, &command.events, tx.context.version)?;
     let id = tx.new_run_id();
     let mut replayed = replay(tx, id, &past)?;

@@ -75,7 +75,7 @@ pub(crate) fn reset(
     let id = id_from_batch_job.unwrap_or_else(|| tx.new_run_id());
     debug_assert!(id != base.id, "a reset leaves the old run as it was");
 
-    // Rebuild the state at the reset point. This can refuse the request, so it comes before any change.
+    // Rebuild the state at the reset point, where a workflow task must be pending.
     let finish = request.workflow_task_finish_event_id;
     let prefix = read_prefix(tx, &base, finish)?;
     let mut replayed = ReplayState::new(tx, id, &prefix.batches)?;
