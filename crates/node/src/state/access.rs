@@ -47,7 +47,7 @@ impl AccessCache {
         });
     }
 
-    /// The metadata group's log has set a key.
+    /// Takes a key that the metadata group's log has set.
     pub(crate) fn key_put(&self, key: KeyRecord) {
         self.change(|access| {
             // A new day of last use changes no permission.
@@ -58,15 +58,17 @@ impl AccessCache {
         });
     }
 
-    /// The metadata group's log has removed keys that expired or were revoked long ago.
+    /// Forgets keys that the metadata group's log has removed, because they expired or were revoked long ago.
     pub(crate) fn keys_dropped(&self, ids: &[String]) {
         self.change(|access| {
-            ids.iter().for_each(|id| drop(access.keys.remove(id)));
+            for id in ids {
+                access.keys.remove(id);
+            }
             true
         });
     }
 
-    /// The metadata group's log has set the settings.
+    /// Takes settings that the metadata group's log has set.
     pub(crate) fn settings_put(&self, settings: AccessRecord) {
         self.change(|access| {
             access.settings = settings;
@@ -74,7 +76,7 @@ impl AccessCache {
         });
     }
 
-    /// `change` returns whether permissions may have changed.
+    /// Changes the copy and wakes those that wait for it. `change` returns whether permissions may have changed, which begins a new epoch.
     fn change(&self, change: impl FnOnce(&mut Access) -> bool) {
         let mut current = lock(&self.current);
         let access = Arc::make_mut(&mut current);
@@ -96,18 +98,18 @@ impl AccessCache {
         }
     }
 
-    /// A key was used on this day. Cheap if its row says so already.
+    /// Notes that a key was used on this day, so that its row is updated. It is cheap if the row says so already.
     pub(crate) fn used(&self, id: &str, day: u32) {
-        let is_news = lock(&self.current)
+        let is_row_outdated = lock(&self.current)
             .keys
             .get(id)
             .is_some_and(|key| key.last_used_day < day);
-        if is_news && lock(&self.used).insert(id.to_string()) {
+        if is_row_outdated && lock(&self.used).insert(id.to_string()) {
             self.used_more.notify_one();
         }
     }
 
-    /// A key whose row does not say yet that it was used.
+    /// Takes the id of a key whose row does not say yet that it was used.
     pub(crate) fn next_used(&self) -> Option<String> {
         lock(&self.used).pop_first()
     }
@@ -137,17 +139,14 @@ pub(crate) fn log_lost_namespace(lost: &KeysOfDeletedNamespace) {
     }
 }
 
+/// Whether two records of a key differ at most in the day of last use and in the revision.
 fn is_same_but_for_use(one: &KeyRecord, other: &KeyRecord) -> bool {
-    let KeyRecord {
-        last_used_day,
-        revision,
-        ..
-    } = *one;
-    KeyRecord {
-        last_used_day,
-        revision,
+    let other_with_same_use = KeyRecord {
+        last_used_day: one.last_used_day,
+        revision: one.revision,
         ..other.clone()
-    } == *one
+    };
+    other_with_same_use == *one
 }
 
 /// Whether `access` contains a stored change, or a later one of the same row.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mainstay_api::record::task_row::Kind;
+use mainstay_api::record::{TaskRow, task_row::Kind};
 use mainstay_base::{SLOT_COUNT, Timestamp};
 use mainstay_engine::{EntityKey, MessageId, is_claim, outbound};
 use mainstay_shard::{METADATA_GROUP, Shard, slot_of_task};
@@ -30,6 +30,7 @@ pub struct MemoryAudit {
 }
 
 impl MemoryAudit {
+    /// Records a difference for each item that is only in the rows or only in memory.
     fn expect<T: Ord + std::fmt::Debug>(
         &mut self,
         group: u32,
@@ -37,18 +38,34 @@ impl MemoryAudit {
         rows: &BTreeSet<T>,
         memory: &BTreeSet<T>,
     ) {
-        let only = |one: &BTreeSet<T>, other, place| {
-            one.difference(other)
-                .map(|it| format!("{what} {it:?} of group {group} is only in {place}"))
-                .collect::<Vec<_>>()
-        };
-        self.differences
-            .extend([only(rows, memory, "its row"), only(memory, rows, "memory")].concat());
+        for (items, others, place) in [(rows, memory, "its row"), (memory, rows, "memory")] {
+            for item in items.difference(others) {
+                self.differences.insert(format!(
+                    "{what} {item:?} of group {group} is only in {place}"
+                ));
+            }
+        }
     }
 }
 
+/// Whether the run of a task is in a transition to another version of workers.
+fn is_changing_version(shard: &Shard, row: TaskRow) -> Result<bool, StorageError> {
+    let Ok(run) = row.run_id.parse() else {
+        return Ok(false);
+    };
+    let entity = EntityKey {
+        namespace_id: row.namespace_id,
+        workflow_id: row.workflow_id,
+    };
+
+    let versioning = shard
+        .run(&entity, run)?
+        .and_then(|record| record.versioning);
+    Ok(versioning.is_some_and(|versioning| versioning.transition.is_some()))
+}
+
 impl NodeState {
-    /// `replicas`: those that are usable here, the metadata group's first.
+    /// Compares this node's memory with the rows of `replicas`: those that are usable here, the metadata group's first.
     pub(crate) fn audit(
         &self,
         replicas: &[(u32, &Shard)],
@@ -58,62 +75,72 @@ impl NodeState {
             queued: self.dispatch.queued_rows(),
             ..MemoryAudit::default()
         };
-        audit.in_use.extend(
-            self.usage()
-                .into_iter()
-                .filter_map(|(what, is_in_use)| is_in_use.then_some(what)),
-        );
-        // What a start would read now.
+        for (what, is_in_use) in self.usage() {
+            if is_in_use {
+                audit.in_use.insert(what);
+            }
+        }
+
+        // A second state is loaded from the rows, as a start would do now.
         let loaded = Self::new(self.groups.len() as u32, shards, 0, false, Arc::default());
         for (group, shard) in replicas {
             loaded.load(*group, shard, Timestamp::from_nanos(0))?;
             self.audit_work(*group, shard, &mut audit)?;
-            let revisions = |state: &Self| -> Vec<bool> {
-                let namespaces = loaded.registry.all();
-                namespaces
-                    .iter()
-                    .map(|it| matches!(state.registry.missing(*group, &it.id), Ok(None)))
-                    .collect()
-            };
-            // How far a split has copied or dropped is read from the rows.
-            let slots = |state: &Self| {
-                let serving = state.serving(*group);
-                (0..SLOT_COUNT).map(move |slot| {
-                    (
-                        serving.serves(slot),
-                        serving.has_left(slot),
-                        serving.has_arrived(),
-                    )
-                })
-            };
-            let mut caches = vec![
-                (
-                    "served slots",
-                    self.serving(*group) == loaded.serving(*group)
-                        || slots(self).eq(slots(&loaded)),
-                ),
-                (
-                    "revisions of namespaces",
-                    revisions(self) == revisions(&loaded),
-                ),
-            ];
+
+            let mut caches = self.compare_replica(*group, &loaded);
             if *group == METADATA_GROUP {
                 caches.extend(self.compare_metadata(&loaded));
                 caches.push(("feature levels", self.level.now() >= shard.level()?));
             }
-            let stale = caches.into_iter().filter(|(_, is_equal)| !is_equal);
-            audit
-                .differences
-                .extend(stale.map(|(what, _)| format!("the {what} of group {group} differ")));
+            for (what, is_equal) in caches {
+                if !is_equal {
+                    audit
+                        .differences
+                        .insert(format!("the {what} of group {group} differ"));
+                }
+            }
         }
         Ok(audit)
     }
 
+    /// The name of each cache that every replica of a group has, and whether it equals that in `loaded`.
+    fn compare_replica(&self, group: u32, loaded: &Self) -> Vec<(&'static str, bool)> {
+        let up_to_date_namespaces = |state: &Self| -> Vec<bool> {
+            let namespaces = loaded.registry.all();
+            namespaces
+                .iter()
+                .map(|namespace| matches!(state.registry.missing(group, &namespace.id), Ok(None)))
+                .collect()
+        };
+
+        // How far a split has copied or dropped is read from the rows, so that part of the cache may differ.
+        let slots = |state: &Self| {
+            let serving = state.serving(group);
+            (0..SLOT_COUNT).map(move |slot| {
+                (
+                    serving.serves(slot),
+                    serving.has_left(slot),
+                    serving.has_arrived(),
+                )
+            })
+        };
+        let has_same_slots =
+            self.serving(group) == loaded.serving(group) || slots(self).eq(slots(loaded));
+        let has_same_revisions = up_to_date_namespaces(self) == up_to_date_namespaces(loaded);
+
+        vec![
+            ("served slots", has_same_slots),
+            ("revisions of namespaces", has_same_revisions),
+        ]
+    }
+
+    /// The name of each cache of the metadata group's rows, and whether it equals that in `other`.
     fn compare_metadata(&self, other: &Self) -> Vec<(&'static str, bool)> {
-        let ([access, their_access], [endpoints, their_endpoints]) = (
-            [self, other].map(|it| it.access.now()),
-            [self, other].map(|it| it.nexus.endpoints()),
-        );
+        let access = self.access.now();
+        let their_access = other.access.now();
+        let endpoints = self.nexus.endpoints();
+        let their_endpoints = other.nexus.endpoints();
+
         vec![
             ("namespaces", self.registry.all() == other.registry.all()),
             (
@@ -162,75 +189,70 @@ impl NodeState {
         ]
     }
 
-    /// A leader has all tasks, calls and messages of its rows, and a follower has none.
+    /// Checks that a leader caches all tasks, calls and messages of its rows, and that a follower caches none.
     fn audit_work(
         &self,
         group: u32,
         shard: &Shard,
         audit: &mut MemoryAudit,
     ) -> Result<(), StorageError> {
-        let (mut tasks, mut calls, mut messages) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let (serving, mut activities) = (self.serving(group), Vec::new());
+        let mut tasks = BTreeSet::new();
+        let mut calls = BTreeSet::new();
+        let mut messages = BTreeSet::new();
+        let mut activities = Vec::new();
+        let serving = self.serving(group);
+
         if self.leads(group) {
             shard.tasks(&mut |row| {
-                match () {
-                    () if is_claim(&row) || !serving.serves(slot_of_task(&row)) => {}
-                    () if outbound::is_call(&row) => _ = calls.insert(row.sequence),
-                    () if row.sticky => _ = audit.offered.insert((group, row.sequence)),
-                    () => _ = tasks.insert(row.sequence),
+                let is_cached = !is_claim(&row) && serving.serves(slot_of_task(&row));
+                if is_cached {
+                    if outbound::is_call(&row) {
+                        calls.insert(row.sequence);
+                    } else if row.sticky {
+                        audit.offered.insert((group, row.sequence));
+                    } else {
+                        tasks.insert(row.sequence);
+                    }
                 }
-                activities.extend((row.kind() == Kind::Activity).then_some(row));
+                if row.kind() == Kind::Activity {
+                    activities.push(row);
+                }
                 true
             })?;
             shard.messages(&mut |message| {
-                let slot = u16::try_from(message.source_slot)
-                    .ok()
-                    .filter(|slot| serving.serves(*slot));
-                messages.extend(slot.map(|source_slot| MessageId {
-                    source_slot,
-                    sequence: message.sequence,
-                }));
+                if let Ok(source_slot) = u16::try_from(message.source_slot)
+                    && serving.serves(source_slot)
+                {
+                    messages.insert(MessageId {
+                        source_slot,
+                        sequence: message.sequence,
+                    });
+                }
                 true
             })?;
         }
+
         let (offered, spilled) = self.task_windows.sequences(group);
         audit.expect(group, "task", &tasks, &(&offered | &spilled));
         audit
             .offered
             .extend(offered.iter().map(|sequence| (group, *sequence)));
-        for row in activities
-            .into_iter()
-            .filter(|row| offered.contains(&row.sequence))
-        {
-            let entity = EntityKey {
-                namespace_id: row.namespace_id,
-                workflow_id: row.workflow_id,
-            };
-            let record = row
-                .run_id
-                .parse()
-                .map_or(Ok(None), |run| shard.run(&entity, run))?;
-            if record
-                .and_then(|record| record.versioning)
-                .is_some_and(|it| it.transition.is_some())
-            {
-                audit.queued.insert((group, row.sequence));
+
+        // An activity whose run is changing its version is in no queue now, and is offered anew after the change.
+        for row in activities {
+            let sequence = row.sequence;
+            if offered.contains(&sequence) && is_changing_version(shard, row)? {
+                audit.queued.insert((group, sequence));
             }
         }
+
         audit.expect(group, "call", &calls, &self.nexus.calls.sequences(group));
-        audit.expect(
-            group,
-            "message",
-            &messages,
-            &self
-                .lock_group(group)
-                .map(|locked| locked.outbox().ids())
-                .unwrap_or_default(),
-        );
+        let outbox = self.lock_group(group).map(|locked| locked.outbox().ids());
+        audit.expect(group, "message", &messages, &outbox.unwrap_or_default());
         Ok(())
     }
 
+    /// The name of each kind of state that exists only for a call or task under way, and whether any of it is left.
     fn usage(&self) -> Vec<(&'static str, bool)> {
         let mut usage = vec![
             ("waits for a change of a run", !self.watchers.is_empty()),

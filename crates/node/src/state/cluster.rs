@@ -31,7 +31,7 @@ impl Members {
         lock(&self.known).clone()
     }
 
-    /// Returns when this node knows a later assignment of task queues than that of an epoch.
+    /// Returns when this node has assigned the task queues by a later epoch than `epoch`.
     pub(crate) async fn queues_assigned_after(&self, epoch: u64) {
         loop {
             let assigned = self.queues_assigned.notified();

@@ -11,7 +11,7 @@ use prost::Message;
 use crate::lock;
 
 /// How long a completion waits for its next page.
-const KEPT: Knob<Duration> = Knob::new(
+const NEXT_PAGE_TIMEOUT: Knob<Duration> = Knob::new(
     "state completion pages: kept",
     Duration::from_secs(120),
     &[Duration::from_secs(30)],
@@ -30,12 +30,14 @@ impl Page {
     }
 }
 
+/// The pages of one completion that have arrived, by page number.
 struct Completion {
     pages: BTreeMap<i32, Page>,
     bytes: usize,
     last_page_at: Timestamp,
 }
 
+/// The unfinished completions, by task token.
 #[derive(Default)]
 pub(crate) struct CompletionPages {
     by_token: Mutex<BTreeMap<Vec<u8>, Completion>>,
@@ -43,42 +45,45 @@ pub(crate) struct CompletionPages {
     pub(super) bytes_max: Option<usize>,
 }
 
+fn total_bytes(completions: &BTreeMap<Vec<u8>, Completion>) -> usize {
+    completions
+        .values()
+        .map(|completion| completion.bytes)
+        .sum()
+}
+
 impl CompletionPages {
     pub(crate) fn bytes(&self) -> usize {
-        lock(&self.by_token)
-            .values()
-            .map(|completion| completion.bytes)
-            .sum()
+        total_bytes(&lock(&self.by_token))
     }
 
     /// Keeps a page. Returns the size of its completion so far.
     pub(crate) fn add(&self, token: Vec<u8>, page: Page, now: Timestamp) -> usize {
-        let mut all = lock(&self.by_token);
-        all.retain(|_, completion| completion.last_page_at + KEPT.get() >= now);
-        while all
-            .values()
-            .map(|completion| completion.bytes)
-            .sum::<usize>()
-            + page.size()
-            > self.bytes_max.unwrap_or(usize::MAX)
-            && let Some(oldest) = all
+        let mut completions = lock(&self.by_token);
+        completions
+            .retain(|_, completion| completion.last_page_at + NEXT_PAGE_TIMEOUT.get() >= now);
+
+        let bytes_max = self.bytes_max.unwrap_or(usize::MAX);
+        while total_bytes(&completions) + page.size() > bytes_max {
+            let oldest = completions
                 .iter()
-                .min_by_key(|(_, it)| it.last_page_at)
-                .map(|(token, _)| token.clone())
-        {
-            all.remove(&oldest);
+                .min_by_key(|(_, completion)| completion.last_page_at);
+            let Some(oldest_token) = oldest.map(|(token, _)| token.clone()) else {
+                break;
+            };
+            completions.remove(&oldest_token);
         }
-        let completion = all.entry(token).or_insert(Completion {
+
+        let completion = completions.entry(token).or_insert(Completion {
             pages: BTreeMap::new(),
             bytes: 0,
             last_page_at: now,
         });
         completion.last_page_at = now;
         completion.bytes += page.size();
-        completion.bytes -= completion
-            .pages
-            .insert(page.request.page_number, page)
-            .map_or(0, |sent_before| sent_before.size());
+        if let Some(replaced) = completion.pages.insert(page.request.page_number, page) {
+            completion.bytes -= replaced.size();
+        }
         completion.bytes
     }
 

@@ -1,6 +1,6 @@
 //! Worker deployments, as this node last applied them from the metadata group's log, and what each task queue knows of them.
 //!
-//! A queue's routing is worked out when a deployment changes, not when somebody asks. Who has no deployments pays nothing.
+//! A queue's routing is worked out when a deployment changes, not at each lookup. A cluster without deployments pays nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ pub(crate) struct RoutedQueue {
 #[derive(Default)]
 pub(crate) struct KnownDeployments {
     namespaces: Mutex<BTreeMap<String, OfNamespace>>,
-    /// Whether there are any, so that others need no lock.
+    /// Whether any namespace has a deployment. While none has, lookups take no lock.
     exist: AtomicBool,
     /// Notified when anything changes.
     changed: Notify,
@@ -41,6 +41,7 @@ struct OfNamespace {
     queues: BTreeMap<i32, BTreeMap<String, OfQueue>>,
 }
 
+/// What follows for one task queue from the deployments that have it.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct OfQueue {
     routing: QueueRouting,
@@ -76,11 +77,12 @@ impl KnownDeployments {
         .unwrap_or_default()
     }
 
-    /// Whether there are any in a namespace.
+    /// Whether a namespace has any deployment.
     pub(crate) fn exist_in(&self, namespace_id: &str) -> bool {
         self.exist.load(Ordering::Acquire) && lock(&self.namespaces).contains_key(namespace_id)
     }
 
+    /// Reads from what is known of a task queue. None if no version has the queue.
     fn of_queue<T>(
         &self,
         namespace_id: &str,
@@ -119,7 +121,7 @@ impl KnownDeployments {
         let namespaces = lock(&self.namespaces);
         namespaces
             .get(namespace_id)
-            .map(|one| one.deployments.values().cloned().collect())
+            .map(|namespace| namespace.deployments.values().cloned().collect())
             .unwrap_or_default()
     }
 
@@ -127,7 +129,7 @@ impl KnownDeployments {
     pub(crate) fn all(&self) -> Vec<Arc<DeploymentRecord>> {
         lock(&self.namespaces)
             .values()
-            .flat_map(|one| one.deployments.values().cloned())
+            .flat_map(|namespace| namespace.deployments.values().cloned())
             .collect()
     }
 
@@ -145,34 +147,38 @@ impl KnownDeployments {
         all
     }
 
-    /// Takes what the metadata group's rows say, at a start or after a snapshot. Returns the queues whose routing is another now.
+    /// Replaces all deployments by the metadata group's rows, at a start or after a snapshot. Returns the queues whose routing has changed.
     pub(crate) fn loaded(&self, records: Vec<DeploymentRecord>) -> Vec<RoutedQueue> {
         let stored: BTreeSet<(&str, &str)> = records
             .iter()
             .map(|record| (record.namespace_id.as_str(), record.name.as_str()))
             .collect();
-        let known = self.all();
-        let gone = known
-            .iter()
-            .filter(|known| !stored.contains(&(known.namespace_id.as_str(), known.name.as_str())));
-        let mut rerouted: BTreeSet<RoutedQueue> = gone
-            .flat_map(|gone| self.removed(&gone.namespace_id, &gone.name))
-            .collect();
-        rerouted.extend(records.into_iter().flat_map(|record| self.put(record)));
+        let mut rerouted = BTreeSet::new();
+
+        for known in self.all() {
+            if !stored.contains(&(known.namespace_id.as_str(), known.name.as_str())) {
+                rerouted.extend(self.removed(&known.namespace_id, &known.name));
+            }
+        }
+        for record in records {
+            rerouted.extend(self.put(record));
+        }
         rerouted.into_iter().collect()
     }
 
-    /// The metadata group's log has set a deployment. Returns the queues whose routing is another now.
+    /// Takes a deployment that the metadata group's log has set. Returns the queues whose routing has changed.
     pub(crate) fn put(&self, record: DeploymentRecord) -> Vec<RoutedQueue> {
-        let (namespace_id, name) = (record.namespace_id.clone(), record.name.clone());
+        let namespace_id = record.namespace_id.clone();
+        let name = record.name.clone();
         self.change(&namespace_id, &name, Some(Arc::new(record)))
     }
 
-    /// The metadata group's log has removed a deployment.
+    /// Forgets a deployment that the metadata group's log has removed. Returns the queues whose routing has changed.
     pub(crate) fn removed(&self, namespace_id: &str, name: &str) -> Vec<RoutedQueue> {
         self.change(namespace_id, name, None)
     }
 
+    /// Sets a deployment, or removes it if `record` is None. Returns the queues whose routing has changed.
     fn change(
         &self,
         namespace_id: &str,
@@ -180,101 +186,110 @@ impl KnownDeployments {
         record: Option<Arc<DeploymentRecord>>,
     ) -> Vec<RoutedQueue> {
         let mut namespaces = lock(&self.namespaces);
-        let one = namespaces.entry(namespace_id.to_string()).or_default();
+        let namespace = namespaces.entry(namespace_id.to_string()).or_default();
         let before = match &record {
-            Some(record) => one.deployments.insert(name.to_string(), Arc::clone(record)),
-            None => one.deployments.remove(name),
+            Some(record) => namespace
+                .deployments
+                .insert(name.to_string(), Arc::clone(record)),
+            None => namespace.deployments.remove(name),
         };
-        let concerned = concerned(before.as_deref(), record.as_deref());
-        let rerouted = concerned
-            .into_iter()
-            .filter(|(queue_type, queue)| one.route(name, *queue_type, queue));
-        let named = rerouted.filter_map(|(queue_type, name)| {
-            let queue_type = TaskQueueType::try_from(queue_type).ok()?;
-            Some(RoutedQueue {
-                namespace_id: namespace_id.to_string(),
-                name,
-                queue_type,
-            })
-        });
-        let rerouted = named.collect();
-        if one.deployments.is_empty() {
+
+        let mut rerouted = Vec::new();
+        for (queue_type, queue) in affected_queues(before.as_deref(), record.as_deref()) {
+            let has_changed = namespace.route(name, queue_type, &queue);
+            if has_changed && let Ok(queue_type) = TaskQueueType::try_from(queue_type) {
+                rerouted.push(RoutedQueue {
+                    namespace_id: namespace_id.to_string(),
+                    name: queue,
+                    queue_type,
+                });
+            }
+        }
+
+        if namespace.deployments.is_empty() {
             namespaces.remove(namespace_id);
         }
         self.exist.store(!namespaces.is_empty(), Ordering::Release);
         drop(namespaces);
+
         self.changed.notify_waiters();
         rerouted
     }
 }
 
-/// The task queues, with their types, for which a change of a deployment may matter: all of them if the routing is another, else those of versions
-/// that came, went or got a queue.
-fn concerned(
+/// The types and names of the task queues for which a change of a deployment may matter: all of them if its routing has changed, else
+/// those of the versions that came, went or got a queue.
+fn affected_queues(
     before: Option<&DeploymentRecord>,
     after: Option<&DeploymentRecord>,
 ) -> BTreeSet<(i32, String)> {
     let is_rerouted = before.map(|record| &record.routing) != after.map(|record| &record.routing);
-    let changed = |of: Option<&DeploymentRecord>, other: Option<&DeploymentRecord>| {
-        let versions = of.map_or(&[][..], |record| &record.versions);
-        let others: BTreeMap<&str, &[DeploymentQueue]> = other
-            .map_or(&[][..], |record| &record.versions)
+
+    let mut affected = BTreeSet::new();
+    for (record, other) in [(before, after), (after, before)] {
+        let other_queues: BTreeMap<&str, &[DeploymentQueue]> = versions_of(other)
             .iter()
             .map(|version| (version.build_id.as_str(), version.queues.as_slice()))
             .collect();
-        let is_same = |version: &&DeploymentVersionRecord| {
-            others
+
+        for version in versions_of(record) {
+            let has_same_queues = other_queues
                 .get(version.build_id.as_str())
-                .is_some_and(|queues| *queues == version.queues)
-        };
-        let queues = versions
-            .iter()
-            .filter(|version| is_rerouted || !is_same(version))
-            .flat_map(|one| &one.queues);
-        let pairs = queues.flat_map(|queue| {
-            queue
-                .types
-                .iter()
-                .map(|queue_type| (*queue_type, queue.name.clone()))
-        });
-        pairs.collect::<BTreeSet<_>>()
-    };
-    let mut concerned = changed(before, after);
-    concerned.append(&mut changed(after, before));
-    concerned
+                .is_some_and(|queues| *queues == version.queues);
+            if has_same_queues && !is_rerouted {
+                continue;
+            }
+            for queue in &version.queues {
+                for queue_type in &queue.types {
+                    affected.insert((*queue_type, queue.name.clone()));
+                }
+            }
+        }
+    }
+    affected
+}
+
+fn versions_of(record: Option<&DeploymentRecord>) -> &[DeploymentVersionRecord] {
+    record.map_or(&[], |record| &record.versions)
 }
 
 impl OfNamespace {
-    /// Works out anew what a queue knows, since this deployment has changed. Returns whether tasks may go elsewhere now.
+    /// Recomputes a queue's routing and versions after the deployment `changed` has changed. Returns whether tasks may go elsewhere now.
     fn route(&mut self, changed: &str, queue_type: i32, queue: &str) -> bool {
         let Ok(known_type) = TaskQueueType::try_from(queue_type) else {
             return false;
         };
         let of_type = self.queues.entry(queue_type).or_default();
         let before = of_type.remove(queue).unwrap_or_default();
+
+        // Only the deployments that had the queue, and the changed one, can have it now.
         let mut names: BTreeSet<&str> = before
             .versions
             .iter()
             .map(|version| version.deployment.as_str())
             .collect();
         names.insert(changed);
-        let with_queue: Vec<&DeploymentRecord> = names
+        let candidates: Vec<&DeploymentRecord> = names
             .iter()
             .filter_map(|name| self.deployments.get(*name))
             .map(Arc::as_ref)
             .collect();
-        let versions: BTreeSet<Version> = with_queue
-            .iter()
-            .flat_map(|record| record.versions.iter().map(move |version| (record, version)))
-            .filter(|(_, version)| mainstay_deployments::has_queue(version, queue, known_type))
-            .map(|(record, version)| Version::new(record.name.clone(), version.build_id.clone()))
-            .collect();
-        let routing = routing_of(queue, known_type, with_queue);
-        let is_other = routing != before.routing || versions != before.versions;
+
+        let mut versions = BTreeSet::new();
+        for record in &candidates {
+            for version in &record.versions {
+                if mainstay_deployments::has_queue(version, queue, known_type) {
+                    versions.insert(Version::new(record.name.clone(), version.build_id.clone()));
+                }
+            }
+        }
+        let routing = routing_of(queue, known_type, candidates);
+
+        let has_changed = routing != before.routing || versions != before.versions;
         if !versions.is_empty() {
             of_type.insert(queue.to_string(), OfQueue { routing, versions });
         }
-        is_other
+        has_changed
     }
 }
 
@@ -312,7 +327,7 @@ mod tests {
     }
 
     fn names(before: &DeploymentRecord, after: Option<&DeploymentRecord>) -> Vec<String> {
-        concerned(Some(before), after)
+        affected_queues(Some(before), after)
             .into_iter()
             .map(|(_, name)| name)
             .collect()

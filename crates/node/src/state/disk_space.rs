@@ -7,14 +7,14 @@ use mainstay_base::sync::lock;
 use mainstay_storage::{Budget, Usage};
 use tokio::sync::Notify;
 
-/// There are one or two samples a second, and SDKs retry within 10 s.
+/// For how many samples a refused result is expected again. There are one or two samples a second, and SDKs retry within 10 s.
 const RESULT_RETRY_SAMPLES: u32 = 20;
 
 /// The disk is sampled early once the entries since the last sample may have taken this fraction of the reserve. Another
 /// program can take all other space at any moment, and a busy node could use up its reserve before the next second.
 const RESERVE_FRACTION_PER_SAMPLE: u64 = 8;
 
-/// One sample.
+/// One sample of the disk usage of both stores.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct StoreUsage {
     pub(crate) log: Usage,
@@ -27,18 +27,21 @@ impl StoreUsage {
     }
 }
 
+/// How much room this node's disk has, readable without a lock on the path of every command.
 pub(crate) struct DiskSpace {
     usage: Mutex<StoreUsage>,
+    /// How many bytes the stores may grow before new work is refused.
     room: AtomicI64,
+    /// How many bytes they may grow before the results of workers are refused too.
     room_for_results: AtomicI64,
     /// How many more bytes may be proposed before the disk is sampled early.
     bytes_until_sample: AtomicI64,
     is_exhausted: AtomicBool,
     /// For so many more samples, a worker whose result was refused may still be retrying.
     result_retries: AtomicU32,
-    /// The next sample should not wait for its time.
+    /// Notified when the disk is to be sampled early.
     pub(crate) changed: Notify,
-    /// The stores may hold deleted data, and the node is full or idle.
+    /// Notified when the stores may hold deleted data, and the node is full or idle.
     pub(crate) reclaim_wanted: Notify,
 }
 
@@ -56,14 +59,18 @@ impl DiskSpace {
         }
     }
 
+    /// Replaces all estimates by what a new sample shows.
     pub(crate) fn sampled(&self, budget: &Budget, usage: StoreUsage) {
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         *lock(&self.usage) = usage;
-        let _none =
+
+        // The countdown stops at 0.
+        let _was_zero =
             self.result_retries
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                     left.checked_sub(1)
                 });
+
         self.room
             .store(signed(budget.room(usage.both())), Ordering::Relaxed);
         self.room_for_results.store(
@@ -86,7 +93,7 @@ impl DiskSpace {
             .store(budget.is_exhausted(usage.both()), Ordering::Relaxed);
     }
 
-    /// Counts an entry twice: for the log and for the state.
+    /// Subtracts a proposed entry from the room. It counts twice: for the log and for the state.
     pub(crate) fn proposed(&self, bytes: usize) {
         let written = 2 * bytes as i64;
         self.room.fetch_sub(written, Ordering::Relaxed);
@@ -114,6 +121,7 @@ impl DiskSpace {
         self.room_for_results.load(Ordering::Relaxed) > 0
     }
 
+    /// Notes that a worker's result was refused for lack of room, so that its retry is expected.
     pub(crate) fn refused_result(&self) {
         self.result_retries
             .store(RESULT_RETRY_SAMPLES, Ordering::Relaxed);

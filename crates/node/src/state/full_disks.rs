@@ -9,14 +9,15 @@ use mainstay_runtime::Instant;
 
 use crate::lock;
 
-/// A node that has not said it again for so long has room.
+/// How long a disk counts as full after its node has last said so.
 const FULL_FOR: Knob<Duration> = Knob::near("state full disks: full for", Duration::from_secs(3));
 
-/// For so long it is given no group to lead. A disk at its limit has room and none in turns, as files are compacted.
+/// How long after that notice the node is given no group to lead. This is longer, because a disk at its limit is full and not
+/// full in turns, as files are compacted.
 const SPARED_FOR: Knob<Duration> =
     Knob::near("state full disks: spared for", Duration::from_secs(15));
 
-/// By node, this one too.
+/// The time of the last notice of a full disk, by node. It includes this node.
 pub(crate) struct FullDisks<I>(Mutex<BTreeMap<u64, I>>);
 
 impl<I> Default for FullDisks<I> {
@@ -26,6 +27,7 @@ impl<I> Default for FullDisks<I> {
 }
 
 impl<I: Instant> FullDisks<I> {
+    /// Records that a node says that its disk is full.
     pub(crate) fn heard(&self, node: u64, now: I) {
         lock(&self.0).insert(node, now);
     }
@@ -40,10 +42,11 @@ impl<I: Instant> FullDisks<I> {
         self.within(SPARED_FOR.get(), now)
     }
 
+    /// The nodes whose last notice is younger than `span`.
     fn within(&self, span: Duration, now: I) -> Vec<u64> {
         lock(&self.0)
             .iter()
-            .filter(|(_, said)| now < **said + span)
+            .filter(|(_, noticed_at)| now < **noticed_at + span)
             .map(|(node, _)| *node)
             .collect()
     }

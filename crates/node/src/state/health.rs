@@ -35,7 +35,7 @@ impl Impairment {
         self != Self::HungMetadata
     }
 
-    /// For operators.
+    /// The problem and its remedy, as operators are told.
     pub(crate) fn problem(self) -> &'static str {
         match self {
             Self::HungDisk => {
@@ -89,12 +89,13 @@ impl Findings {
     }
 }
 
+/// The watchdog's findings and the progress of the catch-up, for the rest of the node to read.
 #[derive(Default)]
 pub(crate) struct Health {
     findings: Mutex<Findings>,
     /// The shards whose replicas have yet to catch up after the start. None until the node knows its shards.
     lagging_shards: Mutex<Option<BTreeSet<u32>>>,
-    /// Notified at each look while some group cannot be used from here. Waiting calls have no timer of their own.
+    /// Notified at each check of the watchdog while some group cannot be used from here. Waiting calls have no timer of their own.
     pub(crate) cut_off: Notify,
 }
 

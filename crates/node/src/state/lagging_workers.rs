@@ -11,7 +11,8 @@ use mainstay_base::{Duration, Knob, Timestamp};
 
 use crate::lock;
 
-/// Sticky tasks may wait for so long: far from their usual time-out, and enough of them that the worker never runs out of work.
+/// How long sticky tasks may wait before their worker is slowed. That is far below their usual timeout, and leaves enough of them
+/// waiting that the worker never runs out of work.
 const TOLERATED: Knob<Duration> = Knob::new(
     "state lagging workers: tolerated",
     Duration::from_millis(250),
@@ -32,34 +33,42 @@ pub(crate) type Worker<'a> = [&'a str; 3];
 pub(crate) struct LaggingWorkers(Mutex<BTreeMap<[String; 3], Timestamp>>);
 
 impl LaggingWorkers {
-    /// A worker got a task of its sticky queue, which had waited for so long.
+    /// Notes that a worker got a sticky task that had waited for `waited`. If that is too long, its new workflows are delayed.
     pub(crate) fn took(&self, worker: Worker<'_>, waited: Duration, now: Timestamp) {
         if waited <= TOLERATED.get() {
             return;
         }
-        // A pause shows in waits only later. With all of the excess it would swing between too long and none.
-        let pause = Duration::from_nanos((waited.as_nanos() - TOLERATED.get().as_nanos()) / 4)
-            .min(PAUSE_MAX.get());
-        let mut all = lock(&self.0);
-        if all.insert(worker.map(str::to_owned), now + pause).is_none() {
-            all.retain(|_, until| *until > now);
+
+        // A pause shows in the waits only later. If it were the whole excess, it would swing between too long and none.
+        let excess_ns = waited.as_nanos() - TOLERATED.get().as_nanos();
+        let pause = Duration::from_nanos(excess_ns / 4).min(PAUSE_MAX.get());
+
+        let mut paused_until = lock(&self.0);
+        let is_new = paused_until
+            .insert(worker.map(str::to_owned), now + pause)
+            .is_none();
+        if is_new {
+            paused_until.retain(|_, until| *until > now);
         }
     }
 
-    /// How long a poll of the common queue waits before it gets in line.
+    /// How long a worker's poll of the common queue must wait before it joins the queue, if at all.
     pub(crate) fn pause(&self, worker: Worker<'_>, now: Timestamp) -> Option<std::time::Duration> {
-        let mut all = lock(&self.0);
-        // One at a time, so that no poll goes through all of them.
-        if let Some(first) = all.first_entry().filter(|first| *first.get() <= now) {
+        let mut paused_until = lock(&self.0);
+
+        // Each poll removes one expired entry at most, so that none has to scan the map.
+        if let Some(first) = paused_until.first_entry()
+            && *first.get() <= now
+        {
             first.remove();
         }
-        if all.is_empty() {
+        if paused_until.is_empty() {
             return None;
         }
-        let left = *all.get(&worker.map(str::to_owned))? - now;
-        u64::try_from(left.as_nanos())
-            .ok()
-            .map(std::time::Duration::from_nanos)
+
+        let left = *paused_until.get(&worker.map(str::to_owned))? - now;
+        let left_ns = u64::try_from(left.as_nanos()).ok()?;
+        Some(std::time::Duration::from_nanos(left_ns))
     }
 }
 

@@ -21,7 +21,7 @@ const REMEMBERED: Knob<mainstay_base::Duration> = Knob::new(
     &[mainstay_base::Duration::from_secs(10)],
 );
 
-/// Shutdowns remembered. The oldest are forgotten first.
+/// How many shutdowns are remembered. The oldest are forgotten first.
 const REMEMBERED_MAX: usize = 100_000;
 
 #[derive(Default)]
@@ -33,8 +33,8 @@ struct WorkerIndex {
 
 #[derive(Default)]
 struct Worker {
-    is_going: AtomicBool,
-    told: Notify,
+    is_leaving: AtomicBool,
+    shutdown: Notify,
 }
 
 /// The workers that poll here, and those that shut down lately.
@@ -51,38 +51,36 @@ pub(crate) struct PollOf<'a> {
 impl LeavingWorkers {
     /// Registers a poll of a worker.
     pub(crate) fn poll(&self, key: WorkerKey) -> PollOf<'_> {
-        let worker = (!key.instance_key.is_empty()).then(|| {
-            let worker = lock(&self.0)
-                .workers
-                .entry(key.clone())
-                .or_default()
-                .clone();
-            (key, worker)
-        });
+        if key.instance_key.is_empty() {
+            return PollOf {
+                leaving: self,
+                worker: None,
+            };
+        }
+
+        let worker = Arc::clone(lock(&self.0).workers.entry(key.clone()).or_default());
         PollOf {
             leaving: self,
-            worker,
+            worker: Some((key, worker)),
         }
     }
 
-    /// A worker announced its shutdown.
+    /// Ends the present and future polls of a worker that has announced its shutdown.
     pub(crate) fn went(&self, key: WorkerKey, now: Timestamp) {
-        let mut known = lock(&self.0);
-        let worker = known.workers.entry(key.clone()).or_default().clone();
-        if !worker.is_going.swap(true, Ordering::AcqRel) {
-            known.gone.push_back((now, key));
+        let mut index = lock(&self.0);
+        let worker = index.workers.entry(key.clone()).or_default().clone();
+        let was_leaving = worker.is_leaving.swap(true, Ordering::AcqRel);
+        if !was_leaving {
+            index.gone.push_back((now, key));
         }
-        worker.told.notify_waiters();
-        while known
-            .gone
-            .front()
-            .is_some_and(|(at, _)| now - *at > REMEMBERED.get())
-            || known.gone.len() > REMEMBERED_MAX
+        worker.shutdown.notify_waiters();
+
+        // Forget the shutdowns that are too old or too many.
+        while let Some((announced_at, _)) = index.gone.front()
+            && (now - *announced_at > REMEMBERED.get() || index.gone.len() > REMEMBERED_MAX)
+            && let Some((_, key)) = index.gone.pop_front()
         {
-            let Some((_, key)) = known.gone.pop_front() else {
-                break;
-            };
-            known.workers.remove(&key);
+            index.workers.remove(&key);
         }
     }
 }
@@ -94,9 +92,9 @@ impl PollOf<'_> {
             return std::future::pending().await;
         };
         // Created before the flag is read, so that no notification is missed.
-        let told = worker.told.notified();
-        if !worker.is_going.load(Ordering::Acquire) {
-            told.await;
+        let shutdown = worker.shutdown.notified();
+        if !worker.is_leaving.load(Ordering::Acquire) {
+            shutdown.await;
         }
     }
 }
@@ -106,10 +104,10 @@ impl Drop for PollOf<'_> {
         let Some((key, worker)) = self.worker.take() else {
             return;
         };
-        let mut known = lock(&self.leaving.0);
+        let mut index = lock(&self.leaving.0);
         // One reference is the map's and one is this poll's, so no other poll of the worker waits.
-        if Arc::strong_count(&worker) == 2 && !worker.is_going.load(Ordering::Acquire) {
-            known.workers.remove(&key);
+        if Arc::strong_count(&worker) == 2 && !worker.is_leaving.load(Ordering::Acquire) {
+            index.workers.remove(&key);
         }
     }
 }

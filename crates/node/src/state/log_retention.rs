@@ -9,25 +9,29 @@ use mainstay_base::{Duration, Timestamp};
 
 use crate::lock;
 
-/// What was logged within this time stays on every node, and at most within twice of it.
+/// Every node keeps the entries that were logged within this time, and at most those of twice as long.
 const KEEP_FOR: Duration = Duration::from_secs(600);
 
 /// The last indexes of all groups at two past times, and in the archive.
 #[derive(Default)]
 pub(crate) struct LogRetention(Mutex<Marks>);
 
+/// Each list has a log index for every group, by the group's number.
 #[derive(Default)]
 struct Marks {
+    /// The last indexes at the mark before `newer`, which is at least [`KEEP_FOR`] ago.
     older: Vec<u64>,
+    /// The last indexes at the latest mark.
     newer: Vec<u64>,
+    /// When the latest mark was set.
     since: Option<Timestamp>,
-    /// On the node that archives.
+    /// The last indexes in the archive. Only the node that writes the archive knows them.
     upto: Option<Vec<u64>>,
     preflight_error: Option<String>,
 }
 
 impl LogRetention {
-    /// The archive has each group up to this entry. `None`: this node no longer archives.
+    /// Records up to which entry the archive has each group. Pass `None` when this node no longer writes the archive.
     pub(crate) fn note_archived(&self, upto: Option<Vec<u64>>) {
         lock(&self.0).upto = upto;
     }
@@ -46,10 +50,12 @@ impl LogRetention {
     /// that started recently.
     pub(crate) fn keep_after(&self, now: Timestamp, last: Vec<u64>, is_writer: bool) -> Vec<u64> {
         let mut marks = lock(&self.0);
-        if now - *marks.since.get_or_insert(now) >= KEEP_FOR {
+        let last_mark = *marks.since.get_or_insert(now);
+        if now - last_mark >= KEEP_FOR {
             marks.since = Some(now);
             marks.older = std::mem::replace(&mut marks.newer, last);
         }
+
         match &marks.upto {
             Some(upto) => upto.clone(),
             None if is_writer => Vec::new(),

@@ -46,7 +46,7 @@ pub(crate) enum QueryEvent {
     Released,
 }
 
-/// The run that a query is about.
+/// The facts about a query's run that decide which workers may answer it.
 pub(crate) struct OfRun {
     pub(crate) task_queue: String,
     pub(crate) versioning: Option<TaskVersioning>,
@@ -60,18 +60,19 @@ pub(crate) struct PendingQuery {
     pub(crate) query: WorkflowQuery,
     /// Only a workflow task with this much history may carry it.
     required_history: HistoryEnd,
-    /// What decides who may answer it, once it is offered as a task.
+    /// Set when it is offered as a task.
     pub(crate) of_run: OnceLock<OfRun>,
     events: mpsc::UnboundedSender<QueryEvent>,
     /// Whether a worker has it as a task of its own. Until it answers, the query may be offered again, as to the next owner of the task queue.
     is_taken: AtomicBool,
     /// Whether a completion that may answer the query is being applied.
-    held: AtomicBool,
-    /// It stays in the buffer until its caller wakes, which may be after the next task has started.
+    is_claimed: AtomicBool,
+    /// An answered query stays in the buffer until its caller wakes. This keeps it out of a task that starts meanwhile.
     is_answered: AtomicBool,
 }
 
 impl PendingQuery {
+    /// Creates a query, and the channel on which its caller waits.
     pub(crate) fn new(
         id: String,
         entity: EntityKey,
@@ -80,23 +81,19 @@ impl PendingQuery {
         required_history: HistoryEnd,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<QueryEvent>) {
         let (events, receiver) = mpsc::unbounded_channel();
-        let of_run = OnceLock::new();
-        let (is_taken, held) = (AtomicBool::new(false), AtomicBool::new(false));
-        (
-            Arc::new(Self {
-                id,
-                entity,
-                run,
-                query,
-                required_history,
-                of_run,
-                events,
-                is_taken,
-                held,
-                is_answered: false.into(),
-            }),
-            receiver,
-        )
+        let pending = Self {
+            id,
+            entity,
+            run,
+            query,
+            required_history,
+            of_run: OnceLock::new(),
+            events,
+            is_taken: AtomicBool::new(false),
+            is_claimed: AtomicBool::new(false),
+            is_answered: AtomicBool::new(false),
+        };
+        (Arc::new(pending), receiver)
     }
 
     /// The query as it is offered to the node that owns the task queue.
@@ -108,11 +105,11 @@ impl PendingQuery {
             workflow_id: self.entity.workflow_id.clone(),
             run_id: self.run.to_string(),
             sticky,
-            versioning: self.of_run.get().and_then(|asked| asked.versioning.clone()),
+            versioning: self.of_run.get().and_then(|run| run.versioning.clone()),
             normal_queue: self
                 .of_run
                 .get()
-                .map(|asked| asked.task_queue.clone())
+                .map(|run| run.task_queue.clone())
                 .unwrap_or_default(),
             nexus: false,
         }
@@ -120,37 +117,42 @@ impl PendingQuery {
 
     /// Tells the caller that a poller has the query. False if the poller may not have it: another one has, or the caller is gone.
     pub(crate) fn taken(&self) -> bool {
-        !self.is_taken.swap(true, Ordering::AcqRel) && self.events.send(QueryEvent::Taken).is_ok()
+        let was_taken = self.is_taken.swap(true, Ordering::AcqRel);
+        !was_taken && self.events.send(QueryEvent::Taken).is_ok()
     }
 
     pub(crate) fn is_taken(&self) -> bool {
         self.is_taken.load(Ordering::Acquire)
     }
 
+    /// Tells the caller that the query has left its sticky queue without a worker.
     pub(crate) fn sticky_unavailable(&self) {
         let _gone = self.events.send(QueryEvent::StickyUnavailable);
     }
 
+    /// Gives the caller the outcome. Returns false if the caller is gone.
     pub(crate) fn answer(&self, answer: QueryOutcome) -> bool {
         self.is_answered.store(true, Ordering::Release);
         self.events.send(QueryEvent::Answered(answer)).is_ok()
     }
 
+    /// Whether a completion that may answer the query is being applied.
     pub(crate) fn is_claimed(&self) -> bool {
-        self.held.load(Ordering::Acquire)
+        self.is_claimed.load(Ordering::Acquire)
     }
 }
 
 #[derive(Default)]
 struct QueryIndex {
     by_id: HashMap<String, Arc<PendingQuery>>,
+    /// The queries that wait for the next workflow task of each run.
     buffered: BTreeMap<(EntityKey, RunId), Vec<Arc<PendingQuery>>>,
 }
 
 /// All queries that this node's callers wait for.
 #[derive(Default)]
 pub(crate) struct PendingQueries {
-    known: Mutex<QueryIndex>,
+    index: Mutex<QueryIndex>,
 }
 
 /// Keeps a query findable until its caller is gone.
@@ -161,9 +163,9 @@ pub(crate) struct QueryGuard<'a> {
 
 impl Drop for QueryGuard<'_> {
     fn drop(&mut self) {
-        let mut known = lock(&self.queries.known);
-        known.by_id.remove(&self.pending.id);
-        known.unbuffer(&self.pending);
+        let mut index = lock(&self.queries.index);
+        index.by_id.remove(&self.pending.id);
+        index.unbuffer(&self.pending);
     }
 }
 
@@ -180,8 +182,9 @@ impl QueryIndex {
 }
 
 impl PendingQueries {
+    /// Makes a query findable by its id until the guard is dropped.
     pub(crate) fn register(&self, pending: Arc<PendingQuery>) -> QueryGuard<'_> {
-        lock(&self.known)
+        lock(&self.index)
             .by_id
             .insert(pending.id.clone(), Arc::clone(&pending));
         QueryGuard {
@@ -191,34 +194,35 @@ impl PendingQueries {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.known).by_id.is_empty()
+        lock(&self.index).by_id.is_empty()
     }
 
     /// The query with this id, if its caller still waits.
     pub(crate) fn find(&self, id: &str) -> Option<Arc<PendingQuery>> {
-        lock(&self.known).by_id.get(id).cloned()
+        lock(&self.index).by_id.get(id).cloned()
     }
 
     /// Lets the run's next workflow task carry the query. Returns false if too many queries wait for that task.
     pub(crate) fn buffer(&self, pending: &Arc<PendingQuery>, max: usize) -> bool {
-        let mut known = lock(&self.known);
-        let waiting = known
+        let mut index = lock(&self.index);
+        let waiting = index
             .buffered
             .entry((pending.entity.clone(), pending.run))
             .or_default();
         if waiting.iter().any(|other| other.id == pending.id) {
             return true;
         }
-        let fits = waiting.len() < max;
-        if fits {
-            waiting.push(Arc::clone(pending));
+        if waiting.len() >= max {
+            return false;
         }
-        fits
+
+        waiting.push(Arc::clone(pending));
+        true
     }
 
-    /// No workflow task is to carry the query any more.
+    /// Takes a query out of the buffer, so that no later workflow task carries it.
     pub(crate) fn unbuffer(&self, pending: &PendingQuery) {
-        lock(&self.known).unbuffer(pending);
+        lock(&self.index).unbuffer(pending);
     }
 
     /// The queries that a starting workflow task with this much history carries.
@@ -239,25 +243,25 @@ impl PendingQueries {
         carried
     }
 
+    /// The buffered queries of a run.
     fn waiting(&self, entity: &EntityKey, run: RunId) -> Vec<Arc<PendingQuery>> {
-        let known = lock(&self.known);
-        if known.buffered.is_empty() {
+        let index = lock(&self.index);
+        if index.buffered.is_empty() {
             return Vec::new();
         }
-        known
+        index
             .buffered
             .get(&(entity.clone(), run))
             .cloned()
             .unwrap_or_default()
     }
 
-    /// A completion of the run's workflow task is about to be applied. The queries that the task carried wait for its
-    /// result.
+    /// Claims a run's buffered queries for a completion of its workflow task that is about to be applied. They wait for its result.
     pub(crate) fn claim(&self, entity: &EntityKey, run: RunId) -> AnsweredByCompletion {
         let queries = self.waiting(entity, run);
-        queries
-            .iter()
-            .for_each(|pending| pending.held.store(true, Ordering::Release));
+        for pending in &queries {
+            pending.is_claimed.store(true, Ordering::Release);
+        }
         AnsweredByCompletion { queries }
     }
 }
@@ -279,7 +283,7 @@ impl AnsweredByCompletion {
 impl Drop for AnsweredByCompletion {
     fn drop(&mut self) {
         for pending in &self.queries {
-            pending.held.store(false, Ordering::Release);
+            pending.is_claimed.store(false, Ordering::Release);
             let _gone = pending.events.send(QueryEvent::Released);
         }
     }

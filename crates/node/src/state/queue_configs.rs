@@ -30,6 +30,7 @@ impl QueueConfigs {
 }
 
 impl NodeState {
+    /// Applies the limits and configurations of all queues that the metadata group's rows have.
     pub(super) fn load_queue_configurations(
         &self,
         metadata: &Shard,
@@ -37,6 +38,7 @@ impl NodeState {
     ) -> Result<(), StorageError> {
         for namespace in self.registry.all() {
             self.limit_queues(&namespace, now);
+
             let entity = EntityKey {
                 namespace_id: namespace.id.clone(),
                 workflow_id: String::new(),
@@ -50,11 +52,12 @@ impl NodeState {
         Ok(())
     }
 
-    /// Nobody counts the permits of a deleted namespace: that would put it back into shards that have removed it.
+    /// Applies a namespace's concurrency limits. A deleted namespace has none: counting its permits would put it back into
+    /// shards that have removed it.
     pub(super) fn limit_queues(&self, namespace: &NamespaceRecord, now: Timestamp) {
-        let none = BTreeMap::new();
+        let no_limits = BTreeMap::new();
         let limits = if namespace.state() == NamespaceState::Deleted {
-            &none
+            &no_limits
         } else {
             &namespace.queue_limits
         };
@@ -75,23 +78,25 @@ impl NodeState {
         let Ok(config) = TaskQueueConfig::decode(value) else {
             return;
         };
-        self.obey(namespace_id, kind, &name, &config, now);
+        self.apply_queue_config(namespace_id, kind, &name, &config, now);
         lock(&self.configured.0).insert((namespace_id.to_string(), kind, name), config);
     }
 
-    /// A namespace is gone, and with it all that was set for its queues.
+    /// Removes all settings of the queues of a namespace that is gone.
     pub(super) fn forget_queues(&self, namespace_id: &str, now: Timestamp) {
         self.dispatch
             .set_limits(namespace_id, &BTreeMap::new(), now);
+
         let gone: Vec<_> = lock(&self.configured.0)
             .extract_if(.., |(id, ..), _| id == namespace_id)
             .collect();
         for ((_, kind, name), _) in gone {
-            self.obey(namespace_id, kind, &name, &TaskQueueConfig::default(), now);
+            self.apply_queue_config(namespace_id, kind, &name, &TaskQueueConfig::default(), now);
         }
     }
 
-    fn obey(
+    /// Gives a configuration to the task queues. `kind` is a `TaskQueueType`; unknown ones are ignored.
+    fn apply_queue_config(
         &self,
         namespace_id: &str,
         kind: i32,
@@ -105,14 +110,11 @@ impl NodeState {
             Ok(TaskQueueType::Nexus) => QueueKind::Nexus,
             _ => return,
         };
-        self.dispatch.configure(
-            &QueueKey {
-                namespace_id: namespace_id.into(),
-                name: name.into(),
-                kind,
-            },
-            config,
-            now,
-        );
+        let queue = QueueKey {
+            namespace_id: namespace_id.into(),
+            name: name.into(),
+            kind,
+        };
+        self.dispatch.configure(&queue, config, now);
     }
 }

@@ -10,7 +10,7 @@ use mainstay_storage::StateView;
 
 use crate::lock;
 
-/// The node that takes a backup renews its leases more often than this.
+/// How long a lease lasts. The node that takes a backup renews its leases more often than this.
 pub(crate) const LEASE: Knob<Duration> = Knob::new(
     "state remote checkpoints: lease",
     Duration::from_secs(120),
@@ -32,26 +32,25 @@ pub(crate) struct RemoteCheckpoints {
 }
 
 impl RemoteCheckpoints {
+    /// Begins a lease on the checkpoint for a backup, which must have none yet.
     pub(crate) fn insert(&self, backup: u64, checkpoint: Arc<dyn StateView>, now: Timestamp) {
-        let before = lock(&self.leases).insert(
-            backup,
-            Lease {
-                checkpoint,
-                until: now + LEASE.get(),
-            },
-        );
+        let lease = Lease {
+            checkpoint,
+            until: now + LEASE.get(),
+        };
+        let earlier = lock(&self.leases).insert(backup, lease);
         debug_assert!(
-            before.is_none(),
+            earlier.is_none(),
             "groups of one backup would have two checkpoints"
         );
     }
 
     /// The checkpoint for a backup. Renews its lease.
     pub(crate) fn renew(&self, backup: u64, now: Timestamp) -> Option<Arc<dyn StateView>> {
-        lock(&self.leases).get_mut(&backup).map(|lease| {
-            lease.until = now + LEASE.get();
-            Arc::clone(&lease.checkpoint)
-        })
+        let mut leases = lock(&self.leases);
+        let lease = leases.get_mut(&backup)?;
+        lease.until = now + LEASE.get();
+        Some(Arc::clone(&lease.checkpoint))
     }
 
     /// Ends a lease.

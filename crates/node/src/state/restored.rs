@@ -25,23 +25,26 @@ pub(crate) struct RestoreState {
 }
 
 impl RestoreState {
-    /// What the metadata group says: none if the cluster was never restored.
+    /// Takes the metadata group's record of the restore, which is None if the cluster was never restored.
     pub(super) fn learn(&self, record: Option<RestoredRecord>) {
         self.was_restored.store(record.is_some(), Ordering::Release);
         *lock(&self.record) = record.map(Arc::new);
         self.is_known.store(true, Ordering::Release);
     }
 
-    /// Whether the metadata group was heard.
+    /// Whether this node has learned from the metadata group if the cluster was restored.
     pub(crate) fn is_known(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
     }
 
-    /// For calls that would otherwise say something wrong about a restore.
+    /// Fails with `Unavailable` until [`Self::is_known`]. It guards calls that would otherwise say something wrong about a restore.
     pub(crate) fn ensure_known(&self) -> Result<(), Error> {
-        let unknown =
-            || Error::Unavailable("this node has not reached its cluster yet; try again".into());
-        self.is_known().then_some(()).ok_or_else(unknown)
+        if self.is_known() {
+            return Ok(());
+        }
+        Err(Error::Unavailable(
+            "this node has not reached its cluster yet; try again".into(),
+        ))
     }
 
     /// Which backup the cluster was restored from, if it was.

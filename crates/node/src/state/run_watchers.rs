@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Runs that somebody waits for.
+/// The runs that calls wait for.
 #[derive(Default)]
 pub(crate) struct RunWatchers {
     runs: Mutex<HashMap<(EntityKey, RunId), Waiters>>,
@@ -49,7 +49,7 @@ impl RunWatchers {
         }
     }
 
-    /// A call about a run was refused. Callers that wait for an accepted update are woken by that, as with Temporal.
+    /// Counts a refused call about a run, and wakes its waiters. Callers that wait for an accepted update return on that, as with Temporal.
     pub(crate) fn refused(&self, entity: &EntityKey, run: RunId) {
         let mut runs = lock(&self.runs);
         if !runs.is_empty()
@@ -60,7 +60,7 @@ impl RunWatchers {
         }
     }
 
-    /// Whether anybody waits for anything.
+    /// Whether no call waits.
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.runs).is_empty()
     }

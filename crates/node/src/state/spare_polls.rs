@@ -1,5 +1,8 @@
-//! Spare polls: up to half of a sticky queue's polls at this node are not sent to the queue's owner. They wait here, to be reserved for the
-//! workflow task that follows an activity of their worker.
+//! Spare polls: up to half of a sticky queue's polls at this node are kept back, and not sent to the queue's owner. They wait here so that they
+//! can be reserved for the workflow task that follows an activity of their worker.
+//!
+//! A poll is *spare* while it is kept back, and *reserved* once a log entry names it. This module only keeps the spare polls;
+//! `queues::sticky_polls` reserves them. A single node needs none, since all polls wait in its own queues (`routing::reserved_polls`).
 //!
 //! There are never more spare polls than polls at the owner. So a task that waits there always finds a poll, and the owner knows of the worker.
 
@@ -19,6 +22,7 @@ pub(crate) struct SparePolls(Mutex<HashMap<QueueKey, Polls>>);
 
 #[derive(Default)]
 struct Polls {
+    /// How many polls were sent on to the queue's owner.
     at_owner: usize,
     /// Oldest first.
     spare: VecDeque<(ReservedPoll, oneshot::Sender<Turn>)>,
@@ -43,7 +47,7 @@ pub(crate) struct Seat<'a> {
 }
 
 impl SparePolls {
-    /// Decides where a poll waits. `poll`: how an entry would name it.
+    /// Decides whether a poll waits here as a spare one, or goes to the owner. For a spare one, `poll` says how an entry would name it.
     pub(crate) fn join<'a>(
         &'a self,
         queue: &'a QueueKey,
@@ -52,8 +56,8 @@ impl SparePolls {
         let mut queues = lock(&self.0);
         let polls = queues.entry(queue.clone()).or_default();
         let turn = if polls.spare.len() < polls.at_owner {
-            let (tell, turn) = oneshot::channel();
-            polls.spare.push_back((poll(), tell));
+            let (turn_sender, turn) = oneshot::channel();
+            polls.spare.push_back((poll(), turn_sender));
             Some(turn)
         } else {
             polls.at_owner += 1;
@@ -66,19 +70,22 @@ impl SparePolls {
         }
     }
 
-    /// Takes a spare poll. It joins again if the sender is dropped.
+    /// Reserves the oldest spare poll. Returns how an entry names it, and the sender for its task. If that is dropped, the poll joins again.
     pub(crate) fn reserve(
         &self,
         queue: &QueueKey,
     ) -> Option<(ReservedPoll, oneshot::Sender<WorkflowTask>)> {
         let mut queues = lock(&self.0);
         let spare = &mut queues.get_mut(queue)?.spare;
-        loop {
-            let ((poll, tell), (give, task)) = (spare.pop_front()?, oneshot::channel());
-            if tell.send(Turn::Reserved(task)).is_ok() {
-                return Some((poll, give));
+
+        while let Some((poll, turn_sender)) = spare.pop_front() {
+            let (task_sender, task_receiver) = oneshot::channel();
+            let is_still_waiting = turn_sender.send(Turn::Reserved(task_receiver)).is_ok();
+            if is_still_waiting {
+                return Some((poll, task_sender));
             }
         }
+        None
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -88,10 +95,9 @@ impl SparePolls {
     /// Ends the spare polls of a queue.
     pub(crate) fn end(&self, queue: &QueueKey) {
         if let Some(polls) = lock(&self.0).get_mut(queue) {
-            polls
-                .spare
-                .drain(..)
-                .for_each(|(_, tell)| drop(tell.send(Turn::End)));
+            for (_, turn_sender) in polls.spare.drain(..) {
+                let _gone = turn_sender.send(Turn::End);
+            }
         }
     }
 }
@@ -103,16 +109,23 @@ impl Drop for Seat<'_> {
         let Some(polls) = queues.get_mut(self.queue) else {
             return;
         };
+
         if was_spare {
-            polls.spare.retain(|(_, tell)| !tell.is_closed());
+            // Taking `turn` has closed this poll's channel.
+            polls
+                .spare
+                .retain(|(_, turn_sender)| !turn_sender.is_closed());
             return;
         }
+
+        // A poll has returned from the owner. A spare one takes its place if they would be in the majority.
         polls.at_owner -= 1;
         if polls.spare.len() > polls.at_owner
-            && let Some((_, tell)) = polls.spare.pop_front()
+            && let Some((_, turn_sender)) = polls.spare.pop_front()
         {
-            let _gone = tell.send(Turn::JoinAgain);
+            let _gone = turn_sender.send(Turn::JoinAgain);
         }
+
         if polls.at_owner == 0 {
             debug_assert!(
                 polls.spare.is_empty(),

@@ -17,111 +17,130 @@ use tokio::sync::Notify;
 use crate::lock;
 use crate::state::matching::matched_task::{fairness_key, queue_of};
 
-/// So many tasks of a shard's queue are offered whatever their classes. Beyond that the classes share this number.
+/// The full size of a window. This many tasks of a shard's queue are offered whatever their classes. Beyond that a class gets only its share.
 const WINDOW: Knob<usize> = Knob::new("matching: tasks of a window", 512, &[1, 4]);
-/// The queues of a shard share so many tasks at most: a window is at most a quarter of what is left of them.
+/// The budget of offered tasks for all queues of a shard. A window is at most a quarter of what is left of it.
 const SHARD_TASKS: Knob<usize> =
     Knob::new("matching: tasks of all windows of a shard", 2_560, &[16]);
-/// About what an offered task takes in all structures together.
+/// About how much memory an offered task takes in all structures together.
 const TASK_BYTES: usize = 800;
-/// Enough that a queue whose workers keep up does not spill beside the backlogs of others.
+/// The smallest window. It is enough that a queue whose workers keep up does not spill beside the backlogs of others.
 const WINDOW_MIN: usize = 16;
-/// With one more than its first task, a class has none to wait for while that is started.
+/// The smallest share of a class. With two, the next task is already at the owner while the first is being started.
 const SHARE_MIN: usize = 2;
 /// With more classes than this, further tasks wait in the overflow of their priority and version until they can be classified.
 const CLASSES_MAX: usize = 1_024;
-/// So many classes of one priority and version exist whatever the others take.
+/// Each priority and version may have this many classes, even beyond [`CLASSES_MAX`].
 const CLASSES_MIN: usize = 64;
-/// Tasks of an overflow that are classified at a time.
+/// How many tasks of an overflow are classified at a time.
 pub(crate) const CLASSIFIED_MAX: usize = 256;
 
+/// What the tasks of a class have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ClassId {
     priority: i32,
+    /// The version that their runs are pinned to, or 0.
     version: u64,
+    /// The fairness key, or `u64::MAX` for an overflow.
     key: u64,
 }
 
 impl ClassId {
     fn of(row: &TaskRow) -> Self {
-        let pinned = row
+        let pinned_version = row
             .versioning
             .as_ref()
-            .filter(|it| it.pinned)
-            .and_then(|it| it.version.as_ref());
-        let version = pinned.map_or(0, |version| {
-            version_key(&version.deployment_name, &version.build_id)
-        });
+            .filter(|versioning| versioning.pinned)
+            .and_then(|versioning| versioning.version.as_ref());
         Self {
             priority: row.priority.clamp(-1, PRIORITY_LEVELS_CEILING),
             key: fairness_key(&row.fairness_key),
-            version,
+            version: pinned_version.map_or(0, |version| {
+                version_key(&version.deployment_name, &version.build_id)
+            }),
         }
     }
 
+    /// The overflow of this priority and version: the class that takes the tasks of all keys for which there is no room.
     fn overflow(self) -> Self {
         Self {
             key: u64::MAX,
             ..self
         }
     }
+
+    fn is_overflow(self) -> bool {
+        self == self.overflow()
+    }
 }
 
 #[derive(Default)]
 struct Class {
+    /// How many of its tasks are offered.
     offered: usize,
-    /// In ascending order.
+    /// The sequence numbers of the others, in ascending order.
     spilled: VecDeque<u64>,
-    /// Of a task that was spilled.
+    /// The versioning of the task that was spilled last. It stands for all of them in reports to the queue's owner.
     versioning: Option<TaskVersioning>,
 }
 
+/// The tasks of one queue in one shard.
 #[derive(Default)]
 struct Window {
     classes: BTreeMap<ClassId, Class>,
-    /// Those of them that may be overflows with tasks.
+    /// The overflows that have tasks, and perhaps some that have become empty.
     overflows: BTreeSet<ClassId>,
+    /// The sum of the offered tasks of all classes.
     offered: usize,
+    /// The sum of the spilled tasks of all classes.
     spilled: usize,
 }
 
 impl Window {
+    /// How many tasks each class may have offered in a window of this size.
     fn share(&self, size: usize) -> usize {
         (size / self.classes.len().max(1)).max(SHARE_MIN)
     }
 
+    /// Whether another class with the priority and version of `id` may be created.
     fn has_room_for_class(&self, id: ClassId) -> bool {
-        self.classes.len() < CLASSES_MAX
-            || self
-                .classes
-                .range(ClassId { key: 0, ..id }..id.overflow())
-                .nth(CLASSES_MIN - 1)
-                .is_none()
+        if self.classes.len() < CLASSES_MAX {
+            return true;
+        }
+
+        let first_key = ClassId { key: 0, ..id };
+        let mut siblings = self.classes.range(first_key..id.overflow());
+        siblings.nth(CLASSES_MIN - 1).is_none()
     }
 
-    /// Where a spilled task is. A removed row need not say its class, so all are looked at if it is not in the likely ones.
-    fn find(&self, row: &TaskRow, everywhere: bool) -> Option<(ClassId, usize)> {
-        let likely = [ClassId::of(row), ClassId::of(row).overflow()];
-        let mut ids = likely
-            .iter()
-            .chain(self.classes.keys().take_while(|_| everywhere));
-        ids.find_map(|id| {
-            Some((
-                *id,
-                self.classes
-                    .get(id)?
-                    .spilled
-                    .binary_search(&row.sequence)
-                    .ok()?,
-            ))
-        })
+    /// The class of a spilled task and its position there, if it is in the class that its row names or in that class's overflow.
+    fn find_in_likely_classes(&self, row: &TaskRow) -> Option<(ClassId, usize)> {
+        let id = ClassId::of(row);
+        self.find_in(id, row)
+            .or_else(|| self.find_in(id.overflow(), row))
+    }
+
+    /// The class of a spilled task and its position there. A removed row may lack the fields of its class, so all classes are
+    /// searched if it is not in the likely ones.
+    fn find(&self, row: &TaskRow) -> Option<(ClassId, usize)> {
+        self.find_in_likely_classes(row)
+            .or_else(|| self.classes.keys().find_map(|id| self.find_in(*id, row)))
+    }
+
+    fn find_in(&self, id: ClassId, row: &TaskRow) -> Option<(ClassId, usize)> {
+        let class = self.classes.get(&id)?;
+        let position = class.spilled.binary_search(&row.sequence).ok()?;
+        Some((id, position))
     }
 }
 
+/// The windows of one shard.
 #[derive(Default)]
 struct OfGroup {
+    /// The budget of offered tasks for all its windows.
     tasks_max: usize,
     windows: BTreeMap<Arc<QueueKey>, Window>,
+    /// The queue and class of each offered task, by sequence number.
     offered: BTreeMap<u64, (Arc<QueueKey>, ClassId)>,
     /// Queues that have spilled tasks, or had at their last report.
     spilling: BTreeSet<Arc<QueueKey>>,
@@ -130,13 +149,42 @@ struct OfGroup {
 }
 
 impl OfGroup {
+    /// The current size of each window. It shrinks as the shard's budget is used up.
     fn window_size(&self) -> usize {
-        (self.tasks_max.saturating_sub(self.offered.len()) / 4)
-            .max(WINDOW_MIN)
-            .min(WINDOW.get())
+        let budget_left = self.tasks_max.saturating_sub(self.offered.len());
+        (budget_left / 4).max(WINDOW_MIN).min(WINDOW.get())
     }
 
-    /// Notes what a class needs after it has lost a task.
+    /// How many more tasks a class may have offered now.
+    fn room_in(&self, queue: &QueueKey, id: ClassId) -> Option<usize> {
+        let window = self.windows.get(queue)?;
+        let share = window.share(self.window_size());
+        Some(share.saturating_sub(window.classes.get(&id)?.offered))
+    }
+
+    /// Forgets a task, whether it is offered or spilled. Returns its queue and class, which the caller must [`Self::settle`].
+    fn remove(&mut self, row: &TaskRow) -> Option<(Arc<QueueKey>, ClassId)> {
+        if let Some((queue, id)) = self.offered.remove(&row.sequence) {
+            let window = self.windows.get_mut(&queue)?;
+            window.offered -= 1;
+            if let Some(class) = window.classes.get_mut(&id) {
+                class.offered -= 1;
+            }
+            return Some((queue, id));
+        }
+
+        let queue = Arc::new(queue_of(row, &row.task_queue));
+        let window = self.windows.get_mut(&queue)?;
+        let (id, position) = window.find(row)?;
+        window.spilled -= 1;
+        if let Some(class) = window.classes.get_mut(&id) {
+            class.spilled.remove(position);
+        }
+        Some((queue, id))
+    }
+
+    /// Updates a class that has lost a task: marks it for a refill, or removes it if it is empty. Returns whether there is new
+    /// work for the background task, either a refill or room to classify an overflow.
     fn settle(&mut self, queue: Arc<QueueKey>, id: ClassId) -> bool {
         let size = self.window_size();
         let Some(window) = self.windows.get_mut(&queue) else {
@@ -146,13 +194,16 @@ impl OfGroup {
         let Some(class) = window.classes.get(&id) else {
             return false;
         };
+
         if !class.spilled.is_empty() {
-            return id != id.overflow()
-                && class.offered <= share - share.div_ceil(4)
-                && self.hungry.insert((queue, id));
+            // Refills wait until a quarter of the share is free, so that rows are read in batches.
+            let needs_refill = !id.is_overflow() && class.offered <= share - share.div_ceil(4);
+            return needs_refill && self.hungry.insert((queue, id));
         }
-        let makes_room = class.offered == 0 && !window.overflows.is_empty();
-        if class.offered == 0 {
+
+        let is_empty = class.offered == 0;
+        let makes_room = is_empty && !window.overflows.is_empty();
+        if is_empty {
             window.classes.remove(&id);
         }
         if window.classes.is_empty() {
@@ -166,7 +217,7 @@ impl OfGroup {
         makes_room
     }
 
-    /// Puts a task into a class, and answers whether it counts as offered.
+    /// Puts a task into a class. Returns true if it counts as offered, and false if it is spilled.
     fn add(
         &mut self,
         queue: &Arc<QueueKey>,
@@ -178,24 +229,30 @@ impl OfGroup {
         let window = self.windows.entry(Arc::clone(queue)).or_default();
         let share = window.share(size);
         let class = window.classes.entry(id).or_default();
+
+        // A task must not overtake the spilled tasks of its class.
         let has_room = class.spilled.is_empty() && (window.offered < size || class.offered < share);
-        if (has_room && id != id.overflow()) || !may_spill(queue) {
-            (class.offered, window.offered) = (class.offered + 1, window.offered + 1);
+        if (has_room && !id.is_overflow()) || !may_spill(queue) {
+            class.offered += 1;
+            window.offered += 1;
             self.offered.insert(row.sequence, (Arc::clone(queue), id));
             return true;
         }
+
         sometimes!("matching: task left in its row behind a full window");
-        class.spilled.insert(
-            class.spilled.partition_point(|known| *known < row.sequence),
-            row.sequence,
-        );
+        let position = class
+            .spilled
+            .partition_point(|sequence| *sequence < row.sequence);
+        class.spilled.insert(position, row.sequence);
         class.versioning.clone_from(&row.versioning);
         window.spilled += 1;
-        window.overflows.extend((id == id.overflow()).then_some(id));
+        if id.is_overflow() {
+            window.overflows.insert(id);
+        }
         false
     }
 
-    /// Counts up to `most` spilled tasks of a class as offered, and answers them.
+    /// Counts the oldest `most` spilled tasks of a class as offered, and returns their sequence numbers.
     fn take(&mut self, queue: &Arc<QueueKey>, id: ClassId, most: usize) -> Vec<u64> {
         let Some(window) = self.windows.get_mut(queue) else {
             return Vec::new();
@@ -203,19 +260,17 @@ impl OfGroup {
         let Some(class) = window.classes.get_mut(&id) else {
             return Vec::new();
         };
-        let taken: Vec<u64> = class
-            .spilled
-            .drain(..most.min(class.spilled.len()))
-            .collect();
+
+        let count = most.min(class.spilled.len());
+        let taken: Vec<u64> = class.spilled.drain(..count).collect();
         class.spilled.shrink_to(2 * class.spilled.len());
-        class.offered += taken.len();
-        (window.offered, window.spilled) =
-            (window.offered + taken.len(), window.spilled - taken.len());
-        self.offered.extend(
-            taken
-                .iter()
-                .map(|sequence| (*sequence, (Arc::clone(queue), id))),
-        );
+
+        class.offered += count;
+        window.offered += count;
+        window.spilled -= count;
+        for sequence in &taken {
+            self.offered.insert(*sequence, (Arc::clone(queue), id));
+        }
         taken
     }
 }
@@ -254,24 +309,26 @@ pub(crate) struct SpillReport {
 #[derive(Default)]
 pub(crate) struct TaskWindows {
     groups: Mutex<BTreeMap<u32, OfGroup>>,
-    /// A class has room for spilled tasks, or a queue has begun to spill.
+    /// Notified when a class has room for spilled tasks, or a queue has begun to spill.
     pub(crate) changed: Notify,
+    /// The memory that the offered tasks of one shard may take.
     pub(crate) shard_bytes_max: mainstay_base::Live<Option<usize>>,
 }
 
 impl TaskWindows {
-    /// An estimate.
+    /// An estimate of the memory that all offered and spilled tasks take.
     pub(crate) fn bytes(&self) -> usize {
         let of_window =
             |window: &Window| window.offered * TASK_BYTES + window.spilled * size_of::<u64>();
         lock(&self.groups)
             .values()
-            .flat_map(|own| own.windows.values())
+            .flat_map(|of_group| of_group.windows.values())
             .map(of_window)
             .sum()
     }
 
-    /// Whether a task is to be offered now. If not, it comes with [`Self::refills`]. Both may be asked again about a task.
+    /// Adds a task to its window, and returns whether the caller is to offer it now. If not, [`Self::refills`] returns it later.
+    /// A task may be added twice.
     pub(crate) fn admit(
         &self,
         group: u32,
@@ -279,79 +336,78 @@ impl TaskWindows {
         may_spill: impl FnOnce(&QueueKey) -> bool,
     ) -> bool {
         let mut groups = lock(&self.groups);
-        let tasks_max = || {
-            (self.shard_bytes_max.get().unwrap_or(usize::MAX) / TASK_BYTES).min(SHARD_TASKS.get())
-        };
-        let own = groups.entry(group).or_insert_with(|| OfGroup {
-            tasks_max: tasks_max(),
-            ..OfGroup::default()
+        let of_group = groups.entry(group).or_insert_with(|| {
+            let bytes_max = self.shard_bytes_max.get().unwrap_or(usize::MAX);
+            OfGroup {
+                tasks_max: (bytes_max / TASK_BYTES).min(SHARD_TASKS.get()),
+                ..OfGroup::default()
+            }
         });
-        if own.offered.contains_key(&row.sequence) {
+        if of_group.offered.contains_key(&row.sequence) {
             return true;
         }
-        let queue = queue_of(row, &row.task_queue);
-        let queue = own
-            .windows
-            .get_key_value(&queue)
-            .map_or_else(|| Arc::new(queue.clone()), |(key, _)| Arc::clone(key));
 
-        let window = own.windows.entry(Arc::clone(&queue)).or_default();
-        if window.spilled > 0 && window.find(row, false).is_some() {
+        // All tasks of a queue share one copy of its key.
+        let queue = queue_of(row, &row.task_queue);
+        let queue = match of_group.windows.get_key_value(&queue) {
+            Some((shared, _)) => Arc::clone(shared),
+            None => Arc::new(queue),
+        };
+        let window = of_group.windows.entry(Arc::clone(&queue)).or_default();
+        let is_already_spilled = window.spilled > 0 && window.find_in_likely_classes(row).is_some();
+        if is_already_spilled {
             return false;
         }
+
+        // While the overflow has tasks, new ones join it, since it may have older tasks of the same key.
         let id = ClassId::of(row);
-        // The overflow may have older tasks of the same key.
-        let fits = !window.overflows.contains(&id.overflow())
+        let fits_own_class = !window.overflows.contains(&id.overflow())
             && (window.classes.contains_key(&id) || window.has_room_for_class(id));
-        let is_offered = own.add(
-            &queue,
-            if fits { id } else { id.overflow() },
-            row,
-            may_spill,
-        );
-        if !is_offered && (own.spilling.insert(queue) || !fits) {
+        let class = if fits_own_class { id } else { id.overflow() };
+        if of_group.add(&queue, class, row, may_spill) {
+            return true;
+        }
+
+        let has_begun_to_spill = of_group.spilling.insert(queue);
+        if has_begun_to_spill || !fits_own_class {
             self.changed.notify_one();
         }
-        is_offered
+        false
     }
 
-    /// The first tasks of each overflow beside which there is room for another class.
+    /// The first tasks of each overflow beside which there is room for another class. Read their rows, and [`Self::classify`] them.
     pub(crate) fn unclassified(&self) -> Vec<Sequences> {
-        let mut all = Vec::new();
-        for (group, own) in lock(&self.groups).iter_mut() {
-            for queue in &own.spilling {
-                let Some(window) = own.windows.get_mut(queue) else {
+        let mut batches = Vec::new();
+        for (group, of_group) in lock(&self.groups).iter_mut() {
+            for queue in &of_group.spilling {
+                let Some(window) = of_group.windows.get_mut(queue) else {
                     continue;
                 };
-                window.overflows.retain(|id| {
+                let has_tasks = |id: &ClassId| {
                     window
                         .classes
                         .get(id)
                         .is_some_and(|class| !class.spilled.is_empty())
-                });
-                for id in window
-                    .overflows
-                    .iter()
-                    .filter(|id| window.has_room_for_class(**id))
-                {
-                    let sequences = window.classes[id]
-                        .spilled
-                        .iter()
-                        .copied()
-                        .take(CLASSIFIED_MAX)
-                        .collect();
-                    all.push(Sequences {
-                        group: *group,
-                        queue: Arc::clone(queue),
-                        sequences,
-                    });
+                };
+                window.overflows.retain(has_tasks);
+
+                for id in &window.overflows {
+                    if window.has_room_for_class(*id) {
+                        let spilled = &window.classes[id].spilled;
+                        batches.push(Sequences {
+                            group: *group,
+                            queue: Arc::clone(queue),
+                            sequences: spilled.iter().copied().take(CLASSIFIED_MAX).collect(),
+                        });
+                    }
                 }
             }
         }
-        all
+        batches
     }
 
-    /// Moves a task from its overflow to its class, and answers whether it is to be offered now. None if it stays.
+    /// Moves a task from its overflow to its class, and returns whether the caller is to offer it now. None if there is no room for
+    /// another class, or if the task is no longer spilled.
     pub(crate) fn classify(
         &self,
         group: u32,
@@ -359,88 +415,64 @@ impl TaskWindows {
         row: &TaskRow,
     ) -> Option<bool> {
         let mut groups = lock(&self.groups);
-        let (own, id) = (groups.get_mut(&group)?, ClassId::of(row));
-        let window = own
-            .windows
-            .get_mut(queue)
-            .filter(|window| window.has_room_for_class(id))?;
-        let (overflow, at) = window.find(row, true)?;
-        window.classes.get_mut(&overflow)?.spilled.remove(at);
+        let of_group = groups.get_mut(&group)?;
+        let window = of_group.windows.get_mut(queue)?;
+        let id = ClassId::of(row);
+        if !window.has_room_for_class(id) {
+            return None;
+        }
+
+        let (overflow, position) = window.find(row)?;
+        window.classes.get_mut(&overflow)?.spilled.remove(position);
         window.spilled -= 1;
-        let is_offered = own.add(queue, id, row, |_| true);
-        own.settle(Arc::clone(queue), overflow);
+
+        let is_offered = of_group.add(queue, id, row, |_| true);
+        of_group.settle(Arc::clone(queue), overflow);
         Some(is_offered)
     }
 
-    /// A task's row is gone.
+    /// Forgets a task whose row is gone.
     pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
         let mut groups = lock(&self.groups);
-        let Some(own) = groups.get_mut(&group) else {
+        let Some(of_group) = groups.get_mut(&group) else {
             return;
         };
-        let (queue, id) = if let Some((queue, id)) = own.offered.remove(&row.sequence) {
-            let Some(window) = own.windows.get_mut(&queue) else {
-                return;
-            };
-            window.offered -= 1;
-            window
-                .classes
-                .entry(id)
-                .and_modify(|class| class.offered -= 1);
-            (queue, id)
-        } else {
-            let queue = Arc::new(queue_of(row, &row.task_queue));
-            let Some(window) = own.windows.get_mut(&queue) else {
-                return;
-            };
-            let Some((id, at)) = window.find(row, true) else {
-                return;
-            };
-            window.spilled -= 1;
-            window
-                .classes
-                .entry(id)
-                .and_modify(|class| _ = class.spilled.remove(at));
-            (queue, id)
+        let Some((queue, id)) = of_group.remove(row) else {
+            return;
         };
-        if own.settle(queue, id) {
+
+        if of_group.settle(queue, id) {
             self.changed.notify_one();
         }
     }
 
-    /// The spilled tasks for which there is room now. They count as offered.
+    /// Takes the spilled tasks for which there is room now. They count as offered, so the caller must read and offer them.
     pub(crate) fn refills(&self) -> Vec<Sequences> {
-        let mut all = Vec::new();
-        for (group, own) in lock(&self.groups).iter_mut() {
-            for (queue, id) in std::mem::take(&mut own.hungry) {
-                let room = own.windows.get(&queue).and_then(|it| {
-                    Some(
-                        it.share(own.window_size())
-                            .saturating_sub(it.classes.get(&id)?.offered),
-                    )
-                });
-                let sequences = own.take(&queue, id, room.unwrap_or(0));
-                all.push(Sequences {
+        let mut batches = Vec::new();
+        for (group, of_group) in lock(&self.groups).iter_mut() {
+            for (queue, id) in std::mem::take(&mut of_group.hungry) {
+                let room = of_group.room_in(&queue, id).unwrap_or(0);
+                let sequences = of_group.take(&queue, id, room);
+                batches.push(Sequences {
                     group: *group,
                     queue,
                     sequences,
                 });
             }
         }
-        all
+        batches
     }
 
-    /// Up to `most` spilled tasks of each class of a queue, whether there is room or not. They count as offered.
+    /// Takes up to `most` spilled tasks of each class of a queue, whether there is room or not. They count as offered.
     pub(crate) fn release(&self, group: u32, queue: &Arc<QueueKey>, most: usize) -> Sequences {
         let mut sequences = Vec::new();
-        if let Some(own) = lock(&self.groups).get_mut(&group) {
-            let ids: Vec<ClassId> = own
-                .windows
-                .get(queue)
-                .into_iter()
-                .flat_map(|it| it.classes.keys().copied())
-                .collect();
-            sequences.extend(ids.into_iter().flat_map(|id| own.take(queue, id, most)));
+        if let Some(of_group) = lock(&self.groups).get_mut(&group)
+            && let Some(window) = of_group.windows.get(queue)
+        {
+            let ids: Vec<ClassId> = window.classes.keys().copied().collect();
+            for id in ids {
+                sequences.extend(of_group.take(queue, id, most));
+            }
         }
         Sequences {
             group,
@@ -449,30 +481,30 @@ impl TaskWindows {
         }
     }
 
-    /// One for each queue that spills, and a last one when it has stopped to.
+    /// A report for each queue that has spilled tasks, and a last, empty one for each that no longer has any.
     pub(crate) fn reports(&self) -> Vec<SpillReport> {
-        let mut all = Vec::new();
-        for (group, own) in lock(&self.groups).iter_mut() {
-            for queue in std::mem::take(&mut own.spilling) {
-                let classes = own
-                    .windows
-                    .get(&queue)
+        let mut reports = Vec::new();
+        for (group, of_group) in lock(&self.groups).iter_mut() {
+            for queue in std::mem::take(&mut of_group.spilling) {
+                let window = of_group.windows.get(&queue);
+                let classes: Vec<_> = window
                     .into_iter()
-                    .flat_map(|window| &window.classes);
-                let classes = classes.filter(|(_, class)| !class.spilled.is_empty());
-                let classes: Vec<_> = classes
-                    .map(|(id, it)| (id.priority, it.versioning.clone(), it.spilled.len()))
+                    .flat_map(|window| &window.classes)
+                    .filter(|(_, class)| !class.spilled.is_empty())
+                    .map(|(id, class)| (id.priority, class.versioning.clone(), class.spilled.len()))
                     .collect();
-                own.spilling
-                    .extend((!classes.is_empty()).then(|| Arc::clone(&queue)));
-                all.push(SpillReport {
+
+                if !classes.is_empty() {
+                    of_group.spilling.insert(Arc::clone(&queue));
+                }
+                reports.push(SpillReport {
                     group: *group,
                     queue,
                     classes,
                 });
             }
         }
-        all
+        reports
     }
 
     /// Whether a task is known here, as offered or as spilled.
@@ -486,7 +518,7 @@ impl TaskWindows {
         }
 
         let window = of_group.windows.get(&queue_of(row, &row.task_queue));
-        window.is_some_and(|window| window.find(row, true).is_some())
+        window.is_some_and(|window| window.find(row).is_some())
     }
 
     /// Up to `most` offered tasks of a group from a sequence on, each with its queue.
@@ -500,26 +532,26 @@ impl TaskWindows {
         let offered = groups
             .get(&group)
             .into_iter()
-            .flat_map(|own| own.offered.range(from..));
+            .flat_map(|of_group| of_group.offered.range(from..));
         offered
             .take(most)
             .map(|(sequence, (queue, _))| (*sequence, Arc::clone(queue)))
             .collect()
     }
 
-    /// The offered and the spilled tasks of a group.
+    /// The sequence numbers of a group's offered tasks, and those of its spilled tasks.
     pub(super) fn sequences(&self, group: u32) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let groups = lock(&self.groups);
-        let Some(own) = groups.get(&group) else {
+        let Some(of_group) = groups.get(&group) else {
             return Default::default();
         };
-        let spilled = own
+        let spilled = of_group
             .windows
             .values()
             .flat_map(|window| window.classes.values())
             .flat_map(|class| &class.spilled);
         (
-            own.offered.keys().copied().collect(),
+            of_group.offered.keys().copied().collect(),
             spilled.copied().collect(),
         )
     }

@@ -8,36 +8,37 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Further ones are dropped.
+/// How many attempts may wait. Further ones are dropped.
 const ATTEMPTS_MAX: usize = 10_000;
 
-/// Its unsealed task token, and when it started.
+/// An attempt's unsealed task token, and its start time in nanoseconds.
 pub(crate) type Attempt = (Bytes, i64);
 
 #[derive(Default)]
 pub(crate) struct UnwantedAttempts {
+    /// Each with its namespace id and its worker's control queue.
     waiting: Mutex<Vec<(String, String, Attempt)>>,
     pub(crate) added: Notify,
 }
 
 impl UnwantedAttempts {
-    pub(crate) fn add(&self, namespace_id: String, control_queue: String, token: Attempt) {
+    pub(crate) fn add(&self, namespace_id: String, control_queue: String, attempt: Attempt) {
         let mut waiting = lock(&self.waiting);
         if waiting.len() < ATTEMPTS_MAX {
-            waiting.push((namespace_id, control_queue, token));
+            waiting.push((namespace_id, control_queue, attempt));
         }
         self.added.notify_one();
     }
 
-    /// By namespace id and control queue.
+    /// Takes all waiting attempts, grouped by namespace id and control queue.
     pub(crate) fn take(&self) -> BTreeMap<(String, String), Vec<Attempt>> {
-        let mut tokens: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (namespace_id, control_queue, token) in std::mem::take(&mut *lock(&self.waiting)) {
-            tokens
+        let mut by_queue: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (namespace_id, control_queue, attempt) in std::mem::take(&mut *lock(&self.waiting)) {
+            by_queue
                 .entry((namespace_id, control_queue))
                 .or_default()
-                .push(token);
+                .push(attempt);
         }
-        tokens
+        by_queue
     }
 }

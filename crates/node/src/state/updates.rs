@@ -6,7 +6,7 @@
 //! the next task carries the update again. This module only keeps track; `entities::speculative_tasks` decides which
 //! task a run needs.
 //!
-//! An update that a reset brought back is here only while somebody waits for it. The history brings it to its worker,
+//! An update that a reset brought back is here only while a caller waits for it. The history brings it to its worker,
 //! so it needs neither a message nor a task.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,7 @@ use crate::state::history_end::HistoryEnd;
 pub(crate) enum Fate {
     /// The worker rejected it, or the server did because the worker ignored it.
     Rejected(Failure),
-    /// What the callers are told.
+    /// The server gave it up. Its callers get this error.
     Aborted(Error),
 }
 
@@ -43,6 +43,7 @@ pub(crate) struct Update {
     pub(crate) id: String,
     pub(crate) request: Request,
     fate: Mutex<Option<Fate>>,
+    /// Counts the request against the node's memory for as long as the update exists.
     _memory: Option<Reservation>,
 }
 
@@ -65,6 +66,7 @@ impl Update {
         lock(&self.fate).clone()
     }
 
+    /// Decides the update, unless it is decided already.
     fn end(&self, fate: Fate) {
         lock(&self.fate).get_or_insert(fate);
     }
@@ -108,6 +110,7 @@ impl QueuedUpdate {
     }
 }
 
+/// The undecided updates of one run, and its speculative task.
 #[derive(Default)]
 struct OfRun {
     /// Its shard.
@@ -116,7 +119,7 @@ struct OfRun {
     waiting: Vec<QueuedUpdate>,
     task: Option<WorkflowTaskRecord>,
     /// How many completions of this run's task are being applied.
-    held: usize,
+    completions_in_flight: usize,
 }
 
 impl OfRun {
@@ -151,6 +154,7 @@ pub(crate) struct Updates {
     /// Held from the read of a run until its updates here are changed, so that an older read never overwrites a newer
     /// one. Striped by run.
     settling: [Mutex<()>; 32],
+    /// Notified when [`Updates::take_touched`] has another run.
     pub(crate) changed: Notify,
 }
 
@@ -197,7 +201,13 @@ impl Updates {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run));
         of_run
-            .map(|of| of.waiting.iter().map(|w| w.update.id.clone()).collect())
+            .map(|of_run| {
+                of_run
+                    .waiting
+                    .iter()
+                    .map(|waiting| waiting.update.id.clone())
+                    .collect()
+            })
             .unwrap_or_default()
     }
 
@@ -235,18 +245,23 @@ impl Updates {
         Ok(update)
     }
 
-    /// Forgets the updates that neither a caller nor a worker has, of one namespace or of all. As on Temporal, nothing was promised of them.
+    /// Forgets the updates that neither a caller nor a worker has, in one namespace or in all. As on Temporal, nothing was promised of them.
     pub(crate) fn evict_abandoned(&self, namespace_id: Option<&str>) {
         let UpdateIndex { runs, touched, .. } = &mut *lock(&self.tracked);
-        let is_meant = |entity: &EntityKey| namespace_id.is_none_or(|id| id == entity.namespace_id);
-        for (key, of_run) in runs
-            .iter_mut()
-            .filter(|((entity, _), of_run)| is_meant(entity) && of_run.held == 0)
-        {
-            let is_abandoned = |it: &mut QueuedUpdate| {
-                it.sent_ns == 0 && !it.in_history && Arc::strong_count(&it.update) == 1
-            };
-            if of_run.waiting.extract_if(.., is_abandoned).count() > 0 {
+        let is_abandoned = |waiting: &mut QueuedUpdate| {
+            let has_no_caller = Arc::strong_count(&waiting.update) == 1;
+            waiting.sent_ns == 0 && !waiting.in_history && has_no_caller
+        };
+
+        for (key, of_run) in runs {
+            let (entity, _) = key;
+            let is_in_scope = namespace_id.is_none_or(|id| id == entity.namespace_id);
+            if !is_in_scope || of_run.completions_in_flight > 0 {
+                continue;
+            }
+
+            let evicted = of_run.waiting.extract_if(.., is_abandoned).count();
+            if evicted > 0 {
                 sometimes!("update: evicted after its caller has gone");
                 touched.insert(key.clone());
                 self.changed.notify_one();
@@ -290,7 +305,7 @@ impl Updates {
         lock(&self.tracked).starting.push(starting);
     }
 
-    /// The start is over, so the update is no longer kept for it. Returns false if its run has it.
+    /// Stops keeping an update for a start that is over. Returns false if the start's run has admitted it.
     pub(crate) fn forget_start(&self, update: &Arc<Update>) -> bool {
         let mut tracked = lock(&self.tracked);
         let before = tracked.starting.len();
@@ -313,32 +328,34 @@ impl Updates {
         !lock(&self.tracked).starting.is_empty()
     }
 
-    /// This node no longer leads a group. Aborts the updates of the group's runs, and returns the runs with the ids of
-    /// their speculative tasks.
+    /// Aborts the updates of a group that this node no longer leads. Returns their runs, with the ids of their speculative tasks.
     pub(crate) fn abandon(&self, group: u32) -> Vec<(EntityKey, RunId, Option<u64>)> {
         let mut tracked = lock(&self.tracked);
-        let lost = tracked
+        let lost_runs = tracked
             .runs
             .extract_if(.., |_, of_run| of_run.group == group);
-        lost.map(|((entity, run), mut of_run)| {
-            let fate = Fate::Aborted(Error::Moved);
-            of_run
-                .waiting
-                .drain(..)
-                .for_each(|waiting| waiting.update.end(fate.clone()));
-            (entity, run, of_run.task.map(|task| task.speculative_id))
-        })
-        .collect()
+
+        let mut abandoned = Vec::new();
+        for ((entity, run), of_run) in lost_runs {
+            for waiting in of_run.waiting {
+                waiting.update.end(Fate::Aborted(Error::Moved));
+            }
+            abandoned.push((entity, run, of_run.task.map(|task| task.speculative_id)));
+        }
+        abandoned
     }
 
-    /// A start was applied. Its update is admitted before the run's first task is offered.
+    /// Admits the updates that waited for the start with this request id. Call it before the run's first task is offered.
     pub(crate) fn started(&self, group: u32, entity: &EntityKey, run: RunId, request_id: &str) {
         let mut tracked = lock(&self.tracked);
         let UpdateIndex { runs, starting, .. } = &mut *tracked;
-        let is_of_run = |one: &UpdateAtStart| one.entity == *entity && one.request_id == request_id;
+        let is_of_run = |at_start: &UpdateAtStart| {
+            at_start.entity == *entity && at_start.request_id == request_id
+        };
         if !starting.iter().any(is_of_run) {
             return;
         }
+
         let of_run = runs.entry((entity.clone(), run)).or_default();
         of_run.group = group;
         let mut ids: BTreeSet<String> = of_run
@@ -346,12 +363,15 @@ impl Updates {
             .iter()
             .map(|waiting| waiting.update.id.clone())
             .collect();
+
         // If a call was repeated while its first attempt was under way, the same update is here twice. A worker gets it
         // once.
-        let is_new = |one: &mut UpdateAtStart| is_of_run(one) && ids.insert(one.update.id.clone());
+        let is_new = |at_start: &mut UpdateAtStart| {
+            is_of_run(at_start) && ids.insert(at_start.update.id.clone())
+        };
         let begun = starting
             .extract_if(.., is_new)
-            .map(|one| QueuedUpdate::admitted(one.update, HistoryEnd::EMPTY));
+            .map(|at_start| QueuedUpdate::admitted(at_start.update, HistoryEnd::EMPTY));
         of_run.waiting.extend(begun);
     }
 
@@ -396,7 +416,7 @@ impl Updates {
         messages
     }
 
-    /// The history contains these updates as accepted, so they are no longer kept here.
+    /// Forgets updates that the history contains as accepted.
     pub(crate) fn forget(&self, entity: &EntityKey, run: RunId, accepted: &BTreeSet<String>) {
         let mut tracked = lock(&self.tracked);
         if let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) {
@@ -416,7 +436,7 @@ impl Updates {
         of_run.is_some_and(|of_run| of_run.waiting.iter().any(waits))
     }
 
-    /// The requests that were sent with a task.
+    /// The requests that were sent as messages with the task that started at this time.
     pub(crate) fn sent_with(
         &self,
         entity: &EntityKey,
@@ -427,14 +447,16 @@ impl Updates {
         if tracked.runs.is_empty() {
             return Vec::new();
         }
-        let of_run = tracked.runs.get(&(entity.clone(), run));
-        let is_sent =
-            |waiting: &&QueuedUpdate| !waiting.in_history && waiting.sent_ns == started_ns;
-        let sent = of_run
-            .into_iter()
-            .flat_map(|of| &of.waiting)
-            .filter(is_sent);
-        sent.map(|waiting| waiting.update.request.clone()).collect()
+        let Some(of_run) = tracked.runs.get(&(entity.clone(), run)) else {
+            return Vec::new();
+        };
+
+        of_run
+            .waiting
+            .iter()
+            .filter(|waiting| !waiting.in_history && waiting.sent_ns == started_ns)
+            .map(|waiting| waiting.update.request.clone())
+            .collect()
     }
 
     /// Decides updates that were sent with a task. `fate` gets the id, and whether the update must be sent again. Those
@@ -450,31 +472,36 @@ impl Updates {
         let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
             return;
         };
+
         of_run.waiting.retain_mut(|waiting| {
             if waiting.sent_ns != started_ns {
                 return true;
             }
-            let ended = fate(&waiting.update.id, std::mem::take(&mut waiting.again));
+
+            let must_be_resent = std::mem::take(&mut waiting.again);
             waiting.sent_ns = 0;
-            let stays = ended.is_none();
-            ended.into_iter().for_each(|fate| waiting.update.end(fate));
-            stays
+            let Some(fate) = fate(&waiting.update.id, must_be_resent) else {
+                return true;
+            };
+            waiting.update.end(fate);
+            false
         });
     }
 
-    /// Decides those updates that were sent with a task and that its worker answered.
+    /// Decides the updates that were sent with a task and that its worker answered. `fate_of` gets the id. Unlike
+    /// [`Updates::end_sent`], this removes none of them and admits none again.
     pub(crate) fn end_said(
         &self,
         entity: &EntityKey,
         run: RunId,
         started_ns: i64,
-        said: impl Fn(&str) -> Option<Fate>,
+        fate_of: impl Fn(&str) -> Option<Fate>,
     ) {
         let tracked = lock(&self.tracked);
         let of_run = tracked.runs.get(&(entity.clone(), run));
         for waiting in of_run.into_iter().flat_map(|of_run| &of_run.waiting) {
             if waiting.sent_ns == started_ns
-                && let Some(fate) = said(&waiting.update.id)
+                && let Some(fate) = fate_of(&waiting.update.id)
             {
                 waiting.update.end(fate);
             }
@@ -487,34 +514,32 @@ impl Updates {
         if tracked.runs.is_empty() {
             return;
         }
-        let mut tasks = Vec::new();
-        let mut add = |entity: &EntityKey| tasks.extend(tasks_of(&tracked, entity));
+
         let key = |namespace_id: &str, workflow_id: &str| EntityKey {
             namespace_id: namespace_id.to_string(),
             workflow_id: workflow_id.to_string(),
         };
-        match &command.op {
+        command.speculative_tasks = match &command.op {
             Some(Op::FireTimers(fire)) => {
-                let entities: BTreeSet<EntityKey> = fire
+                let entities = fire
                     .rows
                     .iter()
                     .map(|row| key(&row.namespace_id, &row.workflow_id))
                     .collect();
-                entities.iter().for_each(&mut add);
+                tasks_of_all(&tracked, &entities)
             }
             Some(Op::DeliverMessages(deliver)) => {
-                let entities: BTreeSet<EntityKey> = deliver
+                let entities = deliver
                     .messages
                     .iter()
                     .map(|message| key(&message.namespace_id, &message.workflow_id))
                     .collect();
-                entities.iter().for_each(&mut add);
+                tasks_of_all(&tracked, &entities)
             }
             // The outbox has already added the tasks of the workflows that get these outcomes.
             Some(Op::AcknowledgeMessages(_)) => return,
-            _ => add(&EntityKey::of(command)),
-        }
-        command.speculative_tasks = tasks;
+            _ => tasks_of(&tracked, &EntityKey::of(command)),
+        };
     }
 
     /// Adds to a command the speculative tasks of these workflows, which sent the messages that the command
@@ -522,10 +547,7 @@ impl Updates {
     pub(crate) fn attach_of(&self, command: &mut Command, senders: &BTreeSet<EntityKey>) {
         let tracked = lock(&self.tracked);
         if !tracked.runs.is_empty() {
-            command.speculative_tasks = senders
-                .iter()
-                .flat_map(|sender| tasks_of(&tracked, sender))
-                .collect();
+            command.speculative_tasks = tasks_of_all(&tracked, senders);
         }
     }
 
@@ -561,75 +583,77 @@ impl Updates {
     /// Replaces a run's speculative task by its new state, unless the task is gone.
     pub(crate) fn replace_task(&self, entity: &EntityKey, run: RunId, task: WorkflowTaskRecord) {
         let mut tracked = lock(&self.tracked);
-        let kept = tracked
-            .runs
-            .get_mut(&(entity.clone(), run))
-            .and_then(|of_run| of_run.task.as_mut());
-        if let Some(kept) = kept.filter(|kept| kept.speculative_id == task.speculative_id) {
-            *kept = task;
+        if let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run))
+            && let Some(current) = &mut of_run.task
+            && current.speculative_id == task.speculative_id
+        {
+            *current = task;
         }
     }
 
-    /// Drops a run's updates from memory as Temporal does when it refuses certain calls. The callers of the updates
-    /// repeat their calls, so the updates are admitted again. A speculative task that a worker has is void; its id is
+    /// Imitates Temporal, which drops a run's updates from memory when it refuses certain calls, so that their callers repeat
+    /// them. Here the updates that were sent are marked to be sent again. A speculative task that a worker has is void; its id is
     /// returned.
     pub(crate) fn drop_memory(&self, entity: &EntityKey, run: RunId) -> Option<u64> {
         let mut tracked = lock(&self.tracked);
         let of_run = tracked.runs.get_mut(&(entity.clone(), run))?;
-        of_run
-            .waiting
-            .iter_mut()
-            .for_each(|waiting| waiting.again = waiting.sent_ns != 0);
-        let void = of_run.task.take_if(|task| task.started_event_id != 0);
+        for waiting in &mut of_run.waiting {
+            waiting.again = waiting.sent_ns != 0;
+        }
+        let void_task = of_run.task.take_if(|task| task.started_event_id != 0);
         drop(tracked);
+
         self.touch(entity, run);
-        void.map(|task| task.speculative_id)
+        void_task.map(|task| task.speculative_id)
     }
 
-    /// An applied entry changed a run.
+    /// Notes that a run has changed, so that its updates are settled soon. Does nothing for a run without updates.
     pub(crate) fn touch(&self, entity: &EntityKey, run: RunId) {
         let mut tracked = lock(&self.tracked);
         if tracked.runs.is_empty() {
             return;
         }
+
+        // While a completion is being applied, its handler will look at the run afterwards.
         let key = (entity.clone(), run);
-        // Whoever sent the completion that is being applied will look at the run afterwards.
-        if tracked
+        let needs_settling = tracked
             .runs
             .get(&key)
-            .is_some_and(|of_run| of_run.held == 0)
-        {
+            .is_some_and(|of_run| of_run.completions_in_flight == 0);
+        if needs_settling {
             tracked.touched.insert(key);
             drop(tracked);
             self.changed.notify_one();
         }
     }
 
+    /// Takes the runs whose updates must be settled.
     pub(crate) fn take_touched(&self) -> BTreeSet<Key> {
         std::mem::take(&mut lock(&self.tracked).touched)
     }
 
-    /// Marks a run whose completion is being applied. Until [`Updates::release`] nobody else looks after its updates.
+    /// Marks a run whose completion is being applied. Until [`Updates::release`] only the caller decides its updates.
     /// Returns false if the run has none, so that nothing was marked.
     pub(crate) fn lock_run(&self, entity: &EntityKey, run: RunId) -> bool {
         let mut tracked = lock(&self.tracked);
         let Some(of_run) = tracked.runs.get_mut(&(entity.clone(), run)) else {
             return false;
         };
-        of_run.held += 1;
+        of_run.completions_in_flight += 1;
         true
     }
 
-    /// `was_locked`: what [`Updates::lock_run`] has returned.
+    /// Ends the mark of [`Updates::lock_run`], whose result `was_locked` is, and has the run settled.
     pub(crate) fn release(&self, entity: &EntityKey, run: RunId, was_locked: bool) {
         if was_locked && let Some(of_run) = lock(&self.tracked).runs.get_mut(&(entity.clone(), run))
         {
-            of_run.held = of_run.held.saturating_sub(1);
+            of_run.completions_in_flight = of_run.completions_in_flight.saturating_sub(1);
         }
         self.touch(entity, run);
     }
 
-    /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs.
+    /// Brings a run's updates in line with its rows, and creates the speculative task that the run needs. If the run is closed or
+    /// gone, its updates end with the error `abort`.
     pub(crate) fn settle(
         &self,
         entity: &EntityKey,
@@ -637,43 +661,47 @@ impl Updates {
         look: &Look<'_>,
         abort: &Error,
     ) -> Consequence {
-        let mut guard = lock(&self.tracked);
-        let tracked = &mut *guard;
+        let tracked = &mut *lock(&self.tracked);
         let key = (entity.clone(), run);
         let Some(of_run) = tracked.runs.get_mut(&key) else {
             return Consequence::default();
         };
         let mut consequence = Consequence::default();
+        let open_run = look.record.filter(|record| record.close_ns == 0);
+        let is_completing = of_run.completions_in_flight > 0;
+
         of_run
             .waiting
             .retain(|waiting| !look.accepted.contains(&waiting.update.id));
-        let open = look.record.filter(|record| record.close_ns == 0);
-        // The completion that has closed the run may have rejected some of them. The run is looked at again after it.
-        if open.is_none() && of_run.held == 0 {
+
+        // The completion that has closed the run may have rejected some updates. The run is looked at again after it.
+        if open_run.is_none() && !is_completing {
             consequence.ended = !of_run.waiting.is_empty();
-            of_run
-                .waiting
-                .drain(..)
-                .for_each(|waiting| waiting.update.end(Fate::Aborted(abort.clone())));
+            for waiting in of_run.waiting.drain(..) {
+                waiting.update.end(Fate::Aborted(abort.clone()));
+            }
         }
+
         let needs_task = of_run.needs_task();
-        let of_no_use = |task: &mut WorkflowTaskRecord| {
-            let idle = !needs_task && task.started_event_id == 0;
-            idle || !open.is_some_and(|record| speculative::fits(record, task))
+        let is_obsolete = |task: &mut WorkflowTaskRecord| {
+            let has_nothing_to_carry = !needs_task && task.started_event_id == 0;
+            has_nothing_to_carry || !open_run.is_some_and(|record| speculative::fits(record, task))
         };
-        if let Some(task) = of_run.task.take_if(of_no_use) {
+        if let Some(task) = of_run.task.take_if(is_obsolete) {
             consequence.retract = Some(task.speculative_id);
         }
-        if of_run.task.is_none() && of_run.held == 0 && needs_task {
-            let id = next_id(&mut tracked.last_id, open, look.now);
-            of_run.task = open.and_then(|record| speculative::schedule(record, id, look.now));
+
+        if needs_task && of_run.task.is_none() && !is_completing {
+            let id = next_id(&mut tracked.last_id, open_run, look.now);
+            of_run.task = open_run.and_then(|record| speculative::schedule(record, id, look.now));
             consequence.offer.clone_from(&of_run.task);
         }
         debug_assert!(
-            open.is_some() || of_run.task.is_none(),
+            open_run.is_some() || of_run.task.is_none(),
             "a closed run has no speculative task"
         );
-        if of_run.waiting.is_empty() && of_run.task.is_none() && of_run.held == 0 {
+
+        if of_run.waiting.is_empty() && of_run.task.is_none() && !is_completing {
             tracked.runs.remove(&key);
         }
         consequence
@@ -709,6 +737,14 @@ fn next_id(last: &mut u64, record: Option<&RunRecord>, now: mainstay_base::Times
     *last
 }
 
+fn tasks_of_all(tracked: &UpdateIndex, entities: &BTreeSet<EntityKey>) -> Vec<SpeculativeTask> {
+    entities
+        .iter()
+        .flat_map(|entity| tasks_of(tracked, entity))
+        .collect()
+}
+
+/// The speculative tasks of a workflow's runs.
 fn tasks_of(tracked: &UpdateIndex, entity: &EntityKey) -> Vec<SpeculativeTask> {
     let first = (entity.clone(), RunId::from_bytes([0; 16]));
     let of_entity = tracked
@@ -726,6 +762,7 @@ fn tasks_of(tracked: &UpdateIndex, entity: &EntityKey) -> Vec<SpeculativeTask> {
         .collect()
 }
 
+/// Fails if one more update would exceed a run's limits on updates in flight, on their size, or on all its updates.
 fn check_limits(
     record: &RunRecord,
     waiting: &[QueuedUpdate],
@@ -736,19 +773,25 @@ fn check_limits(
         cause: ResourceExhaustedCause::ConcurrentLimit,
         message,
     };
+
     let max = limits::UPDATES_IN_FLIGHT_MAX;
     if waiting.len() + accepted >= max {
         let text =
             format!("limit on number of concurrent in-flight updates has been reached ({max})");
         return Err(limited(text));
     }
-    let bytes: usize = waiting.iter().map(|w| w.update.request.encoded_len()).sum();
+
+    let bytes: usize = waiting
+        .iter()
+        .map(|waiting| waiting.update.request.encoded_len())
+        .sum();
     let max = limits::UPDATES_IN_FLIGHT_BYTES_MAX;
     if bytes + update.request.encoded_len() > max {
         return Err(limited(format!(
             "limit on total payload size of in-flight updates has been reached ({max})"
         )));
     }
+
     let max = limits::UPDATES_MAX;
     if waiting.len() + usize::try_from(record.update_count).unwrap_or(0) >= max {
         let advice = "Make sure any duplicate updates share an Update ID so the server can deduplicate them, and \

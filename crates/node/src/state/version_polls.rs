@@ -14,30 +14,30 @@ use crate::lock;
 pub(crate) struct VersionPolls(Mutex<BTreeMap<(String, Version), Timestamp>>);
 
 impl VersionPolls {
-    /// A worker of a version polls now, and counts as there for `kept`.
+    /// Records a poll by a worker of a version. Polls that are older than `retention` may be forgotten.
     pub(crate) fn polled(
         &self,
         namespace_id: &str,
         version: &Version,
-        kept: Duration,
+        retention: Duration,
         now: Timestamp,
     ) {
         let mut polls = lock(&self.0);
-        if polls
-            .insert((namespace_id.to_string(), version.clone()), now)
-            .is_none()
-        {
-            // There is a new one: time to forget others.
-            polls.retain(|_, polled| is_kept(*polled, kept, now));
+        let key = (namespace_id.to_string(), version.clone());
+        let is_new_version = polls.insert(key, now).is_none();
+
+        // The map is pruned only when it grows.
+        if is_new_version {
+            polls.retain(|_, polled| is_recent(*polled, retention, now));
         }
     }
 
-    /// The builds of a deployment whose workers count as there.
+    /// The builds of a deployment whose workers have polled within `retention`.
     pub(crate) fn lately(
         &self,
         namespace_id: &str,
         deployment: &str,
-        kept: Duration,
+        retention: Duration,
         now: Timestamp,
     ) -> Vec<String> {
         let polls = lock(&self.0);
@@ -47,15 +47,15 @@ impl VersionPolls {
             .take_while(|((namespace, version), _)| {
                 namespace == namespace_id && version.deployment == deployment
             });
-        let lately = of_deployment.filter(|(_, polled)| is_kept(**polled, kept, now));
+        let lately = of_deployment.filter(|(_, polled)| is_recent(**polled, retention, now));
         lately
             .map(|((_, version), _)| version.build.clone())
             .collect()
     }
 }
 
-fn is_kept(polled: Timestamp, kept: Duration, now: Timestamp) -> bool {
-    i128::from((now - polled).as_nanos()) <= kept.as_nanos().cast_signed()
+fn is_recent(polled: Timestamp, retention: Duration, now: Timestamp) -> bool {
+    i128::from((now - polled).as_nanos()) <= retention.as_nanos().cast_signed()
 }
 
 #[cfg(test)]

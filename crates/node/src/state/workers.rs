@@ -18,18 +18,18 @@ use prost::Message;
 use crate::lock;
 
 /// A worker that has not reported for this long is forgotten.
-const KEPT: Knob<Duration> = Knob::new(
+const RETENTION: Knob<Duration> = Knob::new(
     "state workers: kept",
     Duration::from_secs(300),
     &[Duration::from_secs(90)],
 );
 
-/// Workers remembered. The one that has been silent the longest is forgotten first.
+/// How many workers are remembered. The one that has been silent the longest is forgotten first.
 const WORKERS_MAX: usize = 100_000;
 
-/// Task queues of Temporal's own workers begin so.
+/// The prefix of the task queues of Temporal's own workers.
 const SYSTEM_QUEUES: &str = "temporal-sys-";
-/// Before the key in a page token.
+/// The first byte of a page token. A worker's key follows.
 const TOKEN_VERSION: u8 = 1;
 
 /// Namespace id and worker instance key.
@@ -37,8 +37,9 @@ type Key = (String, String);
 
 #[derive(Default)]
 struct WorkerIndex {
-    /// With the time and the number of the heartbeat.
+    /// The last heartbeat of each worker, with its time and its number.
     workers: BTreeMap<Key, (Timestamp, u64, WorkerHeartbeat)>,
+    /// How many heartbeats were recorded, which numbers them.
     heartbeats: u64,
     by_age: BTreeMap<(Timestamp, Key), ()>,
     /// The encoded size of the heartbeats.
@@ -54,14 +55,16 @@ impl WorkerIndex {
         }
     }
 
+    /// Forgets workers, the longest silent first, until none has expired and the limits hold.
     fn forget_old(&mut self, now: Timestamp) {
-        while let Some(((at, key), ())) = self.by_age.first_key_value() {
-            if *at + KEPT.get() >= now
-                && self.workers.len() <= WORKERS_MAX
-                && self.bytes_max.is_none_or(|most| self.bytes <= most)
-            {
+        while let Some(((heard_at, key), ())) = self.by_age.first_key_value() {
+            let has_expired = *heard_at + RETENTION.get() < now;
+            let is_over_limit = self.workers.len() > WORKERS_MAX
+                || self.bytes_max.is_some_and(|max| self.bytes > max);
+            if !has_expired && !is_over_limit {
                 break;
             }
+
             let key = key.clone();
             self.forget(&key);
         }
@@ -72,9 +75,9 @@ impl WorkerIndex {
 #[derive(Clone, Copy)]
 pub(crate) struct LastHeartbeat {
     pub(crate) at: Timestamp,
-    /// Tells it from the worker's other heartbeats, whatever the clock does.
+    /// Distinguishes it from the worker's other heartbeats, whatever the clock does.
     pub(crate) number: u64,
-    /// Since the one before, by the worker's own account.
+    /// The time since the heartbeat before, as the worker reports it.
     pub(crate) interval: Option<std::time::Duration>,
 }
 
@@ -97,51 +100,49 @@ impl Workers {
             namespace_id.to_string(),
             heartbeat.worker_instance_key.clone(),
         );
-        let mut known = lock(&self.0);
-        known.forget(&key);
+        let mut index = lock(&self.0);
+        index.forget(&key);
         if heartbeat.status() != WorkerStatus::Shutdown {
-            known.by_age.insert((now, key.clone()), ());
-            known.bytes += heartbeat.encoded_len();
-            known.heartbeats += 1;
-            let number = known.heartbeats;
-            known.workers.insert(key, (now, number, heartbeat));
+            index.by_age.insert((now, key.clone()), ());
+            index.bytes += heartbeat.encoded_len();
+            index.heartbeats += 1;
+            let number = index.heartbeats;
+            index.workers.insert(key, (now, number, heartbeat));
         }
-        known.forget_old(now);
+        index.forget_old(now);
     }
 
-    /// One worker.
+    /// The last heartbeat of the worker with this instance key.
     pub(crate) fn describe(
         &self,
         namespace_id: &str,
         key: &str,
         now: Timestamp,
     ) -> Result<WorkerInfo, Error> {
-        let mut known = lock(&self.0);
-        known.forget_old(now);
-        let found = known
-            .workers
-            .get(&(namespace_id.to_string(), key.to_string()));
-        let missing = || Error::not_found(format!("Worker {key} not found"));
-        let heartbeat = found
-            .map(|(.., heartbeat)| heartbeat.clone())
-            .ok_or_else(missing)?;
+        let mut index = lock(&self.0);
+        index.forget_old(now);
+
+        let worker = (namespace_id.to_string(), key.to_string());
+        let Some((.., heartbeat)) = index.workers.get(&worker) else {
+            return Err(Error::not_found(format!("Worker {key} not found")));
+        };
         Ok(WorkerInfo {
-            worker_heartbeat: Some(heartbeat),
+            worker_heartbeat: Some(heartbeat.clone()),
         })
     }
 
     pub(crate) fn last_heartbeat(&self, namespace_id: &str, key: &str) -> Option<LastHeartbeat> {
-        let known = lock(&self.0);
-        let (at, number, heartbeat) = known
+        let index = lock(&self.0);
+        let (at, number, heartbeat) = index
             .workers
             .get(&(namespace_id.to_string(), key.to_string()))?;
         let interval = heartbeat
             .elapsed_since_last_heartbeat
-            .and_then(|it| it.try_into().ok());
+            .and_then(|interval| interval.try_into().ok());
         Some(LastHeartbeat {
             at: *at,
             number: *number,
-            interval: interval.filter(|it: &std::time::Duration| !it.is_zero()),
+            interval: interval.filter(|interval: &std::time::Duration| !interval.is_zero()),
         })
     }
 
@@ -175,50 +176,57 @@ impl Workers {
         request: &ListWorkersRequest,
         now: Timestamp,
     ) -> Result<ListWorkersResponse, Error> {
-        let size = usize::try_from(request.page_size)
-            .ok()
-            .filter(|size| *size > 0)
-            .unwrap_or(usize::MAX);
+        let page_size = match usize::try_from(request.page_size) {
+            Ok(size) if size > 0 => size,
+            _ => usize::MAX,
+        };
         let after = match &*request.next_page_token {
             [] => None,
             [TOKEN_VERSION, key @ ..] if str::from_utf8(key).is_ok() => str::from_utf8(key).ok(),
             _ => return Err(Error::invalid("invalid next_page_token")),
         };
-        let (mut page, mut bytes, mut more) = (Vec::new(), 0, false);
+
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut has_more = false;
+        let add_to_page = |heartbeat: &WorkerHeartbeat| {
+            // The response has each worker in two forms.
+            bytes += 2 * heartbeat.encoded_len();
+            has_more =
+                page.len() >= page_size || (bytes > LIST_PAGE_SIZE_MAX.get() && !page.is_empty());
+            if !has_more {
+                page.push(heartbeat.clone());
+            }
+            !has_more
+        };
         self.visit(
             namespace_id,
             &request.query,
             request.include_system_workers,
             after,
             now,
-            |heartbeat| {
-                // The response has each worker in two forms.
-                bytes += 2 * heartbeat.encoded_len();
-                more = page.len() >= size || (bytes > LIST_PAGE_SIZE_MAX.get() && !page.is_empty());
-                page.extend((!more).then(|| heartbeat.clone()));
-                !more
-            },
+            add_to_page,
         )?;
-        let last = page
-            .last()
-            .filter(|_| more)
-            .map(|heartbeat| heartbeat.worker_instance_key.clone());
+
+        let next_page_token = match page.last() {
+            Some(last) if has_more => {
+                [&[TOKEN_VERSION], last.worker_instance_key.as_bytes()].concat()
+            }
+            _ => Vec::new(),
+        };
         Ok(ListWorkersResponse {
             workers: page.iter().map(list_info).collect(),
             workers_info: page
                 .into_iter()
-                .map(|h| WorkerInfo {
-                    worker_heartbeat: Some(h),
+                .map(|heartbeat| WorkerInfo {
+                    worker_heartbeat: Some(heartbeat),
                 })
                 .collect(),
-            next_page_token: last
-                .map(|key| [&[TOKEN_VERSION], key.as_bytes()].concat())
-                .unwrap_or_default()
-                .into(),
+            next_page_token: next_page_token.into(),
         })
     }
 
-    /// Visits the workers that match a filter, until `visit` answers false.
+    /// Visits the workers that match a filter and whose keys come after `after`, until `visit` returns false.
     fn visit(
         &self,
         namespace_id: &str,
@@ -226,47 +234,51 @@ impl Workers {
         with_system: bool,
         after: Option<&str>,
         now: Timestamp,
-        visit: impl FnMut(&WorkerHeartbeat) -> bool,
+        mut visit: impl FnMut(&WorkerHeartbeat) -> bool,
     ) -> Result<(), Error> {
         let query = WorkerQuery::parse(filter).map_err(Error::InvalidArgument)?;
-        let mut known = lock(&self.0);
-        known.forget_old(now);
+        let mut index = lock(&self.0);
+        index.forget_old(now);
+
         let from = (
             namespace_id.to_string(),
             after.unwrap_or_default().to_string(),
         );
-        let own = known
-            .workers
-            .range(from..)
-            .take_while(|((namespace, _), _)| namespace == namespace_id);
-        let rest = own.filter(|((_, key), _)| Some(key.as_str()) != after);
-        let is_shown = |heartbeat: &&WorkerHeartbeat| {
-            (with_system || !heartbeat.task_queue.starts_with(SYSTEM_QUEUES))
-                && query.matches(heartbeat)
-        };
-        let mut found = rest.map(|(_, (.., heartbeat))| heartbeat).filter(is_shown);
-        found.all(visit);
+        for ((namespace, key), (.., heartbeat)) in index.workers.range(from..) {
+            if namespace != namespace_id {
+                break;
+            }
+
+            let was_on_last_page = Some(key.as_str()) == after;
+            let is_hidden = !with_system && heartbeat.task_queue.starts_with(SYSTEM_QUEUES);
+            if was_on_last_page || is_hidden || !query.matches(heartbeat) {
+                continue;
+            }
+            if !visit(heartbeat) {
+                break;
+            }
+        }
         Ok(())
     }
 }
 
 /// What a list shows of a worker.
-fn list_info(h: &WorkerHeartbeat) -> WorkerListInfo {
-    let host = h.host_info.clone().unwrap_or_default();
+fn list_info(heartbeat: &WorkerHeartbeat) -> WorkerListInfo {
+    let host = heartbeat.host_info.clone().unwrap_or_default();
     WorkerListInfo {
-        worker_instance_key: h.worker_instance_key.clone(),
-        worker_identity: h.worker_identity.clone(),
-        task_queue: h.task_queue.clone(),
-        deployment_version: h.deployment_version.clone(),
-        sdk_name: h.sdk_name.clone(),
-        sdk_version: h.sdk_version.clone(),
-        status: h.status,
-        start_time: h.start_time,
+        worker_instance_key: heartbeat.worker_instance_key.clone(),
+        worker_identity: heartbeat.worker_identity.clone(),
+        task_queue: heartbeat.task_queue.clone(),
+        deployment_version: heartbeat.deployment_version.clone(),
+        sdk_name: heartbeat.sdk_name.clone(),
+        sdk_version: heartbeat.sdk_version.clone(),
+        status: heartbeat.status,
+        start_time: heartbeat.start_time,
         host_name: host.host_name,
         worker_grouping_key: host.worker_grouping_key,
         process_id: host.process_id,
-        plugins: h.plugins.clone(),
-        drivers: h.drivers.clone(),
+        plugins: heartbeat.plugins.clone(),
+        drivers: heartbeat.drivers.clone(),
     }
 }
 

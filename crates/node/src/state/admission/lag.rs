@@ -7,27 +7,28 @@
 use mainstay_base::{Duration, Knob};
 use mainstay_consensus::CpuLoad;
 
-/// Timers count in milliseconds, so on an idle machine a task is up to two of them late.
+/// The lag from which a wake-up is late. Timers count in milliseconds, so on an idle machine a task lags by up to two.
 const LATE_FROM: Knob<Duration> = Knob::new(
     "state admission lag: late from",
     Duration::from_millis(3),
     &[Duration::from_millis(4)],
 );
-/// The CPU is saturated if this fraction of about so many recent wake-ups was late. How late does not count: one stall
-/// is not saturation.
+/// The CPU is saturated from this fraction of late wake-ups. How late they are does not count: one stall is not saturation.
 const SATURATED_FROM: f64 = 0.25;
+/// About how many wake-ups the moving average of that fraction covers.
 const LAST_WAKE_UPS: f64 = 32.0;
-/// Batching begins long before load is shed: by the fraction of wake-ups that have waited for a CPU at all, over a longer time. With a
-/// lone client it is below 0.02.
+/// The lag from which a wake-up is delayed: it has waited for a CPU at all. Batching goes by the fraction of those, over a longer
+/// time, and so begins long before load is shed.
 const DELAYED_FROM: Knob<Duration> = Knob::new(
     "state admission lag: delayed from",
     Duration::from_millis(2),
     &[Duration::from_millis(3)],
 );
+/// The fractions of delayed wake-ups from which the CPU is busy, and contended. With a lone client it is below 0.02.
 const BUSY_FROM: f64 = 0.06;
 const CONTENDED_FROM: f64 = 0.18;
 
-/// The moving average of the fraction of late wake-ups.
+/// The moving averages of the fractions of late and of delayed wake-ups.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lag {
     late_fraction: f64,
@@ -37,10 +38,12 @@ pub(crate) struct Lag {
 impl Lag {
     /// Records that a task ran this long after it was due.
     pub(crate) fn record(&mut self, after: Duration) {
-        self.late_fraction +=
-            (f64::from(after >= LATE_FROM.get()) - self.late_fraction) / LAST_WAKE_UPS;
-        self.delayed_fraction += (f64::from(after >= DELAYED_FROM.get()) - self.delayed_fraction)
-            / (3.0 * LAST_WAKE_UPS);
+        let is_late = after >= LATE_FROM.get();
+        self.late_fraction += (f64::from(is_late) - self.late_fraction) / LAST_WAKE_UPS;
+
+        let is_delayed = after >= DELAYED_FROM.get();
+        self.delayed_fraction +=
+            (f64::from(is_delayed) - self.delayed_fraction) / (3.0 * LAST_WAKE_UPS);
     }
 
     pub(crate) fn cpu_load(self) -> CpuLoad {

@@ -92,15 +92,15 @@ impl Limiter {
     }
 
     fn new(limit: usize) -> Arc<Self> {
-        let (queue, pre_decode) = (FairQueue::default(), PreDecodeQueues::default());
-        Arc::new(Self(Mutex::new(Inner {
+        let inner = Inner {
             window: Window::default(),
             limit,
             in_flight: 0,
             bytes: 0,
-            queue,
-            pre_decode,
-        })))
+            queue: FairQueue::default(),
+            pre_decode: PreDecodeQueues::default(),
+        };
+        Arc::new(Self(Mutex::new(inner)))
     }
 
     /// Shortens the queue for a process with little memory, down to a quarter.
@@ -127,11 +127,15 @@ impl Limiter {
         if inner.queue.is_empty() && inner.has_room(bytes) {
             return Acquisition::Granted(inner.grant(self, bytes));
         }
+
         let (sender, receiver) = oneshot::channel();
         let ticket = inner.queue.push(namespace, bytes, Waiter { sender, bytes });
+
+        // Dropping a waiter rejects its call and wakes its task, which is done without the lock.
         let shed: Vec<Waiter> = std::iter::from_fn(|| inner.queue.shed()).collect();
         drop(inner);
         drop(shed);
+
         Acquisition::Queued(PermitFuture {
             limiter: Arc::clone(self),
             ticket,
@@ -194,6 +198,7 @@ impl Limiter {
             inner.queue.is_empty() || inner.in_flight > 0,
             "no call waits while nothing is in flight"
         );
+
         drop(inner);
         for (sender, permit) in grants {
             // If the caller has gone, the permit is dropped here, which takes the lock again.
@@ -203,16 +208,17 @@ impl Limiter {
 }
 
 impl Inner {
+    /// Whether so few calls of a namespace are queued that the next one may be decoded.
     fn is_queue_short(&self, namespace: &str) -> bool {
-        self.queue.len_of(namespace)
-            < if self.window.pace().is_some() {
-                QUEUED_MAX_PACED
-            } else {
-                QUEUED_MAX.get()
-            }
+        let queued_max = if self.window.pace().is_some() {
+            QUEUED_MAX_PACED
+        } else {
+            QUEUED_MAX.get()
+        };
+        self.queue.len_of(namespace) < queued_max
     }
 
-    /// A call that is larger than the byte limit may go alone.
+    /// Whether a call of this size fits the limits now. One that is larger than the byte limit may go alone.
     fn has_room(&self, bytes: usize) -> bool {
         self.in_flight < self.limit && (self.bytes == 0 || self.bytes + bytes <= BYTES_MAX.get())
     }
@@ -253,6 +259,7 @@ impl Drop for Permit {
             inner.in_flight > 0 || inner.bytes == 0,
             "only permits hold bytes"
         );
+
         if !inner.queue.is_empty() {
             self.limiter.grant_queued(inner);
         }

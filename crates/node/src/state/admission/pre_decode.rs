@@ -55,18 +55,21 @@ impl PreDecodeQueues {
         is_limiter_queue_short: bool,
     ) -> Option<Arc<PreDecodeQueue>> {
         let existing = self.0.get(namespace).and_then(Weak::upgrade);
-        if (existing.is_none() && is_limiter_queue_short) || self.len() > CALLS_MAX {
+        let need_not_wait = existing.is_none() && is_limiter_queue_short;
+        if need_not_wait || self.len() > CALLS_MAX {
             return None;
         }
-        existing.or_else(|| {
-            let queue = Arc::default();
-            self.0.retain(|_, queue| queue.strong_count() > 0);
-            self.0.insert(namespace.to_owned(), Arc::downgrade(&queue));
-            Some(queue)
-        })
+        if existing.is_some() {
+            return existing;
+        }
+
+        let queue = Arc::default();
+        self.0.retain(|_, queue| queue.strong_count() > 0);
+        self.0.insert(namespace.to_owned(), Arc::downgrade(&queue));
+        Some(queue)
     }
 
-    /// A call of this namespace has left the limiter's queue, with a permit or without.
+    /// Wakes a namespace's pre-decode queue, because one of its calls has left the limiter's queue, with a permit or without.
     pub(super) fn advance(&self, namespace: &str) {
         if let Some(queue) = self.0.get(namespace).and_then(Weak::upgrade) {
             queue.advanced.notify_waiters();

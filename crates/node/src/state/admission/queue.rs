@@ -74,23 +74,26 @@ impl<T> FairQueue<T> {
             .map_or(0, |calls| calls.by_number.len())
     }
 
+    /// Queues a call of so many bytes. This may exceed the limit, so call [`Self::shed`] afterwards.
     pub(super) fn push(&mut self, namespace: &str, bytes: usize, call: T) -> Ticket {
         self.last_number += 1;
-        let (number, bytes) = (self.last_number, bytes + CALL_BYTES);
+        let number = self.last_number;
+        let bytes = bytes + CALL_BYTES;
+
+        // `entry` would allocate the name for every call.
         if !self.namespaces.contains_key(namespace) {
-            self.namespaces.insert(
-                namespace.to_owned(),
-                NamespaceQueue {
-                    by_number: BTreeMap::new(),
-                    bytes: 0,
-                },
-            );
+            let empty = NamespaceQueue {
+                by_number: BTreeMap::new(),
+                bytes: 0,
+            };
+            self.namespaces.insert(namespace.to_owned(), empty);
         }
         if let Some(calls) = self.namespaces.get_mut(namespace) {
             calls.by_number.insert(number, Item { call, bytes });
             calls.bytes += bytes;
         }
         self.bytes += bytes;
+
         Ticket {
             namespace: namespace.to_owned(),
             number,
@@ -116,6 +119,7 @@ impl<T> FairQueue<T> {
         call
     }
 
+    /// The oldest call of the namespace after the one that was served last, in the cyclic order of their names.
     fn next(&self) -> Option<Ticket> {
         let after = self
             .namespaces
@@ -135,6 +139,7 @@ impl<T> FairQueue<T> {
         let Item { call, bytes } = calls.by_number.remove(&ticket.number)?;
         calls.bytes -= bytes;
         self.bytes -= bytes;
+
         if calls.by_number.is_empty() {
             debug_assert_eq!(
                 calls.bytes, 0,
@@ -155,6 +160,7 @@ impl<T> FairQueue<T> {
         if self.bytes <= BYTES_MAX.get() * self.percent / 100 {
             return None;
         }
+
         let (namespace, calls) = self
             .namespaces
             .iter()

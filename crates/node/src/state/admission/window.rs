@@ -75,6 +75,7 @@ struct Latencies {
 }
 
 impl Latencies {
+    /// Whether at least half of a significant number of commands were slow.
     fn are_slow(&self) -> bool {
         self.count >= COMPLETIONS_MIN && 2 * self.slow >= self.count
     }
@@ -99,7 +100,7 @@ pub(crate) struct Completion {
 pub(crate) enum Workers {
     /// No task waits for them.
     Wait,
-    /// Tasks wait, or they are of queues that nobody polls.
+    /// Tasks wait, or they are of queues without pollers.
     HaveTasks,
     /// The tasks that they take have waited for long.
     AreBehind,
@@ -137,25 +138,23 @@ impl Window {
         self.sample.peak = self.sample.peak.max(in_flight);
     }
 
+    /// Adds a command's latency to the sample, and adjusts the window when the sample is complete. Only then is `workers` called.
     pub(super) fn record_completion(
         &mut self,
         completion: Completion,
         now: Timestamp,
         workers: impl FnOnce() -> Workers,
     ) {
-        let Completion {
-            latency,
-            is_new_work,
-            was_alone,
-        } = completion;
-        if was_alone {
+        let latency = completion.latency;
+        if completion.was_alone {
             let average = self.unloaded_latency.map_or(latency.as_nanos(), |before| {
                 (7 * before.as_nanos() + latency.as_nanos()) / 8
             });
             self.unloaded_latency = Some(Duration::from_nanos(average));
         }
+
         let is_slow = latency > self.slow_from();
-        let latencies = if is_new_work {
+        let latencies = if completion.is_new_work {
             &mut self.sample.new_work
         } else {
             &mut self.sample.others
@@ -163,6 +162,7 @@ impl Window {
         latencies.count += 1;
         latencies.slow += u32::from(is_slow);
         latencies.total_ns = latencies.total_ns.saturating_add(latency.as_nanos());
+
         if now - self.sample.since >= SAMPLE_PERIOD.get() {
             self.adjust(now, workers());
             self.sample = Sample {
@@ -172,81 +172,106 @@ impl Window {
         }
     }
 
-    /// A command with a higher latency has queued somewhere.
+    /// The latency above which a command is slow: it must have queued somewhere.
     fn slow_from(&self) -> Duration {
         let unloaded = self.unloaded_latency.unwrap_or_default();
         Duration::from_nanos(QUEUEING_MAX.get().as_nanos() + SLOW_FACTOR * unloaded.as_nanos())
     }
 
+    /// Sets the size and the pace from the sample that ends now.
     fn adjust(&mut self, now: Timestamp, workers: Workers) {
+        self.size = self.next_size(now, workers);
+        debug_assert!(
+            (SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size),
+            "the window stays within its bounds"
+        );
+        self.pace = self.next_pace(workers);
+
+        if self.size < SIZE_INITIAL.get() {
+            tracing::debug!(
+                component = "admission",
+                size = self.size,
+                pace = ?self.pace,
+                ?workers,
+                slow_from = ?self.slow_from(),
+                is_cpu_saturated = self.is_cpu_saturated,
+                new_work = ?self.sample.new_work,
+                others = ?self.sample.others,
+                "new work is limited"
+            );
+        }
+    }
+
+    /// The size that follows from the sample that ends now.
+    fn next_size(&self, now: Timestamp, workers: Workers) -> f64 {
         let Sample {
             new_work,
             others,
             peak,
             since,
         } = &self.sample;
-        let (peak, elapsed) = (*peak as f64, (now - *since).as_nanos() as f64);
+        let peak = *peak as f64;
         let are_behind = workers == Workers::AreBehind;
-        let backed_off =
-            (self.size.min(peak.max(SIZE_MIN)) * BACKOFF_WHILE_BEHIND).max(SIZE_MIN_PACED);
-        // Pacing begins and ends step by step.
-        let least = SIZE_MIN.min(if are_behind {
+
+        // Pacing begins and ends step by step, so the lower bound moves gradually between `SIZE_MIN_PACED` and `SIZE_MIN`.
+        let used_size = self.size.min(peak.max(SIZE_MIN));
+        let backed_off = (used_size * BACKOFF_WHILE_BEHIND).max(SIZE_MIN_PACED);
+        let next_step = if are_behind {
             backed_off
         } else {
             self.size * GROWTH
-        });
-        let others_in_flight = others.total_ns as f64 / elapsed;
-        let share = others_in_flight
-            / if workers == Workers::Wait {
-                OTHERS
-            } else {
-                OTHERS_WHILE_TASKS_WAIT
-            };
-        self.size = if others.are_slow() {
-            share.clamp(least, SIZE_MAX)
+        };
+        let lower_bound = SIZE_MIN.min(next_step);
+
+        // By Little's law, the sum of the latencies over the elapsed time is the mean number of commands in flight.
+        let elapsed_ns = (now - *since).as_nanos() as f64;
+        let others_in_flight = others.total_ns as f64 / elapsed_ns;
+        let others_per_new_command = if workers == Workers::Wait {
+            OTHERS
+        } else {
+            OTHERS_WHILE_TASKS_WAIT
+        };
+        let share = others_in_flight / others_per_new_command;
+
+        let was_full = peak + 1.0 > self.size;
+        if others.are_slow() {
+            share.clamp(lower_bound, SIZE_MAX)
         } else if are_behind && self.is_cpu_saturated {
             share.clamp(backed_off, SIZE_MAX)
         } else if new_work.are_slow() {
             // New work waits for new work. Others would have to wait behind it.
-            (self.size.min(peak) * BACKOFF).max(least)
+            (self.size.min(peak) * BACKOFF).max(lower_bound)
         } else if self.size < SIZE_INITIAL.get() {
             (self.size * GROWTH).min(SIZE_INITIAL.get())
-        } else if peak + 1.0 > self.size {
+        } else if was_full {
             (self.size * GROWTH).min(SIZE_MAX)
         } else {
             // An unused window decays: the capacity has to be probed again.
             self.size.min(2.0 * peak).max(SIZE_INITIAL.get())
-        };
-        debug_assert!(
-            (SIZE_MIN_PACED..=SIZE_MAX).contains(&self.size),
-            "the window stays within its bounds"
-        );
-        let is_paced = self.size
-            < if are_behind {
-                SIZE_INITIAL.get()
-            } else {
-                SIZE_MIN
-            };
-        self.pace = is_paced.then(|| {
-            // Workers may be busy with the tasks of other leaders.
-            let mean_latency = others.average().or(new_work.average()).unwrap_or_default();
-            Duration::from_nanos((mean_latency * self.size() as f64 / self.size) as i64)
-                .min(SAMPLE_PERIOD.get())
-        });
-        if self.size < SIZE_INITIAL.get() {
-            let (size, pace, slow_from) = (self.size, self.pace, self.slow_from());
-            tracing::debug!(
-                component = "admission",
-                size,
-                ?pace,
-                ?workers,
-                ?slow_from,
-                is_cpu_saturated = self.is_cpu_saturated,
-                ?new_work,
-                ?others,
-                "new work is limited"
-            );
         }
+    }
+
+    /// The pace for the size that was just set. None if new work is not paced.
+    fn next_pace(&self, workers: Workers) -> Option<Duration> {
+        let paced_below = if workers == Workers::AreBehind {
+            SIZE_INITIAL.get()
+        } else {
+            SIZE_MIN
+        };
+        let is_paced = self.size < paced_below;
+        if !is_paced {
+            return None;
+        }
+
+        // There may be no other commands here, if the workers are busy with the tasks of other leaders.
+        let Sample {
+            new_work, others, ..
+        } = &self.sample;
+        let mean_latency = others.average().or(new_work.average()).unwrap_or_default();
+
+        // The number of permits is whole, so the fraction of the size stretches or shortens the time for which each is held.
+        let pace_ns = mean_latency * self.size() as f64 / self.size;
+        Some(Duration::from_nanos(pace_ns as i64).min(SAMPLE_PERIOD.get()))
     }
 }
 

@@ -227,7 +227,7 @@ enum TaskCache {
     Window,
     /// A task for one worker. It needs no window, since a timer moves it to the normal queue.
     StickyQueue,
-    /// A claim of a running attempt, which is no work for anybody.
+    /// A claim of a running attempt. It is not work to be done, so it is not cached.
     None,
 }
 

@@ -101,7 +101,7 @@ impl Default for NextTimer {
 }
 
 impl NextTimer {
-    /// A timer was added.
+    /// Notes a new timer, and wakes the timer task if it would sleep past it.
     fn added(&self, due_ns: i64) {
         self.lowest_ns.fetch_min(due_ns, Ordering::AcqRel);
         if due_ns < self.armed_ns.load(Ordering::Acquire) {

@@ -28,7 +28,7 @@ impl Dispatch {
             .collect()
     }
 
-    /// What operators have set.
+    /// The fairness weights and concurrency limits that operators have set.
     pub(crate) fn settings(&self) -> (BTreeMap<QueueKey, Weights>, BTreeMap<QueueKey, QueueLimit>) {
         let Inner {
             weights, ledgers, ..
@@ -47,7 +47,7 @@ impl Dispatch {
             .map(Clone::clone)
     }
 
-    /// Whether each is in use.
+    /// The name of each kind of transient state, and whether any of offered is left.
     pub(crate) fn usage(&self) -> [(&'static str, bool); 6] {
         let Inner {
             tasks,
@@ -69,7 +69,7 @@ impl Dispatch {
                 tasks
                     .offered
                     .values()
-                    .any(|it| matches!(it.matched, MatchedTask::Query(_))),
+                    .any(|offered| matches!(offered.matched, MatchedTask::Query(_))),
             ),
             ("speculative tasks at other nodes", !tasks.lent.is_empty()),
             (

@@ -15,7 +15,8 @@ use crate::state::matching::matched_task::{MatchedTask, fairness_key};
 use crate::state::matching::{Dispatch, Inner};
 use crate::{lock, peer_messages};
 
-fn queue(namespace_id: &str, name: &str) -> QueueKey {
+/// Only activity queues can be limited or paused.
+fn activity_queue(namespace_id: &str, name: &str) -> QueueKey {
     QueueKey {
         namespace_id: namespace_id.into(),
         name: name.into(),
@@ -30,8 +31,12 @@ pub(crate) struct Tenure {
 }
 
 impl Inner {
-    /// A task leaves its queue for a poll. In a limited queue it takes a permit along.
-    pub(super) fn permitted(&mut self, queue: &QueueKey, mut matched: MatchedTask) -> MatchedTask {
+    /// Gives a permit to a task that leaves a limited queue for a poll. Other tasks are returned as they are.
+    pub(super) fn grant_permit(
+        &mut self,
+        queue: &QueueKey,
+        mut matched: MatchedTask,
+    ) -> MatchedTask {
         if let MatchedTask::Row { row, .. } = &mut matched
             && let Some(ledger) = self.ledgers.get_mut(queue)
         {
@@ -40,6 +45,7 @@ impl Inner {
         matched
     }
 
+    /// The ledger that a tenure keeps. None if the tenure is over.
     fn ledger(&mut self, tenure: &Tenure) -> Option<&mut Ledger> {
         self.ledgers
             .get_mut(&tenure.queue)
@@ -48,7 +54,7 @@ impl Inner {
 }
 
 impl Dispatch {
-    /// These are all limits of a namespace.
+    /// Replaces all concurrency limits and pauses of a namespace. `limits` is keyed by the name of the queue.
     pub(crate) fn set_limits(
         &self,
         namespace_id: &str,
@@ -56,28 +62,29 @@ impl Dispatch {
         now: Timestamp,
     ) {
         let mut inner = lock(&self.inner);
-        let is_gone =
-            |key: &&QueueKey| key.namespace_id == namespace_id && !limits.contains_key(&key.name);
-        for gone in inner
+
+        let no_longer_limited: Vec<QueueKey> = inner
             .ledgers
             .keys()
-            .filter(is_gone)
+            .filter(|key| key.namespace_id == namespace_id && !limits.contains_key(&key.name))
             .cloned()
-            .collect::<Vec<_>>()
-        {
-            self.reconfigure(&mut inner, &gone, now, |inner| {
-                drop(inner.ledgers.remove(&gone))
+            .collect();
+        for key in no_longer_limited {
+            self.reconfigure(&mut inner, &key, now, |inner| {
+                inner.ledgers.remove(&key);
             });
         }
+
         for (name, limit) in limits {
-            let key = queue(namespace_id, name);
-            if inner
+            let key = activity_queue(namespace_id, name);
+            let is_unchanged = inner
                 .ledgers
                 .get(&key)
-                .is_some_and(|ledger| ledger.limit == *limit)
-            {
+                .is_some_and(|ledger| ledger.limit == *limit);
+            if is_unchanged {
                 continue;
             }
+
             self.reconfigure(&mut inner, &key, now, |inner| {
                 let ledger = inner.ledgers.entry(key.clone()).or_default();
                 ledger.limit = limit.clone();
@@ -101,7 +108,9 @@ impl Dispatch {
         // What is due is matched under the setting that the ledger still has.
         let outputs = inner.matching.handle(Event::Tick, now);
         self.carry_out(inner, outputs, now);
+
         change(inner);
+
         let ledger = inner.ledgers.get(key);
         let event = Event::SetConcurrency {
             queue: key.clone(),
@@ -112,29 +121,28 @@ impl Dispatch {
         self.carry_out(inner, outputs, now);
     }
 
-    /// The queues have other owners: gives up the counts of those that have left.
+    /// Ends the tenures of the queues that other nodes own now. Call it when the owners have changed.
     pub(super) fn reassign_ledgers(&self, inner: &mut Inner, now: Timestamp) {
-        let has_left = |(key, ledger): &(&QueueKey, &Ledger)| {
-            ledger.tenure.is_some() && !inner.owners.is_mine(key)
-        };
-        for key in inner
+        let moved_queues: Vec<QueueKey> = inner
             .ledgers
             .iter()
-            .filter(has_left)
+            .filter(|(key, ledger)| ledger.tenure.is_some() && !inner.owners.is_mine(key))
             .map(|(key, _)| key.clone())
-            .collect::<Vec<_>>()
-        {
+            .collect();
+        for key in moved_queues {
             self.reconfigure(inner, &key, now, |inner| {
-                inner.ledgers.get_mut(&key).into_iter().for_each(|ledger| {
+                if let Some(ledger) = inner.ledgers.get_mut(&key) {
                     ledger.tenure = None;
                     ledger.forget();
-                });
+                }
             });
         }
+
+        // This node may also have gained limited queues.
         self.limits_changed.notify_one();
     }
 
-    /// The limited queues of this node whose count nobody keeps yet. The caller does from now on.
+    /// Begins a tenure for each limited queue of this node that has none. The caller must keep their counts from now on.
     pub(crate) fn new_tenures(&self) -> Vec<Tenure> {
         let Inner {
             ledgers,
@@ -142,18 +150,22 @@ impl Dispatch {
             tasks,
             ..
         } = &mut *lock(&self.inner);
-        let vacant = ledgers
-            .iter_mut()
-            .filter(|(key, it)| it.has_permits() && it.tenure.is_none() && owners.is_mine(key));
-        vacant
-            .map(|(key, ledger)| Tenure {
-                queue: key.clone(),
-                number: *ledger.tenure.insert(tasks.next_id()),
-            })
-            .collect()
+
+        let mut tenures = Vec::new();
+        for (key, ledger) in ledgers {
+            if ledger.has_permits() && ledger.tenure.is_none() && owners.is_mine(key) {
+                let number = tasks.next_id();
+                ledger.tenure = Some(number);
+                tenures.push(Tenure {
+                    queue: key.clone(),
+                    number,
+                });
+            }
+        }
+        tenures
     }
 
-    /// Changes the count of a queue as a whole. False if the tenure is over.
+    /// Applies `change` to a queue's ledger, and gives the new count to the matching engine. Returns false if the tenure is over.
     pub(crate) fn recount(
         &self,
         tenure: &Tenure,
@@ -161,65 +173,67 @@ impl Dispatch {
         change: impl FnOnce(&mut Ledger),
     ) -> bool {
         let mut inner = lock(&self.inner);
-        let lasts = inner.ledger(tenure).is_some();
-        if lasts {
-            self.reconfigure(&mut inner, &tenure.queue, now, |inner| {
-                inner.ledger(tenure).map_or((), change)
-            });
+        if inner.ledger(tenure).is_none() {
+            return false;
         }
-        lasts
+
+        self.reconfigure(&mut inner, &tenure.queue, now, |inner| {
+            if let Some(ledger) = inner.ledger(tenure) {
+                change(ledger);
+            }
+        });
+        true
     }
 
-    /// See [`Ledger::reconciliations`]; with the number of the next grant. None if the tenure is over.
+    /// The result of [`Ledger::reconciliations`], and the number of the next permit. None if the tenure is over.
     pub(crate) fn reconciliations(
         &self,
         tenure: &Tenure,
         founding: &Placement,
         overdue: u64,
-        all: bool,
+        ask_all: bool,
     ) -> Option<(Vec<Reconciliation>, u64)> {
-        lock(&self.inner).ledger(tenure).map(|ledger| {
-            (
-                ledger.reconciliations(founding, overdue, all),
-                ledger.next_number(),
-            )
-        })
+        let mut inner = lock(&self.inner);
+        let ledger = inner.ledger(tenure)?;
+        let questions = ledger.reconciliations(founding, overdue, ask_all);
+        Some((questions, ledger.next_number()))
     }
 
-    /// Takes a shard's answer. False if the session is over.
+    /// Frees the permits that a shard's answer shows to be unused. Returns false if the session or the tenure is over.
     pub(crate) fn reconciled(
         &self,
         tenure: &Tenure,
-        asked: &Reconciliation,
-        fenced: &FencedPermits,
+        question: &Reconciliation,
+        answer: &FencedPermits,
         now: Timestamp,
     ) -> bool {
         let mut inner = lock(&self.inner);
-        let Some(keys) = inner
-            .ledger(tenure)
-            .and_then(|ledger| ledger.reconciled(asked, fenced))
-        else {
+        let Some(ledger) = inner.ledger(tenure) else {
             return false;
         };
-        // A task whose start is overdue has lost its permit. Back in its queue, it stays ahead of the younger ones.
-        let is_voided = |(group, _): &(u32, u64), (row, queue): &mut (TaskRow, QueueKey)| {
-            *group == asked.group
-                && *queue == tenure.queue
-                && keys.contains(&fairness_key(&row.fairness_key))
+        let Some(freed_keys) = ledger.reconciled(question, answer) else {
+            return false;
         };
-        for ((group, _), (row, queue)) in inner
-            .tasks
-            .unstarted
-            .extract_if(is_voided)
-            .collect::<BTreeMap<_, _>>()
-        {
+
+        // A task whose start is overdue has lost its permit. It returns to its queue before the permits are free, so that it
+        // stays ahead of younger tasks.
+        let is_voided = |(group, _): &(u32, u64), (row, queue): &mut (TaskRow, QueueKey)| {
+            *group == question.group
+                && *queue == tenure.queue
+                && freed_keys.contains(&fairness_key(&row.fairness_key))
+        };
+        let voided: BTreeMap<_, _> = inner.tasks.unstarted.extract_if(is_voided).collect();
+        for ((group, _), (row, queue)) in voided {
             self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
         }
-        keys.into_iter()
-            .for_each(|key| self.free(&mut inner, &tenure.queue, key, now));
+
+        for key in freed_keys {
+            self.free(&mut inner, &tenure.queue, key, now);
+        }
         true
     }
 
+    /// Tells the matching engine that a permit of this fairness key is free, which may match a waiting task.
     fn free(&self, inner: &mut Inner, queue: &QueueKey, key: u64, now: Timestamp) {
         let outputs = inner.matching.handle(
             Event::ReturnPermit {
@@ -231,14 +245,15 @@ impl Dispatch {
         self.carry_out(inner, outputs, now);
     }
 
-    /// An attempt has started with the permit of this row.
+    /// Tells the queue's owner that an attempt has started with the permit of this row.
     pub(crate) fn permit_taken(&self, group: u32, row: &TaskRow, now: Timestamp) {
-        self.tell_of_row(&mut lock(&self.inner), group, row, What::PermitTaken, now);
+        self.report_permit_of(&mut lock(&self.inner), group, row, What::PermitTaken, now);
     }
 
-    /// The permit of this row, if it has one, is free: its attempt has ended, or it is certain that none starts with it.
+    /// Tells the queue's owner that the permit of this row, if it has one, is free. Its attempt must have ended, or it must be
+    /// certain that none starts with it.
     pub(crate) fn permit_returned(&self, group: u32, row: &TaskRow, now: Timestamp) {
-        self.tell_of_row(
+        self.report_permit_of(
             &mut lock(&self.inner),
             group,
             row,
@@ -247,46 +262,51 @@ impl Dispatch {
         );
     }
 
-    pub(super) fn tell_of_row(
+    /// Sends a notice about a row's permit to the owner of its queue. Does nothing for a row without a permit.
+    pub(super) fn report_permit_of(
         &self,
         inner: &mut Inner,
         group: u32,
         row: &TaskRow,
-        what: fn(Permit) -> What,
+        notice: fn(Permit) -> What,
         now: Timestamp,
     ) {
         if let Some(permit) = row.permit {
-            self.tell(
-                inner,
-                group,
-                &queue(&row.namespace_id, &row.task_queue),
-                what(permit),
-                now,
-            );
+            let queue = activity_queue(&row.namespace_id, &row.task_queue);
+            self.tell_owner(inner, group, &queue, notice(permit), now);
         }
     }
 
-    /// Notices of a group may have been lost, with its earlier leader or with the outbox.
+    /// Tells the owners of all limited queues that a group's notices may have been lost, with its earlier leader or with the outbox.
     pub(crate) fn doubt_permits(&self, group: u32, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let limited = inner
+        let limited_queues: Vec<QueueKey> = inner
             .ledgers
             .iter()
-            .filter(|(_, ledger)| ledger.has_permits());
-        for key in limited.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.tell(&mut inner, group, &key, What::PermitsInDoubt(true), now);
+            .filter(|(_, ledger)| ledger.has_permits())
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in limited_queues {
+            self.tell_owner(&mut inner, group, &key, What::PermitsInDoubt(true), now);
         }
     }
 
-    /// A shard has not answered, and is to be asked again.
+    /// Includes a shard that has not answered in the next reconciliation.
     pub(crate) fn doubt_again(&self, tenure: &Tenure, group: u32) {
-        lock(&self.inner)
-            .ledger(tenure)
-            .into_iter()
-            .for_each(|ledger| ledger.doubt(group));
+        if let Some(ledger) = lock(&self.inner).ledger(tenure) {
+            ledger.doubt(group);
+        }
     }
 
-    fn tell(&self, inner: &mut Inner, group: u32, key: &QueueKey, what: What, now: Timestamp) {
+    /// Brings a notice about permits to a queue's owner, which may be this node.
+    fn tell_owner(
+        &self,
+        inner: &mut Inner,
+        group: u32,
+        key: &QueueKey,
+        what: What,
+        now: Timestamp,
+    ) {
         if inner.owners.is_mine(key) {
             self.note_permit(inner, group, key, &what, now);
         } else {
@@ -314,15 +334,16 @@ impl Dispatch {
         match what {
             What::PermitTaken(permit) => ledger.taken(permit),
             What::PermitReturned(permit) => {
-                ledger
-                    .returned(permit)
-                    .into_iter()
-                    .for_each(|freed| self.free(inner, key, freed, now));
+                if let Some(fairness_key) = ledger.returned(permit) {
+                    self.free(inner, key, fairness_key, now);
+                }
             }
+            // The only other notice is `PermitsInDoubt`.
             _ => ledger.doubt(group),
         }
     }
 
+    /// How many permits of a queue of this node are in use, and how many of its fairness keys are at their limit.
     pub(crate) fn permit_usage(&self, key: &QueueKey) -> PermitUsage {
         let inner = lock(&self.inner);
         let count = inner.ledgers.get(key).and_then(Ledger::count);
@@ -337,11 +358,11 @@ impl Dispatch {
     /// The limited or paused queues that this node owns.
     pub(crate) fn own_limits(&self) -> Vec<(QueueKey, QueueLimit)> {
         let inner = lock(&self.inner);
-        let own = inner
+        inner
             .ledgers
             .iter()
-            .filter(|(key, _)| inner.owners.is_mine(key));
-        own.map(|(key, ledger)| (key.clone(), ledger.limit.clone()))
+            .filter(|(key, _)| inner.owners.is_mine(key))
+            .map(|(key, ledger)| (key.clone(), ledger.limit.clone()))
             .collect()
     }
 }

@@ -8,7 +8,7 @@ use crate::lock;
 use crate::state::matching::Dispatch;
 
 impl Dispatch {
-    /// Tasks that already wait keep their order and their weight.
+    /// Applies a queue's fairness weights and rate limits. Tasks that already wait keep their order and their weight.
     pub(crate) fn configure(&self, queue: &QueueKey, config: &TaskQueueConfig, now: Timestamp) {
         let mut inner = lock(&self.inner);
         if config.fairness_weight_overrides.is_empty() {
@@ -18,6 +18,8 @@ impl Dispatch {
                 .weights
                 .insert(queue.clone(), config.fairness_weight_overrides.clone());
         }
+
+        // Workflow tasks are never rate limited.
         if queue.kind == QueueKind::Workflow {
             return;
         }
@@ -39,12 +41,13 @@ impl Dispatch {
         }
     }
 
-    /// The priority of a task that asks for this one.
-    pub(crate) fn priority(&self, asked: i32) -> i32 {
-        mainstay_matching::effective_priority(asked, self.limits.get().priority_levels)
+    /// The effective priority of a task that requests this one, given the configured number of levels.
+    pub(crate) fn priority(&self, requested: i32) -> i32 {
+        mainstay_matching::effective_priority(requested, self.limits.get().priority_levels)
     }
 
-    /// Every node knows the limits of operators, and only the queue's owner that of its workers.
+    /// Whether this node knows of a rate limit for a queue. Every node knows an operator's limits, but only the queue's owner
+    /// knows those that workers set.
     pub(crate) fn is_rate_limited(&self, queue: &QueueKey) -> bool {
         lock(&self.inner).matching.is_rate_limited(queue)
     }

@@ -1,6 +1,6 @@
 //! Worker backlog detection, by how long tasks have waited when they leave their queues.
 //!
-//! A leader sees this for its own tasks, whichever node owns their queue. A queue that nobody polls does not count, nor
+//! A leader sees this for its own tasks, whichever node owns their queue. A queue without pollers does not count, nor
 //! one that is a small part of the work.
 //!
 //! A removed row does not say when it was created. But a shard numbers its tasks in order, so it is enough to know how
@@ -16,25 +16,28 @@ const LATE_FROM: Knob<Duration> = Knob::new(
     Duration::from_millis(500),
     &[Duration::from_millis(100)],
 );
-/// Workers are behind if this part of about so many last tasks was late. Often only the first task of a workflow waits.
+/// Workers are behind from this share of late tasks. It is low because often only the first task of a workflow waits.
 const BEHIND_FROM: f64 = 1.0 / 16.0;
+/// About how many tasks the moving average of that share covers.
 const LAST_TASKS: f64 = 64.0;
-/// For how long after a late task.
+/// How long workers count as behind after a late task.
 const BEHIND_FOR: Knob<Duration> = Knob::new(
     "state matching late tasks: behind for",
     Duration::from_millis(1_000),
     &[Duration::from_millis(200)],
 );
 
-/// What the last tasks have shown.
+/// Detects from the last tasks whether workers are behind.
 #[derive(Debug, Default)]
 pub(super) struct LateTasks {
     groups: BTreeMap<u32, Sequences>,
-    part: f64,
+    /// The share of tasks that were late, as an exponential moving average.
+    late_share: f64,
     behind_until: Timestamp,
 }
 
-/// The highest number of a group's tasks: now, at the last mark, and at the mark before that.
+/// The highest sequence number of a group's tasks: now (`newest`), at the last mark (`marked`), and at the mark before that
+/// (`late`). Marks are at least [`LATE_FROM`] apart, so every task up to `late` is at least that old.
 #[derive(Debug, Default)]
 struct Sequences {
     newest: u64,
@@ -44,17 +47,17 @@ struct Sequences {
 }
 
 impl LateTasks {
-    /// A task has come to its queue.
+    /// Notes that a task has entered its queue.
     pub(super) fn came(&mut self, group: u32, sequence: u64, now: Timestamp) {
         let sequences = self.sequences(group, now);
         sequences.newest = sequences.newest.max(sequence);
     }
 
-    /// A task has left its queue.
+    /// Notes that a task has left its queue.
     pub(super) fn left(&mut self, group: u32, sequence: u64, now: Timestamp) {
         let is_late = sequence <= self.sequences(group, now).late;
-        self.part += (f64::from(is_late) - self.part) / LAST_TASKS;
-        if is_late && self.part >= BEHIND_FROM {
+        self.late_share += (f64::from(is_late) - self.late_share) / LAST_TASKS;
+        if is_late && self.late_share >= BEHIND_FROM {
             self.behind_until = now + BEHIND_FOR.get();
         }
     }
@@ -63,11 +66,13 @@ impl LateTasks {
         now < self.behind_until
     }
 
+    /// A group's sequence numbers, after setting a new mark if one is due.
     fn sequences(&mut self, group: u32, now: Timestamp) -> &mut Sequences {
         let sequences = self.groups.entry(group).or_default();
         if now - sequences.marked_at >= LATE_FROM.get() {
-            (sequences.late, sequences.marked, sequences.marked_at) =
-                (sequences.marked, sequences.newest, now);
+            sequences.late = sequences.marked;
+            sequences.marked = sequences.newest;
+            sequences.marked_at = now;
         }
         sequences
     }

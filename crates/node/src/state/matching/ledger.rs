@@ -12,6 +12,7 @@ use mainstay_shard::Placement;
 
 use crate::state::matching::matched_task::fairness_key;
 
+/// A permit's term, nonce and number. The first two name its session: the time for which one owner counts without a break.
 type PermitId = (u64, u64, u64);
 
 fn id_of(permit: &Permit) -> PermitId {
@@ -22,21 +23,33 @@ pub(crate) fn is_same_session(one: &Permit, other: &Permit) -> bool {
     (one.term, one.nonce) == (other.term, other.nonce)
 }
 
+/// A permit that was granted and has not come back.
 struct InUse {
+    /// The task's fairness key.
     key: u64,
+    /// The slot of the task's entity, which says which shard to ask about the permit.
     slot: u16,
     /// A shard has said that an attempt has started with it.
     is_taken: bool,
 }
 
-/// Slots that a shard has handed on: the new shard, the first slot and the end.
-type Handoff = (u32, u32, u32);
+/// The slots `from..to`, which a shard has handed to the shard `target` in a split.
+#[derive(PartialEq)]
+struct Handoff {
+    target: u32,
+    from: u32,
+    to: u32,
+}
 
-fn handoffs(fenced: &FencedPermits) -> Vec<Handoff> {
-    fenced
+fn handoffs(answer: &FencedPermits) -> Vec<Handoff> {
+    answer
         .left
         .iter()
-        .map(|left| (left.target, left.from, left.to))
+        .map(|left| Handoff {
+            target: left.target,
+            from: left.from,
+            to: left.to,
+        })
         .collect()
 }
 
@@ -45,14 +58,15 @@ pub(crate) struct Reconciliation {
     pub(crate) group: u32,
     /// The shard is to void the permits below this one.
     pub(crate) lowest: Permit,
-    /// Those that are free unless the shard lists them.
+    /// The permits that are free unless the shard lists them.
     suspects: Vec<PermitId>,
 }
 
+/// The concurrency limit of one queue, and its permits in use.
 #[derive(Default)]
 pub(crate) struct Ledger {
     pub(crate) limit: QueueLimit,
-    /// Names the task that keeps the count. None while there is none.
+    /// The number of the `Tenure` whose background task keeps the count. None while there is none.
     pub(crate) tenure: Option<u64>,
     /// The next permit to grant. None while the shards are asked what they hold.
     next: Option<Permit>,
@@ -61,32 +75,40 @@ pub(crate) struct Ledger {
     returned_early: BTreeSet<PermitId>,
     /// Shards whose notices may have been lost.
     in_doubt: BTreeSet<u32>,
+    /// The splits of each shard, as it reported them when the session began.
     handoffs: BTreeMap<u32, Vec<Handoff>>,
 }
 
 impl Ledger {
-    /// False for a queue that is only paused.
+    /// Whether the queue has a concurrency limit. False for a queue that is only paused.
     pub(crate) fn has_permits(&self) -> bool {
         self.limit.running_max.max(self.limit.running_per_key_max) > 0
     }
 
+    /// The limit for the matching engine. A limited queue is stopped until its permits are counted.
     pub(crate) fn concurrency(&self) -> Concurrency {
-        let set = |most: u32| (most > 0).then_some(most);
+        // A limit of 0 is not set.
+        let set = |limit: u32| (limit > 0).then_some(limit);
+        let total = if self.has_permits() {
+            Some(set(self.limit.running_max).unwrap_or(PERMITS_MAX))
+        } else {
+            None
+        };
+        let is_counting = self.has_permits() && self.next.is_none();
+
         Concurrency {
-            total: self
-                .has_permits()
-                .then(|| set(self.limit.running_max).unwrap_or(PERMITS_MAX)),
+            total,
             per_key: set(self.limit.running_per_key_max),
-            is_stopped: self.limit.is_paused || (self.has_permits() && self.next.is_none()),
+            is_stopped: self.limit.is_paused || is_counting,
         }
     }
 
     /// The fairness key of each permit in use.
     pub(crate) fn keys(&self) -> Vec<u64> {
-        self.in_use.values().map(|it| it.key).collect()
+        self.in_use.values().map(|usage| usage.key).collect()
     }
 
-    /// None while that is not known.
+    /// How many permits are in use. None while they are being counted.
     pub(crate) fn count(&self) -> Option<usize> {
         self.next.map(|_| self.in_use.len())
     }
@@ -104,110 +126,113 @@ impl Ledger {
         };
     }
 
-    /// Every shard has begun the session whose first permit this is, and has answered so.
+    /// Begins a session whose first permit is `first`. `answers` are those of all shards, which list the permits that they hold.
     pub(crate) fn counted(&mut self, first: Permit, answers: &BTreeMap<u32, FencedPermits>) {
         let returned = std::mem::take(&mut self.returned_early);
-        for held in answers.values().flat_map(|fenced| &fenced.held) {
+        for held in answers.values().flat_map(|answer| &answer.held) {
             let id = id_of(&held.permit.unwrap_or_default());
             if !returned.contains(&id) {
                 sometimes!("permits: taken over from an earlier session");
-                let (key, slot) = (fairness_key(&held.fairness_key), held.slot as u16);
-                self.in_use.insert(
-                    id,
-                    InUse {
-                        key,
-                        slot,
-                        is_taken: true,
-                    },
-                );
+                let usage = InUse {
+                    key: fairness_key(&held.fairness_key),
+                    slot: held.slot as u16,
+                    is_taken: true,
+                };
+                self.in_use.insert(id, usage);
             }
         }
+
         self.handoffs = answers
             .iter()
-            .map(|(group, fenced)| (*group, handoffs(fenced)))
+            .map(|(group, answer)| (*group, handoffs(answer)))
             .collect();
         self.next = Some(first);
     }
 
+    /// Grants a permit to a task with this fairness key and slot. None outside a session. The matching engine has checked the limit.
     pub(crate) fn grant(&mut self, key: u64, slot: u16) -> Option<Permit> {
         let next = self.next.as_mut()?;
         let permit = *next;
         next.number += 1;
+
         debug_assert!(!self.limit.is_paused, "a paused queue starts no task");
-        let is_below = |count: usize, max: u32| max == 0 || count < max as usize;
+        let running_max = self.limit.running_max as usize;
         debug_assert!(
-            is_below(self.in_use.len(), self.limit.running_max),
+            running_max == 0 || self.in_use.len() < running_max,
             "a permit is within the queue's limit"
         );
-        self.in_use.insert(
-            id_of(&permit),
-            InUse {
-                key,
-                slot,
-                is_taken: false,
-            },
-        );
+
+        let usage = InUse {
+            key,
+            slot,
+            is_taken: false,
+        };
+        self.in_use.insert(id_of(&permit), usage);
         Some(permit)
     }
 
+    /// Notes that an attempt has started with a permit.
     pub(crate) fn taken(&mut self, permit: &Permit) {
-        self.in_use
-            .get_mut(&id_of(permit))
-            .into_iter()
-            .for_each(|it| it.is_taken = true);
+        if let Some(usage) = self.in_use.get_mut(&id_of(permit)) {
+            usage.is_taken = true;
+        }
     }
 
-    /// Answers the fairness key that has one permit less now.
+    /// Frees a permit, and returns its fairness key if it was in use.
     pub(crate) fn returned(&mut self, permit: &Permit) -> Option<u64> {
-        if self.next.is_none() && self.tenure.is_some() {
+        let is_counting = self.next.is_none() && self.tenure.is_some();
+        if is_counting {
             self.returned_early.insert(id_of(permit));
         }
-        self.in_use.remove(&id_of(permit)).map(|it| it.key)
+        self.in_use.remove(&id_of(permit)).map(|usage| usage.key)
     }
 
+    /// Includes a shard in the next reconciliation, because notices from it may have been lost.
     pub(crate) fn doubt(&mut self, group: u32) {
         self.in_doubt.insert(group);
     }
 
-    /// The shard that served a slot when the session began.
+    /// The shard that served a slot when the session began. It follows the splits from `founding`, the cluster's first table of slots.
     fn group_of(&self, founding: &Placement, slot: u16) -> u32 {
+        let has_slot = |handoff: &&Handoff| (handoff.from..handoff.to).contains(&u32::from(slot));
+
         let mut group = founding.group_of(slot);
-        let has_slot = |(_, from, to): &&Handoff| (*from..*to).contains(&u32::from(slot));
-        while let Some((target, ..)) = self
-            .handoffs
-            .get(&group)
-            .and_then(|all| all.iter().find(has_slot))
+        while let Some(handoffs) = self.handoffs.get(&group)
+            && let Some(handoff) = handoffs.iter().find(has_slot)
         {
-            group = *target;
+            group = handoff.target;
         }
         group
     }
 
-    /// What to ask now. A grant below `overdue` should have been reported as taken. `all`: also ask where nothing seems wrong.
+    /// The questions to send to shards now. A permit whose number is below `overdue` should have been reported as taken.
+    /// With `ask_all`, every shard that has a permit in use is asked, even if nothing seems wrong.
     pub(crate) fn reconciliations(
         &mut self,
         founding: &Placement,
         overdue: u64,
-        all: bool,
+        ask_all: bool,
     ) -> Vec<Reconciliation> {
         let Some(next) = self.next else {
             return Vec::new();
         };
-        let is_overdue = |id: &PermitId, it: &InUse| !it.is_taken && id.2 < overdue;
+        let is_overdue =
+            |&(_, _, number): &PermitId, usage: &InUse| !usage.is_taken && number < overdue;
+
         let mut groups = std::mem::take(&mut self.in_doubt);
-        let uncertain = self
-            .in_use
-            .iter()
-            .filter(|(id, it)| all || is_overdue(id, it));
-        groups.extend(uncertain.map(|(_, it)| self.group_of(founding, it.slot)));
-        let question = |group| {
-            // Whatever is younger may start after the shard has answered.
-            let settled = self
+        for (id, usage) in &self.in_use {
+            if ask_all || is_overdue(id, usage) {
+                groups.insert(self.group_of(founding, usage.slot));
+            }
+        }
+
+        let question_for = |group| {
+            // A younger permit that is not taken yet is no suspect: its attempt may start after the shard has answered.
+            let suspects = self
                 .in_use
                 .iter()
-                .filter(|(id, it)| it.is_taken || is_overdue(id, it));
-            let suspects = settled
-                .filter(|(_, it)| self.group_of(founding, it.slot) == group)
+                .filter(|(id, usage)| usage.is_taken || is_overdue(id, usage))
+                .filter(|(_, usage)| self.group_of(founding, usage.slot) == group)
                 .map(|(id, _)| *id)
                 .collect();
             Reconciliation {
@@ -219,40 +244,42 @@ impl Ledger {
                 suspects,
             }
         };
-        groups.into_iter().map(question).collect()
+        groups.into_iter().map(question_for).collect()
     }
 
     /// Takes a shard's answer, and returns the fairness keys of the permits that are free now. None if the session is over: another one has
     /// begun, or the shard was split.
     pub(crate) fn reconciled(
         &mut self,
-        asked: &Reconciliation,
-        fenced: &FencedPermits,
+        question: &Reconciliation,
+        answer: &FencedPermits,
     ) -> Option<Vec<u64>> {
-        let is_own = fenced
+        let is_this_session = answer
             .lowest
-            .is_some_and(|lowest| is_same_session(&lowest, &asked.lowest));
-        if !is_own || self.handoffs.get(&asked.group) != Some(&handoffs(fenced)) {
+            .is_some_and(|lowest| is_same_session(&lowest, &question.lowest));
+        let was_split = self.handoffs.get(&question.group) != Some(&handoffs(answer));
+        if !is_this_session || was_split {
             return None;
         }
-        let held: BTreeSet<PermitId> = fenced
-            .held
-            .iter()
-            .map(|held| id_of(&held.permit.unwrap_or_default()))
-            .collect();
-        fenced
-            .held
-            .iter()
-            .filter_map(|held| held.permit.as_ref())
-            .for_each(|permit| self.taken(permit));
-        let free = asked
-            .suspects
-            .iter()
-            .filter(|id| !held.contains(id))
-            .filter_map(|id| self.in_use.remove(id));
-        let keys: Vec<u64> = free.map(|it| it.key).collect();
-        sometimes!(!keys.is_empty(), "permits: freed by a reconciliation");
-        Some(keys)
+
+        let mut held_ids = BTreeSet::new();
+        for held in &answer.held {
+            held_ids.insert(id_of(&held.permit.unwrap_or_default()));
+            if let Some(permit) = &held.permit {
+                self.taken(permit);
+            }
+        }
+
+        let mut freed_keys = Vec::new();
+        for id in &question.suspects {
+            if !held_ids.contains(id)
+                && let Some(usage) = self.in_use.remove(id)
+            {
+                freed_keys.push(usage.key);
+            }
+        }
+        sometimes!(!freed_keys.is_empty(), "permits: freed by a reconciliation");
+        Some(freed_keys)
     }
 }
 

@@ -18,15 +18,17 @@ use super::{Dispatch, Inner, Waiter};
 use crate::clock::Now;
 use crate::{lock, peer_messages};
 
-/// For so long after a worker has set a rate limit, tasks may still bypass it.
+/// How long a lease lasts. For this long after a worker has set a rate limit, tasks may still bypass the limit.
 const LEASE: Knob<Duration> = Knob::new(
     "matching: lease for local matches",
     Duration::from_secs(1),
     &[Duration::from_millis(300)],
 );
-/// Below so many tasks a second the owner costs little, and spreads them evenly over all workers.
+/// The dispatch rate, in tasks a second, above which a queue gets leases. Below it the owner costs little, and spreads the
+/// tasks evenly over all workers.
 const RATE_MIN: Knob<f64> = Knob::new("matching: tasks a second for a lease", 100.0, &[0.0]);
 
+/// This node's polls and leases for queues that other nodes own.
 #[derive(Default)]
 pub(super) struct LocalMatching {
     queues: BTreeMap<QueueKey, RemoteQueue>,
@@ -34,28 +36,44 @@ pub(super) struct LocalMatching {
     pub(super) matched: BTreeSet<(u32, u64)>,
 }
 
+/// A queue of another node that workers poll through this one.
 #[derive(Default)]
 struct RemoteQueue {
     /// By identity.
     workers: BTreeMap<String, Worker>,
     lease_until: Timestamp,
-    /// To the owner.
+    /// The round trip to the owner, measured when it last granted a lease.
     round_trip: Duration,
     /// Local matches that the owner has not counted.
     unreported: u32,
 }
 
+impl RemoteQueue {
+    /// Takes the oldest local poll among the workers that also have a poll waiting at the owner. It may have ended already.
+    fn pop_oldest_poll(&mut self, now: Timestamp) -> Option<PollerId> {
+        let round_trip = self.round_trip;
+        let worker = self
+            .workers
+            .values_mut()
+            .filter(|worker| !worker.local.is_empty() && worker.waits_at_owner(round_trip, now))
+            .min_by_key(|worker| worker.local.front().copied())?;
+        worker.local.pop_front()
+    }
+}
+
+/// The polls of one worker for a [`RemoteQueue`].
 #[derive(Default)]
 struct Worker {
     /// When its polls were sent to the owner, oldest first.
     sent: BTreeMap<u64, Timestamp>,
     /// Its polls that wait here, oldest first. Some may have ended.
     local: VecDeque<PollerId>,
-    /// What the owner has heard last.
+    /// The rate limit in the last poll that was sent to the owner.
     rate_per_second: Option<f64>,
 }
 
 impl Worker {
+    /// Whether a poll of this worker has been at the owner for a whole round trip, which shows that no task waits there.
     fn waits_at_owner(&self, round_trip: Duration, now: Timestamp) -> bool {
         self.sent
             .values()
@@ -93,14 +111,16 @@ impl Dispatch {
             && self.is_unrestricted(&inner, queue)
     }
 
-    /// An owner has granted a lease in the answer to offers that were sent at this time.
+    /// Records a lease that a queue's owner has granted in its answer to offers. The lease runs from `sent`, when those were sent.
     pub(crate) fn take_lease(&self, queue: &QueueKey, sent: Timestamp, now: Timestamp) {
         if let Some(remote) = lock(&self.inner).local.queues.get_mut(queue) {
-            (remote.lease_until, remote.round_trip) = (sent + LEASE.get(), now - sent);
+            remote.lease_until = sent + LEASE.get();
+            remote.round_trip = now - sent;
         }
     }
 
-    /// Lets a poll of another node's queue wait here, if it may. The wait fails when the poll is to go to the owner after all.
+    /// Lets a poll of another node's queue wait on this node. None if it must go to the owner now; the wait fails if it must go
+    /// there later.
     pub(crate) fn poll_locally(
         &self,
         queue: &QueueKey,
@@ -108,10 +128,12 @@ impl Dispatch {
         now: Now,
     ) -> Option<WaitingPoll<'_>> {
         let Inner { local, tasks, .. } = &mut *lock(&self.inner);
-        let remote = local
-            .queues
-            .get_mut(queue)
-            .filter(|remote| now() < remote.lease_until)?;
+        let remote = local.queues.get_mut(queue)?;
+        if now() >= remote.lease_until {
+            return None;
+        }
+
+        // A worker is known here only while it has a poll at the owner. The owner must also see versions and new rate limits.
         let worker = remote.workers.get_mut(&poller.identity)?;
         let is_versioned = poller
             .deployed
@@ -120,19 +142,20 @@ impl Dispatch {
         if is_versioned || worker.rate_per_second != poller.rate_per_second {
             return None;
         }
-        let (id, (sender, receiver)) = (tasks.next_id(), oneshot::channel());
-        tasks.pollers.insert(
-            id,
-            Waiter {
-                sender,
-                principal: None,
-                queue: queue.clone(),
-                is_reserved: false,
-                is_ending: false,
-            },
-        );
+
+        let id = tasks.next_id();
+        let (sender, receiver) = oneshot::channel();
+        let waiter = Waiter {
+            sender,
+            principal: None,
+            queue: queue.clone(),
+            is_reserved: false,
+            is_ending: false,
+        };
+        tasks.pollers.insert(id, waiter);
         worker.local.retain(|id| tasks.pollers.contains_key(id));
         worker.local.push_back(id);
+
         Some(WaitingPoll {
             dispatch: self,
             id,
@@ -169,7 +192,7 @@ impl Dispatch {
         }
     }
 
-    /// Gives a task to the poll that has waited longest here. False if it must go to the owner.
+    /// Gives a task to the poll that has waited longest on this node. Returns false if the task must go to the owner.
     pub(super) fn match_locally(
         &self,
         inner: &mut Inner,
@@ -178,11 +201,11 @@ impl Dispatch {
         row: &TaskRow,
         now: Timestamp,
     ) -> bool {
-        if row.sticky
-            || row.versioning.is_some()
-            || !inner.local.queues.contains_key(queue)
-            || !self.is_unrestricted(inner, queue)
-        {
+        let is_for_any_worker = !row.sticky && row.versioning.is_none();
+        let may_bypass_owner = is_for_any_worker
+            && inner.local.queues.contains_key(queue)
+            && self.is_unrestricted(inner, queue);
+        if !may_bypass_owner {
             return false;
         }
         let Inner {
@@ -194,55 +217,50 @@ impl Dispatch {
         let Some(remote) = local.queues.get_mut(queue) else {
             return false;
         };
-        while now < remote.lease_until {
-            let able = remote
-                .workers
-                .values_mut()
-                .filter(|it| !it.local.is_empty() && it.waits_at_owner(remote.round_trip, now));
-            let Some(id) = able
-                .min_by_key(|it| it.local.front().copied())
-                .and_then(|it| it.local.pop_front())
-            else {
-                break;
+
+        while now < remote.lease_until
+            && let Some(id) = remote.pop_oldest_poll(now)
+        {
+            // Skip the polls that have ended.
+            let Some(waiter) = tasks.pollers.remove(&id) else {
+                continue;
             };
-            let task = || {
-                Some(MatchedTask::Row {
-                    group,
-                    row: row.clone(),
-                })
+            let task = MatchedTask::Row {
+                group,
+                row: row.clone(),
             };
-            if tasks
-                .pollers
-                .remove(&id)
-                .is_some_and(|waiter| waiter.sender.send(task()).is_ok())
-            {
-                sometimes!("matching: task matched on its leader's node");
-                self.queues.of(queue, false).started_with_its_creation();
-                local.matched.insert((group, row.sequence));
-                remote.unreported += 1;
-                tasks.await_start(group, row.clone(), queue.clone(), now);
-                self.arm(inner);
-                return true;
+            if waiter.sender.send(Some(task)).is_err() {
+                continue;
             }
+
+            sometimes!("matching: task matched on its leader's node");
+            self.queues.of(queue, false).started_with_its_creation();
+            local.matched.insert((group, row.sequence));
+            remote.unreported += 1;
+            tasks.await_start(group, row.clone(), queue.clone(), now);
+            self.arm(inner);
+            return true;
         }
+
+        // The task goes to the owner, so the count for the queue's rates can travel with it.
         if remote.unreported > 0 && !owners.is_mine(queue) {
-            let what = Some(What::MatchedLocally(std::mem::take(&mut remote.unreported)));
-            self.outbox.push(
-                owners.of(queue),
-                Offer {
-                    group,
-                    what,
-                    queue: Some(peer_messages::queue(queue)),
-                },
-            );
+            let report = Offer {
+                group,
+                what: Some(What::MatchedLocally(std::mem::take(&mut remote.unreported))),
+                queue: Some(peer_messages::queue(queue)),
+            };
+            self.outbox.push(owners.of(queue), report);
         }
         false
     }
 
-    /// This node will not hear what becomes of a group's tasks.
+    /// Forgets a group's locally matched tasks, because this node will not hear whether they start.
     pub(crate) fn forget_local_matches(&self, group: u32) {
         let Inner { local, tasks, .. } = &mut *lock(&self.inner);
-        for key in local.matched.extract_if(.., |(of, _)| *of == group) {
+        for key in local
+            .matched
+            .extract_if(.., |(row_group, _)| *row_group == group)
+        {
             tasks.unstarted.remove(&key);
         }
     }
@@ -255,11 +273,11 @@ impl LocalMatching {
             .retain(|_, remote| !remote.workers.is_empty() || now < remote.lease_until);
     }
 
-    /// The queues may have other owners.
+    /// Ends all leases, because the queues may have other owners now.
     pub(super) fn end_leases(&mut self) {
-        self.queues
-            .values_mut()
-            .for_each(|remote| remote.lease_until = Timestamp::default());
+        for remote in self.queues.values_mut() {
+            remote.lease_until = Timestamp::default();
+        }
     }
 }
 
@@ -273,26 +291,31 @@ impl Drop for RemotePoll<'_> {
         let Some(worker) = remote.workers.get_mut(self.identity) else {
             return;
         };
-        if worker
-            .sent
-            .remove(&self.id)
-            .is_some_and(|sent| now < sent + remote.round_trip + remote.round_trip)
-        {
+
+        // A poll that returns within two round trips has found a backlog, which local matches would overtake.
+        let sent = worker.sent.remove(&self.id);
+        let returned_at_once =
+            sent.is_some_and(|sent| now < sent + remote.round_trip + remote.round_trip);
+        if returned_at_once {
             remote.lease_until = Timestamp::default();
         }
-        if self.ends_worker || worker.sent.is_empty() || now >= remote.lease_until {
+
+        let has_lease = now < remote.lease_until;
+        if self.ends_worker {
             for id in worker.local.drain(..) {
-                if self.ends_worker {
-                    _ = tasks.end(id)
-                } else {
-                    _ = tasks.pollers.remove(&id)
-                }
+                tasks.end(id);
+            }
+        } else if worker.sent.is_empty() || !has_lease {
+            // Dropping their senders fails the local waits, and the polls are routed anew.
+            for id in worker.local.drain(..) {
+                tasks.pollers.remove(&id);
             }
         }
+
         if worker.sent.is_empty() {
             remote.workers.remove(self.identity);
         }
-        if remote.workers.is_empty() && now >= remote.lease_until {
+        if remote.workers.is_empty() && !has_lease {
             local.queues.remove(self.queue);
         }
     }

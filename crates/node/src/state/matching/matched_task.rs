@@ -35,6 +35,7 @@ pub(crate) enum MatchedTask {
 }
 
 impl MatchedTask {
+    /// This task as the matching engine sees it. The caller still has to set its version and its effective priority.
     pub(super) fn task(
         &self,
         id: TaskId,
@@ -42,55 +43,43 @@ impl MatchedTask {
         weights: Option<&Weights>,
         now: Timestamp,
     ) -> Task {
+        let plain = Task {
+            id,
+            priority: 0,
+            created: now,
+            sequence: 0,
+            sticky,
+            query: false,
+            fairness: Fairness::default(),
+            version: 0,
+        };
         match self {
-            Self::Row { row, .. } => {
-                let created = Timestamp::from_nanos(row.created_ns);
-                let fairness = fairness(row, weights);
-                Task {
-                    id,
-                    priority: row.priority,
-                    created,
-                    sequence: row.sequence,
-                    sticky,
-                    query: false,
-                    fairness,
-                    version: 0,
-                }
-            }
+            Self::Row { row, .. } => Task {
+                priority: row.priority,
+                created: Timestamp::from_nanos(row.created_ns),
+                sequence: row.sequence,
+                fairness: fairness(row, weights),
+                ..plain
+            },
             Self::Query(_) | Self::RemoteQuery(_) => Task {
-                id,
-                priority: 0,
-                created: now,
-                sequence: 0,
-                sticky,
                 query: true,
-                fairness: Fairness::default(),
-                version: 0,
+                ..plain
             },
-            Self::Speculative(_) | Self::Started(_) => Task {
-                id,
-                priority: 0,
-                created: now,
-                sequence: 0,
-                sticky,
-                query: false,
-                fairness: Fairness::default(),
-                version: 0,
-            },
+            Self::Speculative(_) | Self::Started(_) => plain,
         }
     }
 
-    /// What decides which version's workers get the task that waits in this queue. None for one that somebody has.
+    /// The facts that decide which version's workers get this task while it waits in `queue`. None if it is already started.
     pub(super) fn of_task<'a>(&'a self, queue: &'a QueueKey) -> Option<OfTask<'a>> {
         let (workflow_id, normal_queue, versioning) = match self {
             Self::Row { row, .. } => (&row.workflow_id, &row.normal_queue, row.versioning.as_ref()),
             Self::Query(pending) => {
-                let asked = pending.of_run.get();
-                let normal_queue = asked.map_or(&queue.name, |asked| &asked.task_queue);
+                let run = pending.of_run.get();
+                let normal_queue = run.map_or(&queue.name, |run| &run.task_queue);
                 (
                     &pending.entity.workflow_id,
                     normal_queue,
-                    asked.and_then(|asked| asked.versioning.as_ref()),
+                    run.and_then(|run| run.versioning.as_ref()),
                 )
             }
             Self::RemoteQuery(query) => (
@@ -105,6 +94,7 @@ impl MatchedTask {
             ),
             Self::Started(_) => return None,
         };
+
         let task_queue = if normal_queue.is_empty() {
             &queue.name
         } else {
@@ -117,7 +107,7 @@ impl MatchedTask {
         })
     }
 
-    /// Tells the worker who gets the task where its queue sends the workflow.
+    /// Records in the task, for the worker that gets it, to which version its queue routes the workflow.
     pub(super) fn set_target(&mut self, target: Option<QueueTarget>) {
         let versioning = match self {
             Self::Row { row, .. } => &mut row.versioning,
@@ -129,7 +119,7 @@ impl MatchedTask {
         }
     }
 
-    /// The same as a message to another node.
+    /// This task as a message from node `me` to the owner of `queue`.
     pub(crate) fn offer(&self, queue: &QueueKey, sticky: bool, me: u64) -> Offer {
         let (group, what) = match self {
             Self::Row { group, row } => (*group, What::Row(row.clone())),
@@ -155,23 +145,22 @@ pub(super) fn fairness(row: &TaskRow, weights: Option<&Weights>) -> Fairness {
     if row.fairness_key.is_empty() {
         return Fairness::default();
     }
-    let own = if row.fairness_weight > 0.0 {
+
+    let task_weight = if row.fairness_weight > 0.0 {
         row.fairness_weight
     } else {
         1.0
     };
-    let weight = weights
-        .and_then(|weights| weights.get(&row.fairness_key))
-        .copied()
-        .unwrap_or(own);
-    let weight_thousandths = (weight.clamp(WEIGHT_MIN, WEIGHT_MAX) * 1_000.0) as u32;
+    let queue_override = weights.and_then(|weights| weights.get(&row.fairness_key));
+    let weight = queue_override.copied().unwrap_or(task_weight);
+
     Fairness {
         key: fairness_key(&row.fairness_key),
-        weight_thousandths,
+        weight_thousandths: (weight.clamp(WEIGHT_MIN, WEIGHT_MAX) * 1_000.0) as u32,
     }
 }
 
-/// A fairness key as the matching engine knows it. No key is 0.
+/// The hash by which the matching engine knows a fairness key. It is 0 for the empty key only.
 pub(crate) fn fairness_key(text: &str) -> u64 {
     if text.is_empty() {
         return 0;
@@ -181,6 +170,7 @@ pub(crate) fn fairness_key(text: &str) -> u64 {
     hasher.finish().max(1)
 }
 
+/// The queue called `name` in a row's namespace, for its kind of task.
 pub(crate) fn queue_of(row: &TaskRow, name: &str) -> QueueKey {
     let kind = if row.kind() == task_row::Kind::Activity {
         QueueKind::Activity
@@ -207,7 +197,10 @@ pub(super) fn is_sticky(offer: &SpeculativeOffer, queue: &QueueKey) -> bool {
     offer.sticky && offer.task_queue == queue.name && offer.normal_queue != queue.name
 }
 
-/// A worker may name its normal queue as its sticky one. The task would then leave that queue for itself, without end.
+/// Whether a row waits in this queue for the one worker that has the run in its cache.
+///
+/// A worker may name its normal queue as its sticky one. That does not count: the task would leave the queue for itself,
+/// without end.
 pub(super) fn is_sticky_row(row: &TaskRow, queue: &QueueKey) -> bool {
     row.sticky && row.task_queue == queue.name && row.normal_queue != queue.name
 }

@@ -53,12 +53,15 @@ use crate::state::matching::waiting_poll::WaitingPoll;
 
 use crate::{lock, peer_messages};
 
-/// A task that a poller took must be started within this time. Otherwise it is offered again.
-const START_WITHIN: Knob<Duration> = Knob::new(
+/// How long after a match the task's start must be reported. After that the task is offered again.
+const START_TIMEOUT: Knob<Duration> = Knob::new(
     "matching: time to start a task",
     Duration::from_nanos(5_000_000_000),
     &[Duration::from_millis(200), Duration::from_secs(1)],
 );
+
+/// Identifies a task row: its group and its sequence number.
+type RowKey = (u32, u64);
 
 /// A task that waits in a queue.
 struct OfferedTask {
@@ -66,14 +69,15 @@ struct OfferedTask {
     queue: QueueKey,
     sticky: bool,
     created: Timestamp,
-    /// Whose workers may have it.
+    /// The version of the workers that may get it.
     version: VersionKey,
 }
 
+/// The tasks and polls behind the ids with which the matching engine works.
 #[derive(Default)]
 struct TaskIndex {
     offered: HashMap<TaskId, OfferedTask>,
-    by_row: HashMap<(u32, u64), TaskId>,
+    by_row: HashMap<RowKey, TaskId>,
     by_speculative: HashMap<SpeculativeKey, TaskId>,
     /// Speculative tasks of this node that wait in queues of other nodes, by id.
     lent: HashMap<u64, SpeculativeOffer>,
@@ -81,9 +85,9 @@ struct TaskIndex {
     by_query: HashMap<String, TaskId>,
     pollers: HashMap<PollerId, Waiter>,
     /// Rows that pollers have taken and whose start was not reported yet.
-    unstarted: HashMap<(u32, u64), (TaskRow, QueueKey)>,
-    /// When those are offered again, earliest first.
-    unstarted_until: VecDeque<(Timestamp, (u32, u64))>,
+    unstarted: HashMap<RowKey, (TaskRow, QueueKey)>,
+    /// When the `unstarted` rows are offered again, earliest first. An entry stays after its task has started.
+    unstarted_until: VecDeque<(Timestamp, RowKey)>,
     last_id: u64,
 }
 
@@ -91,16 +95,17 @@ struct TaskIndex {
 struct Waiter {
     /// Gets None if the poll is to end without a task.
     sender: oneshot::Sender<Option<MatchedTask>>,
-    /// Whom the events name that its tasks add.
+    /// The poll's authenticated caller, for the history events that the start of its task adds.
     principal: Option<Principal>,
     queue: QueueKey,
-    /// A task is being started for the poll. The poll must not end before the result is known, or the task would belong
-    /// to nobody until it times out.
+    /// A task is being started for the poll. The poll must not end before the result is known, or the task would have
+    /// no worker until it times out.
     is_reserved: bool,
     /// The poll ends as soon as it is no longer reserved.
     is_ending: bool,
 }
 
+/// What the lock of a [`Dispatch`] guards.
 struct Inner {
     matching: Matching,
     tasks: TaskIndex,
@@ -115,7 +120,7 @@ struct Inner {
     /// The task that is being offered. If it is matched now, a poller waited for it.
     offering: Option<TaskId>,
     late: LateTasks,
-    /// Of all queues that are limited or paused. Only those of this node are counted.
+    /// A ledger for every queue that has a concurrency limit or is paused. Permits are counted only for the queues that this node owns.
     ledgers: BTreeMap<QueueKey, Ledger>,
     spilled: spilled::SpilledTasks,
     takeover: takeover::Takeover,
@@ -187,55 +192,29 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         inner.takeover.note_epoch(owners.epoch);
         inner.local.end_leases();
-        if owners.epoch < inner.heard_epoch {
+
+        let is_catching_up = owners.epoch < inner.heard_epoch;
+        if is_catching_up {
             self.outbox.clear(owners.epoch);
             inner.owners = owners;
             self.reassign_ledgers(&mut inner, now);
             return;
         }
-        let Inner {
-            matching, tasks, ..
-        } = &mut *inner;
-        let gone: Vec<TaskId> = tasks
-            .offered
-            .iter()
-            .filter(|(_, offered)| !owners.is_mine(&offered.queue))
-            .map(|(id, _)| *id)
-            .collect();
-        let mut outputs = Vec::new();
-        for task in gone {
-            sometimes!("matching: task dropped with its queue's ownership");
-            tasks.forget(task);
-            outputs.extend(matching.handle(Event::Retract { task }, now));
-        }
-        let gone: Vec<PollerId> = tasks
-            .pollers
-            .iter()
-            .filter(|(_, waiter)| !owners.is_mine(&waiter.queue))
-            .map(|(id, _)| *id)
-            .collect();
-        for poller in gone {
-            sometimes!("matching: poll ended with its queue's ownership");
-            tasks.pollers.remove(&poller);
-            outputs.extend(matching.handle(Event::EndPoll { poller }, now));
-        }
-        tasks
-            .unstarted
-            .retain(|_, (_, queue)| owners.is_mine(queue));
-        let withheld = &mut inner.withheld.rows;
-        withheld.retain(|_, (_, queue)| owners.is_mine(queue));
+
+        let outputs = inner.drop_queues_of_others(&owners, now);
         self.outbox.clear(owners.epoch);
         inner.owners = owners;
         self.carry_out(&mut inner, outputs, now);
         self.reassign_ledgers(&mut inner, now);
     }
 
-    /// Takes offers of another node's leaders for queues that this node owns.
+    /// Handles a batch of offers and notices that another node has sent to this one as the owner of their queues.
     pub(crate) fn receive(&self, offers: Offers, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let old = offers.epoch < inner.owners.epoch;
+        let is_old_epoch = offers.epoch < inner.owners.epoch;
         inner.heard_epoch = inner.heard_epoch.max(offers.epoch);
         inner.takeover.note_epoch(offers.epoch);
+
         for offer in offers.offers {
             let queue = offer.queue.map(peer_messages::own_queue);
             match (offer.what, queue) {
@@ -243,7 +222,7 @@ impl Dispatch {
                     self.retract_here(&mut inner, offer.group, sequence, now)
                 }
                 (Some(What::AllOffered(shards)), _) => {
-                    self.note_all_offered(&mut inner, (offer.group, offers.epoch), shards, now)
+                    self.note_all_offered(&mut inner, offer.group, offers.epoch, shards, now)
                 }
                 (Some(What::QueryGone(id)), _) => {
                     if let Some(task) = inner.tasks.by_query.remove(&id) {
@@ -251,7 +230,7 @@ impl Dispatch {
                     }
                 }
                 // The sender does not know the current owner yet. It offers the task again when it does.
-                (_, Some(queue)) if old && !inner.owners.is_mine(&queue) => {
+                (_, Some(queue)) if is_old_epoch && !inner.owners.is_mine(&queue) => {
                     sometimes!("matching: offer of an old epoch ignored");
                 }
                 (Some(What::Row(row)), Some(queue)) => {
@@ -259,13 +238,8 @@ impl Dispatch {
                 }
                 (Some(What::Query(query)), Some(queue)) => {
                     let sticky = query.sticky;
-                    self.enqueue_here(
-                        &mut inner,
-                        MatchedTask::RemoteQuery(query),
-                        queue,
-                        sticky,
-                        now,
-                    );
+                    let task = MatchedTask::RemoteQuery(query);
+                    self.enqueue_here(&mut inner, task, queue, sticky, now);
                 }
                 (Some(What::SpeculativeGone(key)), _) => {
                     self.retract_speculative_here(&mut inner, key, now)
@@ -274,13 +248,8 @@ impl Dispatch {
                     let key = offer.key.unwrap_or_default();
                     if !inner.tasks.by_speculative.contains_key(&key) {
                         let sticky = is_sticky(&offer, &queue);
-                        self.enqueue_here(
-                            &mut inner,
-                            MatchedTask::Speculative(offer),
-                            queue,
-                            sticky,
-                            now,
-                        );
+                        let task = MatchedTask::Speculative(offer);
+                        self.enqueue_here(&mut inner, task, queue, sticky, now);
                     }
                 }
                 (
@@ -304,8 +273,8 @@ impl Dispatch {
         }
     }
 
-    /// Puts a row into a queue that this node owns. It may do so by an epoch that it has only heard of, so the owners that it
-    /// knows are not asked.
+    /// Puts a row into a queue of this node, unless it waits there already. Ownership is not checked: this node may own the
+    /// queue by an epoch that it has only heard of.
     fn accept_row(
         &self,
         inner: &mut Inner,
@@ -329,32 +298,37 @@ impl Dispatch {
         self.offer_row_unless(group, row, now, |_, _, _| false);
     }
 
-    /// The same for its group's leader. That hears when the row is gone, so it may also match it with a poll of its own node.
+    /// Like [`Self::offer_row`], for the leader of the row's group only. A leader learns when the row is gone, so it may match the
+    /// row with a poll on its own node and bypass the queue's owner.
     pub(crate) fn offer_new_row(&self, group: u32, row: TaskRow, now: Timestamp) {
         self.offer_row_unless(group, row, now, |inner, queue, row| {
             self.match_locally(inner, queue, group, row, now)
         });
     }
 
+    /// Offers a row in its own queue, unless `try_match` gives it to a poll first and returns true.
     fn offer_row_unless(
         &self,
         group: u32,
         row: TaskRow,
         now: Timestamp,
-        is_matched: impl FnOnce(&mut Inner, &QueueKey, &TaskRow) -> bool,
+        try_match: impl FnOnce(&mut Inner, &QueueKey, &TaskRow) -> bool,
     ) {
+        // A row gets its permit when it is matched. One that is given back must not bring the old permit along.
         let row = TaskRow {
             permit: None,
             ..row
         };
         let queue = queue_of(&row, &row.task_queue);
+
         let mut inner = lock(&self.inner);
         // A task that waits for a permit says nothing about whether workers keep up.
         if !inner.ledgers.contains_key(&queue) {
             inner.late.came(group, row.sequence, now);
         }
+
         inner.local.matched.remove(&(group, row.sequence));
-        if !is_matched(&mut inner, &queue, &row) {
+        if !try_match(&mut inner, &queue, &row) {
             self.offer_locked(&mut inner, MatchedTask::Row { group, row }, queue, now);
         }
     }
@@ -370,6 +344,7 @@ impl Dispatch {
         );
     }
 
+    /// Offers a task in `queue`, whichever node owns that. Does nothing if the row or speculative task waits on this node already.
     fn offer_locked(
         &self,
         inner: &mut Inner,
@@ -382,11 +357,13 @@ impl Dispatch {
         {
             return;
         }
+
         if let MatchedTask::Speculative(offer) = &matched {
             let key = offer.key.unwrap_or_default();
             if inner.tasks.by_speculative.contains_key(&key) {
                 return;
             }
+            // Remember which of this node's tasks wait elsewhere, so that their owners can be told when they are gone.
             if key.node == inner.owners.me() {
                 if inner.owners.is_mine(&queue) {
                     inner.tasks.lent.remove(&key.id);
@@ -395,6 +372,7 @@ impl Dispatch {
                 }
             }
         }
+
         // A sticky task that is offered in its normal queue waits there for any worker.
         let sticky = match &matched {
             MatchedTask::Row { row, .. } => is_sticky_row(row, &queue),
@@ -404,7 +382,7 @@ impl Dispatch {
         self.enqueue(inner, matched, queue, sticky, now);
     }
 
-    /// Puts a task into a queue of this node, or sends it to the node that owns the queue.
+    /// Puts a task into a queue of this node and returns its id, or sends it to the node that owns the queue and returns 0.
     fn enqueue(
         &self,
         inner: &mut Inner,
@@ -437,6 +415,8 @@ impl Dispatch {
         id
     }
 
+    /// Puts a task into a queue of this node under the given id. It does not reach the matching engine yet if its shard has no
+    /// quorum, if it must leave its sticky queue for another version's workers, or if a takeover holds it.
     fn enqueue_as(
         &self,
         inner: &mut Inner,
@@ -453,67 +433,57 @@ impl Dispatch {
             self.leave_sticky(inner, matched, now);
             return;
         };
+
         matched.set_target(choice.target);
         let mut task = matched.task(id, sticky, inner.weights.get(&queue), now);
-        (task.version, task.priority) = (choice.version, self.priority(task.priority));
-        let earlier = match &matched {
-            MatchedTask::Row { group, row } => {
-                inner.tasks.by_row.insert((*group, row.sequence), id)
-            }
-            MatchedTask::Speculative(offer) => inner
-                .tasks
-                .by_speculative
-                .insert(offer.key.unwrap_or_default(), id),
-            MatchedTask::RemoteQuery(query) => {
-                // A peer may send a query twice. Its caller lets only one poller take it.
-                inner.tasks.by_query.insert(query.id.clone(), id);
-                None
-            }
-            MatchedTask::Query(_) | MatchedTask::Started(_) => None,
-        };
-        debug_assert_eq!(earlier, None, "a task is offered once");
-        debug_assert!(
-            !inner.tasks.offered.contains_key(&id),
-            "an id names one task"
-        );
-        let measured = self.queues.of(&queue, sticky);
+        task.version = choice.version;
+        task.priority = self.priority(task.priority);
+
+        let metrics = self.queues.of(&queue, sticky);
         let has_pollers = inner.matching.has_recent_poller(&queue, now);
-        let (created, version) = (task.created, task.version);
-        inner.tasks.offered.insert(
-            id,
-            OfferedTask {
-                matched,
-                queue: queue.clone(),
-                sticky,
-                created,
-                version,
-            },
-        );
-        let is_ordered = !sticky && (task.fairness.key != 0 || inner.ledgers.contains_key(&queue));
-        let is_held = is_ordered && inner.takeover.hold(task, now);
+        let offered = OfferedTask {
+            matched,
+            queue: queue.clone(),
+            sticky,
+            created: task.created,
+            version: task.version,
+        };
+        inner.tasks.insert(id, offered);
+
+        let order_matters =
+            !sticky && (task.fairness.key != 0 || inner.ledgers.contains_key(&queue));
+        let is_held = order_matters && inner.takeover.hold(task, now);
         let outputs = if is_held {
             Vec::new()
         } else {
             inner.matching.handle(Event::Offer { queue, task }, now)
         };
-        measured.offered(!outputs.is_empty(), has_pollers);
+        metrics.offered(!outputs.is_empty(), has_pollers);
+
         inner.offering = Some(id);
         self.carry_out(inner, outputs, now);
         inner.offering = None;
     }
 
-    /// A task row is gone: the task was started, or is not needed any more.
+    /// Removes a row from its queue, on whichever node, because the task was started or is not needed any more.
     pub(crate) fn retract_row(&self, group: u32, row: &TaskRow, now: Timestamp) {
         let mut inner = lock(&self.inner);
         self.retract_here(&mut inner, group, row.sequence, now);
-        if inner.clustered && !inner.local.matched.remove(&(group, row.sequence)) {
-            let normal = (row.sticky && !row.normal_queue.is_empty()).then_some(&row.normal_queue);
-            let queues = [Some(&row.task_queue), normal]
-                .into_iter()
-                .flatten()
-                .map(|name| queue_of(row, name));
-            self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
+
+        if inner.clustered {
+            // The owner has never heard of a row that was matched locally.
+            let was_matched_locally = inner.local.matched.remove(&(group, row.sequence));
+            if !was_matched_locally {
+                // A sticky task may have moved on to its normal queue, which may have another owner.
+                let mut queues = [Some(&row.task_queue), None];
+                if row.sticky && !row.normal_queue.is_empty() {
+                    queues[1] = Some(&row.normal_queue);
+                }
+                let queues = queues.into_iter().flatten().map(|name| queue_of(row, name));
+                self.tell_owners(&inner, queues, group, &What::Gone(row.sequence));
+            }
         }
+
         inner.late.left(group, row.sequence, now);
     }
 
@@ -527,21 +497,20 @@ impl Dispatch {
     ) {
         let mut owners: Vec<u64> = queues.map(|queue| inner.owners.of(&queue)).collect();
         owners.dedup();
-        for owner in owners
-            .into_iter()
-            .filter(|owner| *owner != inner.owners.me())
-        {
-            self.outbox.push(
-                owner,
-                Offer {
+
+        for owner in owners {
+            if owner != inner.owners.me() {
+                let notice = Offer {
                     group,
                     what: Some(what.clone()),
                     queue: None,
-                },
-            );
+                };
+                self.outbox.push(owner, notice);
+            }
         }
     }
 
+    /// Forgets a row on this node, whether it is queued, taken by a poller or withheld.
     fn retract_here(&self, inner: &mut Inner, group: u32, sequence: u64, now: Timestamp) {
         if let Some(task) = inner.tasks.by_row.remove(&(group, sequence)) {
             self.retract(inner, task, now);
@@ -552,7 +521,8 @@ impl Dispatch {
         }
     }
 
-    /// A speculative task of this node is gone: it became a normal task, or is not needed any more.
+    /// Removes a speculative task of this node from its queue, on whichever node, because it became a normal task or is not
+    /// needed any more.
     pub(crate) fn retract_speculative(&self, id: u64, now: Timestamp) {
         let mut inner = lock(&self.inner);
         let key = SpeculativeKey {
@@ -567,7 +537,7 @@ impl Dispatch {
         }
     }
 
-    /// A poller started a speculative task of this node.
+    /// Notes that a poller has started a speculative task of this node, so that it waits in no other node's queue.
     pub(crate) fn started_speculative(&self, id: u64) {
         lock(&self.inner).tasks.lent.remove(&id);
     }
@@ -591,7 +561,7 @@ impl Dispatch {
         self.poll_for(None, queue, poller, now)
     }
 
-    /// The same on behalf of somebody.
+    /// Like [`Self::poll`], on behalf of an authenticated caller. The id of `poller` is assigned here.
     pub(crate) fn poll_for(
         &self,
         principal: Option<Principal>,
@@ -603,6 +573,8 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let id = inner.tasks.next_id();
         poller.id = id;
+
+        // The waiter comes first, because the engine may match the poll at once.
         let waiter = Waiter {
             sender,
             principal,
@@ -614,6 +586,7 @@ impl Dispatch {
         let outputs = inner.matching.handle(Event::Poll { queue, poller }, now());
         self.carry_out(&mut inner, outputs, now());
         drop(inner);
+
         WaitingPoll {
             dispatch: self,
             id,
@@ -642,28 +615,30 @@ impl Dispatch {
         }
     }
 
-    /// Takes a poll out of its queue, because a command is about to create a task for it. Answers on whose behalf it waits, too.
+    /// Takes a poll out of its queue, because a command is about to create a task for it. Also returns the poll's authenticated
+    /// caller. The reservation must end with [`Self::fulfil`] or [`Self::release`].
     pub(crate) fn reserve(
         &self,
         queue: &QueueKey,
         now: Timestamp,
     ) -> Option<(Reservation, Option<Principal>)> {
-        // Nobody has chosen a version for the task that is to come.
+        // With deployments it is not known yet which version's workers the task will be for.
         if self.deployments.exist_in(&queue.namespace_id) {
             return None;
         }
+
         let mut inner = lock(&self.inner);
         let reservation = inner.matching.reserve(queue, now)?;
-        let waiter = inner.tasks.pollers.get_mut(&reservation.poller().id);
-        let principal = waiter.and_then(|waiter| {
-            debug_assert!(
-                !waiter.is_reserved,
-                "a poll is reserved for one command at a time"
-            );
-            waiter.is_reserved = true;
-            waiter.principal.clone()
-        });
-        Some((reservation, principal))
+        let Some(waiter) = inner.tasks.pollers.get_mut(&reservation.poller().id) else {
+            return Some((reservation, None));
+        };
+
+        debug_assert!(
+            !waiter.is_reserved,
+            "a poll is reserved for one command at a time"
+        );
+        waiter.is_reserved = true;
+        Some((reservation, waiter.principal.clone()))
     }
 
     /// Gives a reserved poll the task that was started for it.
@@ -683,19 +658,21 @@ impl Dispatch {
         }
     }
 
-    /// No task was created for a reserved poll. It waits again, unless it is to end.
+    /// Ends a reservation for which no task was created. The poll waits again, unless it was asked to end meanwhile.
     pub(crate) fn release(&self, reservation: Reservation, now: Timestamp) {
         let mut inner = lock(&self.inner);
         let id = reservation.poller().id;
         let Some(waiter) = inner.tasks.pollers.get_mut(&id) else {
             return;
         };
+
         debug_assert!(waiter.is_reserved, "only a reserved poll is released");
         waiter.is_reserved = false;
         if waiter.is_ending {
             inner.tasks.end(id);
             return;
         }
+
         let outputs = inner.matching.release(reservation, now);
         self.carry_out(&mut inner, outputs, now);
     }
@@ -709,31 +686,36 @@ impl Dispatch {
         }
     }
 
-    /// The worker of a queue is gone. Its polls end empty.
+    /// Unloads a queue whose worker is gone. Its polls end empty.
     pub(crate) fn unload(&self, queue: QueueKey, now: Timestamp) {
         let mut inner = lock(&self.inner);
-        let polls = inner
+        let polls: Vec<PollerId> = inner
             .tasks
             .pollers
             .iter()
-            .filter(|(_, waiter)| waiter.queue == queue);
-        for id in polls.map(|(id, _)| *id).collect::<Vec<_>>() {
+            .filter(|(_, waiter)| waiter.queue == queue)
+            .map(|(id, _)| *id)
+            .collect();
+        for id in polls {
             inner.tasks.end(id);
         }
+
         let outputs = inner.matching.handle(Event::Unload { queue }, now);
         self.carry_out(&mut inner, outputs, now);
     }
 
-    /// A worker has shut down: its polls of a queue end empty, and it is no longer described.
+    /// Forgets a worker that has shut down: its polls of the queue end empty, and descriptions of the queue no longer list it.
     pub(crate) fn forget_poller(&self, queue: &QueueKey, identity: &str, now: Timestamp) {
-        let own = |poller: &&Poller| poller.identity == identity;
         let polls: Vec<PollerId> = lock(&self.inner)
             .matching
             .waiting_in(queue)
-            .filter(own)
-            .map(|it| it.id)
+            .filter(|poller| poller.identity == identity)
+            .map(|poller| poller.id)
             .collect();
-        polls.into_iter().for_each(|id| self.end_poll(id, now));
+        for id in polls {
+            self.end_poll(id, now);
+        }
+
         lock(&self.inner).matching.forget_poller(queue, identity);
     }
 
@@ -742,7 +724,7 @@ impl Dispatch {
         lock(&self.inner).matching.advise(queue, waited, now)
     }
 
-    /// The node's clock was stepped forward.
+    /// Tells the matching engine that the node's clock was stepped forward. Steps backward are ignored.
     pub(crate) fn clock_stepped(&self, by_ns: i64) {
         if by_ns > 0 {
             lock(&self.inner)
@@ -756,48 +738,44 @@ impl Dispatch {
         let mut inner = lock(&self.inner);
         let outputs = inner.matching.handle(Event::Tick, now);
         self.carry_out(&mut inner, outputs, now);
-        while let Some((_, key)) = inner
-            .tasks
-            .unstarted_until
-            .front()
-            .copied()
-            .filter(|(until, _)| *until <= now)
-        {
-            inner.tasks.unstarted_until.pop_front();
-            if let Some((row, queue)) = inner.tasks.unstarted.remove(&key) {
-                sometimes!("matching: task offered again after no start");
-                inner.local.matched.remove(&key);
-                self.offer_locked(
-                    &mut inner,
-                    MatchedTask::Row { group: key.0, row },
-                    queue,
-                    now,
-                );
-            }
-        }
+
+        self.offer_unstarted_again(&mut inner, now);
         inner.spilled.expire(now);
         inner.local.expire(now);
         if inner.takeover.until.is_some_and(|until| until <= now) {
             sometimes!("matching: takeover ends without a shard");
             self.release_held(&mut inner, now);
         }
-        let TaskIndex {
-            by_row,
-            by_speculative,
-            by_query,
-            offered,
-            ..
-        } = &inner.tasks;
-        let indexed = by_row.len() + by_speculative.len() + by_query.len();
+
+        let tasks = &inner.tasks;
+        let indexed = tasks.by_row.len() + tasks.by_speculative.len() + tasks.by_query.len();
         debug_assert!(
-            indexed <= offered.len(),
+            indexed <= tasks.offered.len(),
             "a task that leaves its queue leaves the indexes"
         );
+
         inner.armed = inner.next_deadline();
         inner.armed
     }
 
-    /// How many tasks wait in a queue, and since when the oldest does.
+    /// Offers the rows again whose start was not reported within [`START_TIMEOUT`] of their match.
+    fn offer_unstarted_again(&self, inner: &mut Inner, now: Timestamp) {
+        while let Some(&(deadline, key)) = inner.tasks.unstarted_until.front()
+            && deadline <= now
+        {
+            inner.tasks.unstarted_until.pop_front();
+            let Some((row, queue)) = inner.tasks.unstarted.remove(&key) else {
+                continue;
+            };
+
+            sometimes!("matching: task offered again after no start");
+            inner.local.matched.remove(&key);
+            let (group, _) = key;
+            self.offer_locked(inner, MatchedTask::Row { group, row }, queue, now);
+        }
+    }
+
+    /// How many tasks wait in a queue, including spilled ones, and the age of the oldest that was offered.
     pub(crate) fn backlog(&self, queue: &QueueKey, now: Timestamp) -> (usize, Duration) {
         let inner = lock(&self.inner);
         (
@@ -806,7 +784,7 @@ impl Dispatch {
         )
     }
 
-    /// The same of every queue that is in use.
+    /// The [`Self::backlog`] of every queue that is in use.
     pub(crate) fn backlogs(&self, now: Timestamp) -> BTreeMap<QueueKey, (usize, Duration)> {
         let queues: Vec<QueueKey> = lock(&self.inner).matching.queue_keys().cloned().collect();
         queues
@@ -821,13 +799,12 @@ impl Dispatch {
     /// Whether workers have enough to do without new work.
     pub(crate) fn workers(&self, now: Timestamp) -> Workers {
         let inner = lock(&self.inner);
-        match (
-            inner.late.are_workers_behind(now),
-            inner.matching.task_count(),
-        ) {
-            (true, _) => Workers::AreBehind,
-            (false, 0) => Workers::Wait,
-            (false, _) => Workers::HaveTasks,
+        if inner.late.are_workers_behind(now) {
+            Workers::AreBehind
+        } else if inner.matching.task_count() == 0 {
+            Workers::Wait
+        } else {
+            Workers::HaveTasks
         }
     }
 
@@ -841,6 +818,7 @@ impl Dispatch {
         )
     }
 
+    /// The pollers, backlog and rates of a queue of this node, including spilled tasks.
     pub(crate) fn describe(&self, queue: &QueueKey, now: Timestamp) -> QueueInfo {
         let inner = lock(&self.inner);
         inner
@@ -852,36 +830,11 @@ impl Dispatch {
         lock(&self.inner).matching.has_recent_poller(queue, now)
     }
 
+    /// Carries out the decisions of the matching engine. Call it after every event, since the next deadline may have moved too.
     fn carry_out(&self, inner: &mut Inner, outputs: Vec<Output>, now: Timestamp) {
         for output in outputs {
             match output {
-                Output::Match { task, poller } => {
-                    let Some(offered) = inner.tasks.forget(task) else {
-                        continue;
-                    };
-                    let waiter = inner.tasks.pollers.remove(&poller);
-                    let matched = Some(inner.permitted(&offered.queue, offered.matched.clone()));
-                    let sent = match waiter {
-                        Some(waiter) => waiter.sender.send(matched),
-                        None => Err(matched),
-                    };
-                    if let Err(lost) = sent {
-                        if let Some(MatchedTask::Row { group, row }) = &lost {
-                            self.tell_of_row(inner, *group, row, What::PermitReturned, now);
-                        }
-                        self.offer_locked(inner, offered.matched, offered.queue, now);
-                    } else {
-                        let at_once = inner.offering == Some(task);
-                        let age =
-                            latency(offered.created.as_nanos(), now.as_nanos()).unwrap_or_default();
-                        self.queues
-                            .of(&offered.queue, offered.sticky)
-                            .matched(age, at_once);
-                        if inner.clustered {
-                            inner.tasks.taken(offered, now);
-                        }
-                    }
-                }
+                Output::Match { task, poller } => self.deliver(inner, task, poller, now),
                 Output::StickyUnavailable { task } => {
                     if let Some(offered) = inner.tasks.forget(task) {
                         self.leave_sticky(inner, offered.matched, now);
@@ -892,6 +845,41 @@ impl Dispatch {
         self.arm(inner);
     }
 
+    /// Sends a task to the poll that it was matched with. If the poll has ended meanwhile, the task is offered again.
+    fn deliver(&self, inner: &mut Inner, task: TaskId, poller: PollerId, now: Timestamp) {
+        let Some(offered) = inner.tasks.forget(task) else {
+            return;
+        };
+        let waiter = inner.tasks.pollers.remove(&poller);
+        let matched = Some(inner.grant_permit(&offered.queue, offered.matched.clone()));
+        let sent = match waiter {
+            Some(waiter) => waiter.sender.send(matched),
+            None => Err(matched),
+        };
+
+        if let Err(undelivered) = sent {
+            if let Some(MatchedTask::Row { group, row }) = &undelivered {
+                self.report_permit_of(inner, *group, row, What::PermitReturned, now);
+            }
+            self.offer_locked(inner, offered.matched, offered.queue, now);
+            return;
+        }
+
+        let is_sync_match = inner.offering == Some(task);
+        let age = latency(offered.created.as_nanos(), now.as_nanos()).unwrap_or_default();
+        self.queues
+            .of(&offered.queue, offered.sticky)
+            .matched(age, is_sync_match);
+
+        // In a cluster the poll's node may fail before it starts the task or gives it back.
+        if inner.clustered
+            && let MatchedTask::Row { group, row } = offered.matched
+        {
+            inner.tasks.await_start(group, row, offered.queue, now);
+        }
+    }
+
+    /// Wakes the caller of [`Self::tick`] if the next deadline is earlier than the one that it sleeps until.
     fn arm(&self, inner: &Inner) {
         let next = inner.next_deadline();
         // Only an earlier deadline notifies. If every tick did, its caller would never sleep.
@@ -902,6 +890,49 @@ impl Dispatch {
 }
 
 impl Inner {
+    /// Drops the tasks and polls of all queues that `owners` gives to other nodes. The caller carries out the outputs.
+    fn drop_queues_of_others(&mut self, owners: &Owners, now: Timestamp) -> Vec<Output> {
+        let Self {
+            matching,
+            tasks,
+            withheld,
+            ..
+        } = self;
+        let mut outputs = Vec::new();
+
+        let moved_tasks: Vec<TaskId> = tasks
+            .offered
+            .iter()
+            .filter(|(_, offered)| !owners.is_mine(&offered.queue))
+            .map(|(id, _)| *id)
+            .collect();
+        for task in moved_tasks {
+            sometimes!("matching: task dropped with its queue's ownership");
+            tasks.forget(task);
+            outputs.extend(matching.handle(Event::Retract { task }, now));
+        }
+
+        let moved_polls: Vec<PollerId> = tasks
+            .pollers
+            .iter()
+            .filter(|(_, waiter)| !owners.is_mine(&waiter.queue))
+            .map(|(id, _)| *id)
+            .collect();
+        for poller in moved_polls {
+            sometimes!("matching: poll ended with its queue's ownership");
+            // Dropping the sender ends the poll with `Error::Moved`.
+            tasks.pollers.remove(&poller);
+            outputs.extend(matching.handle(Event::EndPoll { poller }, now));
+        }
+
+        tasks
+            .unstarted
+            .retain(|_, (_, queue)| owners.is_mine(queue));
+        withheld.rows.retain(|_, (_, queue)| owners.is_mine(queue));
+        outputs
+    }
+
+    /// When [`Dispatch::tick`] next has work to do.
     fn next_deadline(&self) -> Option<Timestamp> {
         let unstarted = self.tasks.unstarted_until.front().map(|(until, _)| *until);
         [
@@ -916,19 +947,32 @@ impl Inner {
 }
 
 impl TaskIndex {
-    /// A poller took this task.
-    fn taken(&mut self, offered: OfferedTask, now: Timestamp) {
-        if let MatchedTask::Row { group, row } = offered.matched {
-            self.await_start(group, row, offered.queue, now);
-        }
+    /// Adds a task, and indexes it by its row, speculative key or query id.
+    fn insert(&mut self, id: TaskId, offered: OfferedTask) {
+        let earlier = match &offered.matched {
+            MatchedTask::Row { group, row } => self.by_row.insert((*group, row.sequence), id),
+            MatchedTask::Speculative(offer) => self
+                .by_speculative
+                .insert(offer.key.unwrap_or_default(), id),
+            MatchedTask::RemoteQuery(query) => {
+                // A peer may send a query twice. Its caller lets only one poller take it.
+                self.by_query.insert(query.id.clone(), id);
+                None
+            }
+            MatchedTask::Query(_) | MatchedTask::Started(_) => None,
+        };
+        debug_assert_eq!(earlier, None, "a task is offered once");
+        debug_assert!(!self.offered.contains_key(&id), "an id names one task");
+
+        self.offered.insert(id, offered);
     }
 
-    /// The task is offered again unless it starts in time.
+    /// Notes that a poller has taken a row. It is offered again unless it starts within [`START_TIMEOUT`].
     fn await_start(&mut self, group: u32, row: TaskRow, queue: QueueKey, now: Timestamp) {
         let key = (group, row.sequence);
         self.unstarted.insert(key, (row, queue));
         self.unstarted_until
-            .push_back((now + START_WITHIN.get(), key));
+            .push_back((now + START_TIMEOUT.get(), key));
     }
 
     fn next_id(&mut self) -> u64 {
@@ -938,21 +982,22 @@ impl TaskIndex {
 
     /// Ends a poll empty, or notes that it must end once it is no longer reserved. Returns whether it has ended.
     fn end(&mut self, poll: PollerId) -> bool {
-        match self.pollers.get_mut(&poll) {
-            Some(waiter) if waiter.is_reserved => {
-                waiter.is_ending = true;
-                return false;
-            }
-            Some(_) => {}
-            None => return false,
+        let Some(waiter) = self.pollers.get_mut(&poll) else {
+            return false;
+        };
+        if waiter.is_reserved {
+            waiter.is_ending = true;
+            return false;
         }
+
         if let Some(waiter) = self.pollers.remove(&poll) {
-            // If the poll's caller has just gone, nobody needs the answer.
+            // The send fails only if the poll's caller has just gone.
             let _ = waiter.sender.send(None);
         }
         true
     }
 
+    /// Removes a task from all indexes, but not from the matching engine.
     fn forget(&mut self, task: TaskId) -> Option<OfferedTask> {
         let offered = self.offered.remove(&task)?;
         match &offered.matched {

@@ -12,14 +12,16 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Offers in one message.
+/// How many offers one message holds at most.
 const BATCH: Knob<usize> = Knob::new("matching: offers of a message", 512, &[2, 8]);
 
 #[derive(Default)]
 struct Lists {
+    /// The offers that were not sent yet, by node.
     waiting: BTreeMap<u64, VecDeque<Offer>>,
     /// Nodes to which a batch is on its way.
     busy: BTreeSet<u64>,
+    /// The epoch of the members by which the waiting offers were addressed.
     epoch: u64,
 }
 
@@ -27,6 +29,7 @@ struct Lists {
 #[derive(Default)]
 pub(crate) struct OfferOutbox {
     lists: Mutex<Lists>,
+    /// Notified when [`Self::take`] may have another batch.
     pub(crate) ready: Notify,
 }
 
@@ -52,7 +55,7 @@ impl OfferOutbox {
         lists.epoch = epoch;
     }
 
-    /// The next batch for each node to which none is on its way.
+    /// Takes the next batch for each node to which none is on its way. The caller must end each with [`Self::done`].
     pub(crate) fn take(&self) -> Vec<(u64, Offers)> {
         let mut lists = lock(&self.lists);
         let Lists {
@@ -65,32 +68,32 @@ impl OfferOutbox {
             if !list.is_empty() && busy.insert(*node) {
                 let count = list.len().min(BATCH.get());
                 sometimes!(count < list.len(), "matching: offers cut into batches");
-                batches.push((
-                    *node,
-                    Offers {
-                        epoch: *epoch,
-                        offers: list.drain(..count).collect(),
-                    },
-                ));
+                let batch = Offers {
+                    epoch: *epoch,
+                    offers: list.drain(..count).collect(),
+                };
+                batches.push((*node, batch));
             }
         }
         batches
     }
 
-    /// A batch arrived, or did not and is sent again.
+    /// Ends the batch that was on its way to `node`. If it did not arrive, pass it as `unsent`: it returns to the front of the
+    /// list, unless the owners have changed meanwhile.
     pub(crate) fn done(&self, node: u64, unsent: Option<Offers>) {
         let mut lists = lock(&self.lists);
         let was_busy = lists.busy.remove(&node);
         debug_assert!(was_busy, "each batch ends once");
+
         if let Some(Offers { epoch, offers }) = unsent
             && epoch == lists.epoch
         {
             let list = lists.waiting.entry(node).or_default();
-            offers
-                .into_iter()
-                .rev()
-                .for_each(|offer| list.push_front(offer));
+            for offer in offers.into_iter().rev() {
+                list.push_front(offer);
+            }
         }
+
         drop(lists);
         self.ready.notify_one();
     }

@@ -27,6 +27,7 @@ impl Owners {
         }
     }
 
+    /// The owners that follow from the working members of a cluster, as node `me` sees them.
     pub(crate) fn new(me: u64, cluster: &ClusterRecord) -> Self {
         let live = mainstay_shard::working(cluster)
             .into_iter()
@@ -56,6 +57,7 @@ impl Owners {
         self.of(queue) == self.me
     }
 
+    /// The live nodes apart from this one.
     pub(crate) fn others(&self) -> impl Iterator<Item = u64> {
         self.live.iter().copied().filter(|node| *node != self.me)
     }

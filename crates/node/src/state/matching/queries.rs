@@ -32,19 +32,15 @@ impl Dispatch {
 
     /// Offers a Nexus task in its queue.
     pub(crate) fn offer_nexus_task(&self, offer: QueryOffer, now: Timestamp) -> OfferedQuery {
-        let (namespace_id, name) = (offer.namespace_id.clone(), offer.normal_queue.clone());
-        self.offer_while_awaited(
-            MatchedTask::RemoteQuery(offer),
-            QueueKey {
-                namespace_id,
-                name,
-                kind: QueueKind::Nexus,
-            },
-            false,
-            now,
-        )
+        let queue = QueueKey {
+            namespace_id: offer.namespace_id.clone(),
+            name: offer.normal_queue.clone(),
+            kind: QueueKind::Nexus,
+        };
+        self.offer_while_awaited(MatchedTask::RemoteQuery(offer), queue, false, now)
     }
 
+    /// Offers a task that has no row, and returns what [`Self::retract_query`] needs to take it back.
     fn offer_while_awaited(
         &self,
         matched: MatchedTask,
@@ -61,21 +57,20 @@ impl Dispatch {
     }
 
     /// Takes a query or Nexus task back. Returns whether no poller had taken it, as far as this node knows.
-    pub(crate) fn retract_query(&self, asked: &OfferedQuery, id: &str, now: Timestamp) -> bool {
+    pub(crate) fn retract_query(&self, offered: &OfferedQuery, id: &str, now: Timestamp) -> bool {
         let mut inner = lock(&self.inner);
-        if asked.owner != inner.owners.me() {
-            self.outbox.push(
-                asked.owner,
-                Offer {
-                    group: 0,
-                    what: Some(What::QueryGone(id.into())),
-                    queue: None,
-                },
-            );
+        if offered.owner != inner.owners.me() {
+            let notice = Offer {
+                group: 0,
+                what: Some(What::QueryGone(id.into())),
+                queue: None,
+            };
+            self.outbox.push(offered.owner, notice);
             return true;
         }
+
         // A Nexus task that a poller gave back is in its queue under a new number.
-        let task = inner.tasks.by_query.remove(id).unwrap_or(asked.task);
+        let task = inner.tasks.by_query.remove(id).unwrap_or(offered.task);
         self.retract(&mut inner, task, now)
     }
 }

@@ -13,15 +13,17 @@ use crate::state::matching::{Dispatch, versions};
 use crate::state::task_windows::SpillReport;
 use crate::{lock, peer_messages};
 
-/// Leaders repeat their reports. One that is this old is of a leader that is gone, or for an earlier owner.
+/// How long a report counts. Leaders repeat their reports, so an older one is from a leader that is gone, or was meant for an
+/// earlier owner.
 const VALID_FOR: Knob<Duration> = Knob::new(
     "state matching spilled: valid for",
     Duration::from_secs(5),
     &[Duration::from_secs(2)],
 );
-/// As long as the window of the rates that the growth is added to.
+/// The window of the moving average of growth, in seconds. It equals that of the queue's add rate, to which the growth is added.
 const GROWTH_WINDOW_S: f64 = 30.0;
 
+/// The last report of one shard's leader about one queue.
 struct Report {
     counts: Vec<Count>,
     at: Timestamp,
@@ -40,6 +42,7 @@ fn total(counts: &[Count]) -> u64 {
 }
 
 impl SpilledTasks {
+    /// Stores a leader's report, and updates how fast its spilled tasks grow.
     pub(super) fn reported(
         &mut self,
         queue: QueueKey,
@@ -49,10 +52,10 @@ impl SpilledTasks {
     ) {
         let reports = self.0.entry(queue).or_default();
         let growth = reports.get(&group).map_or(0.0, |last| {
-            let kept =
-                (1.0 - (now - last.at).as_nanos() as f64 / 1e9 / GROWTH_WINDOW_S).clamp(0.0, 1.0);
-            last.growth * kept
-                + (total(&counts) as f64 - total(&last.counts) as f64) / GROWTH_WINDOW_S
+            let elapsed_s = (now - last.at).as_nanos() as f64 / 1e9;
+            let decay = (1.0 - elapsed_s / GROWTH_WINDOW_S).clamp(0.0, 1.0);
+            let added = total(&counts) as f64 - total(&last.counts) as f64;
+            last.growth * decay + added / GROWTH_WINDOW_S
         });
         reports.insert(
             group,
@@ -65,12 +68,13 @@ impl SpilledTasks {
     }
 
     pub(super) fn expire(&mut self, now: Timestamp) {
-        self.0
-            .values_mut()
-            .for_each(|reports| reports.retain(|_, report| now - report.at < VALID_FOR.get()));
+        for reports in self.0.values_mut() {
+            reports.retain(|_, report| now - report.at < VALID_FOR.get());
+        }
         self.0.retain(|_, reports| !reports.is_empty());
     }
 
+    /// The reports about a queue that are still valid.
     fn of(&self, queue: &QueueKey, now: Timestamp) -> impl Iterator<Item = &Report> {
         self.0
             .get(queue)
@@ -85,7 +89,7 @@ impl SpilledTasks {
             .sum()
     }
 
-    /// Adds them to what the offered tasks show: all, or those for one version's workers.
+    /// Adds a queue's spilled tasks to `info`, which describes its offered ones. With a `version`, only those for its workers count.
     pub(super) fn add_to(
         &self,
         mut info: QueueInfo,
@@ -94,56 +98,54 @@ impl SpilledTasks {
         now: Timestamp,
     ) -> QueueInfo {
         for report in self.of(queue, now) {
-            for count in report
-                .counts
-                .iter()
-                .filter(|count| version.is_none_or(|version| version == count.version))
-            {
+            for count in &report.counts {
+                if version.is_some_and(|version| version != count.version) {
+                    continue;
+                }
+
                 let tasks = i64::try_from(count.tasks).unwrap_or(0);
-                let priority = count.priority;
                 info.backlog_count += tasks;
+                // Growth is known only for the whole report, so each count gets its share.
                 info.add_rate +=
                     report.growth * count.tasks as f64 / total(&report.counts).max(1) as f64;
-                match info
-                    .backlog_by_priority
+
+                let levels = &mut info.backlog_by_priority;
+                match levels
                     .iter_mut()
-                    .find(|(known, ..)| *known == priority)
+                    .find(|(priority, ..)| *priority == count.priority)
                 {
-                    Some((_, known, _)) => *known += tasks,
-                    None => info
-                        .backlog_by_priority
-                        .push((priority, tasks, Duration::ZERO)),
+                    Some((_, backlog, _)) => *backlog += tasks,
+                    None => levels.push((count.priority, tasks, Duration::ZERO)),
                 }
             }
         }
-        QueueInfo {
-            add_rate: info.add_rate.max(0.0),
-            ..info
-        }
+
+        // The growth of a shrinking backlog is negative.
+        info.add_rate = info.add_rate.max(0.0);
+        info
     }
 }
 
 impl Dispatch {
     /// Tells a queue's owner of a leader's spilled tasks.
-    pub(crate) fn report_spilled(
-        &self,
-        SpillReport {
+    pub(crate) fn report_spilled(&self, report: SpillReport, now: Timestamp) {
+        let SpillReport {
             group,
             queue,
             classes,
-        }: SpillReport,
-        now: Timestamp,
-    ) {
+        } = report;
+
         let mut sums: BTreeMap<(i32, VersionKey), u64> = BTreeMap::new();
         for (priority, versioning, tasks) in classes {
-            let task = MatchedTask::Row {
+            // All tasks of a class go to the same version, so a stand-in is routed for them.
+            let stand_in = MatchedTask::Row {
                 group,
                 row: TaskRow {
                     versioning,
                     ..TaskRow::default()
                 },
             };
-            let version = versions::choose(&self.deployments, &queue, &task, false)
+            let version = versions::choose(&self.deployments, &queue, &stand_in, false)
                 .map_or(0, |choice| choice.version);
             *sums.entry((self.priority(priority), version)).or_default() += tasks as u64;
         }
@@ -155,21 +157,20 @@ impl Dispatch {
                 tasks,
             })
             .collect();
+        let spilled = Spilled { counts };
+
         let mut inner = lock(&self.inner);
         if inner.clustered && !inner.owners.is_mine(&queue) {
-            let what = Some(What::Spilled(Spilled { counts }));
-            self.outbox.push(
-                inner.owners.of(&queue),
-                Offer {
-                    group,
-                    what,
-                    queue: Some(peer_messages::queue(&queue)),
-                },
-            );
+            let offer = Offer {
+                group,
+                what: Some(What::Spilled(spilled)),
+                queue: Some(peer_messages::queue(&queue)),
+            };
+            self.outbox.push(inner.owners.of(&queue), offer);
         } else {
             inner
                 .spilled
-                .reported(QueueKey::clone(&queue), group, Spilled { counts }, now);
+                .reported(QueueKey::clone(&queue), group, spilled, now);
         }
     }
 

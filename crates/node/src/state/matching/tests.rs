@@ -262,7 +262,7 @@ fn local_match_that_does_not_start_is_offered_to_the_owner() {
         assert!(matches!(poll.matched().now_or_never(), Some(Ok(Some(_)))));
     }
     dispatch.retract_row(1, &row(&queue, 7), now);
-    dispatch.tick(now + START_WITHIN.get());
+    dispatch.tick(now + START_TIMEOUT.get());
     let sent = Vec::from_iter(
         dispatch
             .outbox

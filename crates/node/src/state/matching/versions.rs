@@ -1,7 +1,7 @@
 //! Which version's workers get a task that waits in a queue: those of the version that its run is pinned to, or those that the routing of the
 //! run's task queue names.
 //!
-//! That is decided where the task waits, and anew when the routing changes. Where nobody has deployments it costs one look.
+//! That is decided where the task waits, and anew when the routing changes. In a namespace without deployments it costs one lookup.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use crate::state::deployments::{KnownDeployments, RoutedQueue};
 use crate::state::matching::matched_task::{MatchedTask, queue_of, queue_of_speculative};
 use crate::state::matching::{Dispatch, Inner, OfferedTask};
 
-/// What decides about a task.
+/// The facts about a task that decide which version's workers get it.
 #[derive(Clone, Copy)]
 pub(crate) struct OfTask<'a> {
     pub(crate) workflow_id: &'a str,
     /// The queue whose routing counts; for a workflow task that of its run, also if it waits in a sticky one.
     pub(crate) task_queue: &'a str,
-    /// What the run says.
+    /// The run's versioning state: its version, whether it is pinned, and the revision by which it last moved.
     pub(crate) versioning: Option<&'a TaskVersioning>,
 }
 
@@ -45,7 +45,8 @@ pub(super) fn type_of(queue: &QueueKey) -> TaskQueueType {
     }
 }
 
-/// Chooses who gets a task that waits in this queue. None: not the one worker whose sticky queue that is.
+/// Chooses the version whose workers get a task that waits in `queue`. None if the task must leave its sticky queue, because
+/// its run moves to another version.
 pub(super) fn choose(
     known: &KnownDeployments,
     queue: &QueueKey,
@@ -58,33 +59,38 @@ pub(super) fn choose(
     if task.versioning.is_none() && !known.exist_in(&queue.namespace_id) {
         return Some(Choice::default());
     }
+
     let queue_type = type_of(queue);
-    let (pinned, own) = task.versioning.map_or((false, None), |v| {
-        (v.pinned, v.version.as_ref().and_then(Version::of))
-    });
-    let (to, revision) = target(known, &queue.namespace_id, queue_type, task);
-    let of = |version: &Version| version_key(&version.deployment, &version.build);
-    // An activity in a queue that the version does not have goes to whoever works there.
-    let is_there = |own: &&Version| {
+    let is_pinned = task.versioning.is_some_and(|versioning| versioning.pinned);
+    let run_version = task
+        .versioning
+        .and_then(|versioning| versioning.version.as_ref())
+        .and_then(Version::of);
+    let (target_version, revision) = target(known, &queue.namespace_id, queue_type, task);
+
+    let key_of = |version: &Version| version_key(&version.deployment, &version.build);
+    // A pin does not hold for an activity in a queue that the version does not have. It follows that queue's routing.
+    let serves_queue = |version: &Version| {
         queue_type == TaskQueueType::Workflow
-            || known.has_queue(own, &queue.namespace_id, task.task_queue, queue_type)
+            || known.has_queue(version, &queue.namespace_id, task.task_queue, queue_type)
     };
-    let version = match own.as_ref().filter(|_| pinned).filter(is_there) {
-        Some(own) => of(own),
-        None if sticky && !pinned && to != own => return None,
-        None => to.as_ref().map_or(0, of),
+    let version = match &run_version {
+        Some(pinned) if is_pinned && serves_queue(pinned) => key_of(pinned),
+        _ if sticky && !is_pinned && target_version != run_version => return None,
+        _ => target_version.as_ref().map_or(0, key_of),
+    };
+
+    let target = QueueTarget {
+        version: target_version.as_ref().map(Version::message),
+        revision,
     };
     Some(Choice {
         version,
-        target: Some(QueueTarget {
-            version: to.as_ref().map(Version::message),
-            revision,
-        }),
+        target: Some(target),
     })
 }
 
-/// Where a queue sends a workflow if it is not pinned, and by which revision of the routing. A workflow that has moved by a later one does not
-/// go back.
+/// The version to which a queue routes a workflow that is not pinned, and the revision of the routing that says so.
 pub(crate) fn target(
     known: &KnownDeployments,
     namespace_id: &str,
@@ -92,19 +98,24 @@ pub(crate) fn target(
     task: OfTask<'_>,
 ) -> (Option<Version>, i64) {
     let routing = known.routing(namespace_id, task.task_queue, queue_type);
-    let (to, revision) = match &routing.ramping {
-        Some(ramp) if task.versioning.is_some_and(|v| v.ramps) => (ramp.to.as_ref(), ramp.revision),
+    let follows_ramp = task.versioning.is_some_and(|versioning| versioning.ramps);
+    let (routed_version, revision) = match &routing.ramping {
+        Some(ramp) if follows_ramp => (ramp.to.as_ref(), ramp.revision),
         _ => routing.choice(task.workflow_id),
     };
     let revision = revision as i64;
-    let own = task
-        .versioning
-        .filter(|v| !v.pinned && v.revision > revision);
-    let own = own.and_then(|v| Some((v.version.as_ref().and_then(Version::of)?, v.revision)));
-    match own.filter(|(own, _)| to.is_some_and(|to| to.deployment == own.deployment)) {
-        Some((own, revision)) => (Some(own), revision),
-        None => (to.cloned(), revision),
+
+    // This node's routing may be out of date. A run that has moved by a later revision of the same deployment does not go back.
+    if let Some(versioning) = task.versioning
+        && !versioning.pinned
+        && versioning.revision > revision
+        && let Some(run_version) = versioning.version.as_ref().and_then(Version::of)
+        && routed_version.is_some_and(|routed| routed.deployment == run_version.deployment)
+    {
+        return (Some(run_version), versioning.revision);
     }
+
+    (routed_version.cloned(), revision)
 }
 
 impl Dispatch {
@@ -130,17 +141,17 @@ impl Dispatch {
     /// The builds of a deployment whose workers wait for tasks in this node's queues.
     pub(crate) fn waiting_builds(&self, namespace_id: &str, deployment: &str) -> Vec<String> {
         let inner = lock(&self.inner);
-        let waiting = inner
+        let builds: BTreeSet<&String> = inner
             .matching
             .waiting(namespace_id)
-            .filter_map(|poller| poller.deployed.as_ref());
-        let own =
-            waiting.filter(|deployed| deployed.is_versioned && deployed.deployment == deployment);
-        let builds: BTreeSet<&String> = own.map(|deployed| &deployed.build).collect();
+            .filter_map(|poller| poller.deployed.as_ref())
+            .filter(|deployed| deployed.is_versioned && deployed.deployment == deployment)
+            .map(|deployed| &deployed.build)
+            .collect();
         builds.into_iter().cloned().collect()
     }
 
-    /// A task is not for the worker of its sticky queue any more: any worker may have it.
+    /// Moves a task from its sticky queue to its normal one. For a query, its caller is told instead, and offers it again.
     pub(super) fn leave_sticky(&self, inner: &mut Inner, matched: MatchedTask, now: Timestamp) {
         match matched {
             MatchedTask::Row { group, row } => {
@@ -167,52 +178,64 @@ impl Dispatch {
         }
     }
 
-    /// The routing of these queues is another now: what waits there may be for other workers.
+    /// Chooses anew which version gets each task that waits in these queues, after their routing has changed.
     pub(crate) fn reroute(&self, queues: &[RoutedQueue], now: Timestamp) {
         if queues.is_empty() {
             return;
         }
+
         let mut inner = lock(&self.inner);
-        let offered = inner.tasks.offered.iter();
-        let mut concerned: Vec<TaskId> = offered
+        let mut affected: Vec<TaskId> = inner
+            .tasks
+            .offered
+            .iter()
             .filter(|(_, offered)| offered.is_routed_by(queues))
             .map(|(id, _)| *id)
             .collect();
-        concerned.sort_unstable();
-        for id in concerned {
-            let Some(offered) = inner.tasks.offered.get_mut(&id) else {
-                continue;
-            };
-            let choice = choose(
-                &self.deployments,
-                &offered.queue,
-                &offered.matched,
-                offered.sticky,
-            );
-            if let Some(choice) = choice
-                && choice.version == offered.version
-            {
-                offered.matched.set_target(choice.target);
-                continue;
-            }
-            let Some(OfferedTask {
-                matched,
-                queue,
-                sticky,
-                ..
-            }) = inner.tasks.forget(id)
-            else {
-                continue;
-            };
-            let outputs = inner.matching.handle(Event::Retract { task: id }, now);
-            self.carry_out(&mut inner, outputs, now);
-            self.enqueue_as(&mut inner, id, matched, queue, sticky, now);
+        // The index is a hash map, whose order must not decide anything.
+        affected.sort_unstable();
+
+        for id in affected {
+            self.reroute_task(&mut inner, id, now);
         }
+    }
+
+    /// Queues a task anew, under the same id, if it is now for another version's workers.
+    fn reroute_task(&self, inner: &mut Inner, id: TaskId, now: Timestamp) {
+        let Some(offered) = inner.tasks.offered.get_mut(&id) else {
+            return;
+        };
+        let choice = choose(
+            &self.deployments,
+            &offered.queue,
+            &offered.matched,
+            offered.sticky,
+        );
+        if let Some(choice) = choice
+            && choice.version == offered.version
+        {
+            offered.matched.set_target(choice.target);
+            return;
+        }
+
+        let Some(offered) = inner.tasks.forget(id) else {
+            return;
+        };
+        let outputs = inner.matching.handle(Event::Retract { task: id }, now);
+        self.carry_out(inner, outputs, now);
+        self.enqueue_as(
+            inner,
+            id,
+            offered.matched,
+            offered.queue,
+            offered.sticky,
+            now,
+        );
     }
 }
 
 impl OfferedTask {
-    /// Whether the routing of one of these queues decides who gets the task.
+    /// Whether the routing of one of these queues decides which workers get the task.
     fn is_routed_by(&self, queues: &[RoutedQueue]) -> bool {
         let queue_type = type_of(&self.queue);
         let name = self

@@ -47,6 +47,8 @@ impl Drop for WaitingPoll<'_> {
             self.dispatch.carry_out(&mut inner, outputs, now);
         }
         drop(inner);
+
+        // A task may have been sent before the poll left its queue.
         self.receiver.close();
         if let Ok(Some(matched)) = self.receiver.try_recv() {
             if let MatchedTask::Row { group, row } = &matched {

@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Calls to one destination that a node makes at a time.
+/// How many calls to one destination a node makes at a time.
 const CONCURRENCY: Knob<usize> =
     Knob::new("nexus: concurrent calls to a destination", 128, &[1, 4]);
-/// A waiting call has 24 bytes in each of two trees, whose nodes are half full.
+/// The memory of a waiting call: 24 bytes in each of two trees, whose nodes are half full.
 const CALL_BYTES: usize = 100;
 /// A destination that has had no call for this long is forgotten, with its failures.
 const IDLE_FOR: Knob<Duration> = Knob::new(
@@ -81,11 +81,14 @@ impl QueuedCall {
     }
 }
 
+/// The calls to one destination.
 #[derive(Default)]
 struct Queue {
+    /// By ticket, and so in the order of arrival.
     waiting: BTreeMap<u64, WaitingCall>,
     running: usize,
     breaker: Breaker,
+    /// When a call last succeeded or failed, by [`monotonic`].
     used: Duration,
 }
 
@@ -99,6 +102,7 @@ struct Inner {
     last_ticket: u64,
     /// From when a destination may have a call to start.
     due: BTreeSet<(Duration, Destination)>,
+    /// When idle destinations were last removed.
     swept: Duration,
 }
 
@@ -110,7 +114,7 @@ pub(crate) struct CallQueues {
     pub(crate) changed: Notify,
 }
 
-/// The node's clock never goes back, which is all that a breaker needs.
+/// A time as breakers take it. The node's clock never goes back, which is all that they need.
 fn monotonic(now: Timestamp) -> Duration {
     Duration::from_nanos(now.as_nanos().max(0).unsigned_abs())
 }
@@ -130,40 +134,32 @@ impl CallQueues {
     }
 
     fn enqueue(&self, inner: &mut Inner, group: u32, row: TaskRow) {
-        if inner.tickets.contains_key(&(group, row.sequence)) {
+        let key = (group, row.sequence);
+        if inner.tickets.contains_key(&key) {
             return;
         }
 
-        inner.ended.remove(&(group, row.sequence));
+        inner.ended.remove(&key);
         inner.last_ticket += 1;
-        let (
-            ticket,
-            TaskRow {
-                namespace_id,
-                task_queue,
-                kind,
-                sequence,
-                ..
-            },
-        ) = (inner.last_ticket, row);
-        let destination = Destination {
-            namespace_id,
-            name: task_queue,
+        let ticket = inner.last_ticket;
+        inner.tickets.insert(key, ticket);
+
+        let call = WaitingCall {
+            group,
+            kind: row.kind,
+            sequence: row.sequence,
         };
-        inner.tickets.insert((group, sequence), ticket);
+        let destination = Destination {
+            namespace_id: row.namespace_id,
+            name: row.task_queue,
+        };
         inner.due.insert((Duration::ZERO, destination.clone()));
-        inner.queues.entry(destination).or_default().waiting.insert(
-            ticket,
-            WaitingCall {
-                group,
-                kind,
-                sequence,
-            },
-        );
+        let queue = inner.queues.entry(destination).or_default();
+        queue.waiting.insert(ticket, call);
         self.changed.notify_one();
     }
 
-    /// A row is gone. If its call is under way, it goes on without effect.
+    /// Forgets the call of a row that is gone. If it is under way, it goes on without effect.
     pub(crate) fn remove(&self, group: u32, row: &TaskRow) {
         let mut inner = lock(&self.inner);
         inner.ended.remove(&(group, row.sequence));
@@ -176,18 +172,19 @@ impl CallQueues {
         }
     }
 
-    /// The leadership of a group has begun or ended.
+    /// Forgets all calls of a group, because its leadership has begun or ended.
     pub(crate) fn remove_group(&self, group: u32) {
         let mut inner = lock(&self.inner);
-        inner.tickets.retain(|(of, _), _| *of != group);
-        inner.ended.retain(|(of, _)| *of != group);
         inner
-            .queues
-            .values_mut()
-            .for_each(|queue| queue.waiting.retain(|_, call| call.group != group));
+            .tickets
+            .retain(|(row_group, _), _| *row_group != group);
+        inner.ended.retain(|(row_group, _)| *row_group != group);
+        for queue in inner.queues.values_mut() {
+            queue.waiting.retain(|_, call| call.group != group);
+        }
     }
 
-    /// An estimate.
+    /// An estimate of the memory that all calls take.
     pub(crate) fn bytes(&self) -> usize {
         lock(&self.inner).tickets.len() * CALL_BYTES
     }
@@ -216,59 +213,34 @@ impl CallQueues {
             == Some(&call.ticket)
     }
 
-    /// The calls that may start now, and how long it is until a breaker lets another one through. Each must be [`Self::ended`].
+    /// Takes the calls that may start now, and returns them with the time until a breaker lets another one through. The caller must
+    /// pass each to [`Self::ended`].
     pub(crate) fn take(&self, now: Timestamp) -> (Vec<QueuedCall>, Duration) {
-        let (mut inner, now, mut started) = (lock(&self.inner), monotonic(now), Vec::new());
         let Inner {
             queues, due, swept, ..
-        } = &mut *inner;
-        while due.first().is_some_and(|(from, _)| *from <= now) {
-            let Some((_, destination)) = due.pop_first() else {
-                break;
-            };
-            let Some(queue) = queues.get_mut(&destination) else {
-                continue;
-            };
-            while queue.running < queue.breaker.calls_max(CONCURRENCY.get(), now)
-                && let Some((
-                    ticket,
-                    WaitingCall {
-                        group,
-                        kind,
-                        sequence,
-                    },
-                )) = queue.waiting.pop_first()
-            {
-                queue.running += 1;
-                let Destination {
-                    namespace_id,
-                    name: task_queue,
-                } = destination.clone();
-                let row = TaskRow {
-                    namespace_id,
-                    task_queue,
-                    kind,
-                    sequence,
-                    ..TaskRow::default()
-                };
-                started.push(QueuedCall { group, row, ticket });
+        } = &mut *lock(&self.inner);
+        let now = monotonic(now);
+
+        let mut started = Vec::new();
+        while due.first().is_some_and(|(from, _)| *from <= now)
+            && let Some((_, destination)) = due.pop_first()
+        {
+            if let Some(queue) = queues.get_mut(&destination) {
+                queue.start_calls(&destination, now, &mut started);
             }
-            sometimes!(
-                !queue.waiting.is_empty(),
-                "nexus: call waits for its destination"
-            );
         }
+
         if now >= *swept + IDLE_FOR.get() {
             *swept = now;
             queues.retain(|_, queue| !queue.is_idle() || now < queue.used + IDLE_FOR.get());
         }
-        (
-            started,
-            due.first().map_or(IDLE_FOR.get(), |(from, _)| *from - now),
-        )
+
+        let until_next = due.first().map_or(IDLE_FOR.get(), |(from, _)| *from - now);
+        (started, until_next)
     }
 
-    /// The destination has responded to a call, or has failed to. Returns whether that has opened its breaker.
+    /// Tells a destination's breaker how a call went: `is_final` is false for a failure that is retried. Returns whether that has
+    /// opened the breaker.
     pub(crate) fn responded(
         &self,
         destination: &Destination,
@@ -276,20 +248,21 @@ impl CallQueues {
         now: Timestamp,
     ) -> bool {
         let mut inner = lock(&self.inner);
-        let Some(queue) = inner
-            .queues
-            .get_mut(destination)
-            .filter(|_| destination.has_breaker())
-        else {
+        if !destination.has_breaker() {
+            return false;
+        }
+        let Some(queue) = inner.queues.get_mut(destination) else {
             return false;
         };
+
         queue.used = monotonic(now);
         if is_final {
             queue.breaker.succeeded();
             return false;
         }
+
         let has_opened = queue.breaker.failed(queue.used);
-        if let Some(until) = queue.breaker.open_until().filter(|_| has_opened) {
+        if has_opened && let Some(until) = queue.breaker.open_until() {
             sometimes!("nexus: circuit breaker opened");
             inner.due.insert((until, destination.clone()));
             self.changed.notify_one();
@@ -297,15 +270,17 @@ impl CallQueues {
         has_opened
     }
 
-    /// A call is no longer under way. Returns whether its row is still there, as far as is known.
+    /// Frees the place of a call that is no longer under way. Returns whether its row is still there, as far as is known.
     pub(crate) fn ended(&self, call: &QueuedCall) -> bool {
-        let (mut inner, destination) = (lock(&self.inner), call.destination());
+        let mut inner = lock(&self.inner);
         let key = (call.group, call.row.sequence);
         let is_wanted = inner.tickets.get(&key) == Some(&call.ticket);
         if is_wanted {
             inner.tickets.remove(&key);
             inner.ended.insert(key);
         }
+
+        let destination = call.destination();
         let Some(queue) = inner.queues.get_mut(&destination) else {
             return is_wanted;
         };
@@ -330,6 +305,36 @@ impl CallQueues {
 }
 
 impl Queue {
+    /// Moves as many waiting calls to `started` as the concurrency limit and the breaker allow.
+    fn start_calls(
+        &mut self,
+        destination: &Destination,
+        now: Duration,
+        started: &mut Vec<QueuedCall>,
+    ) {
+        while self.running < self.breaker.calls_max(CONCURRENCY.get(), now)
+            && let Some((ticket, call)) = self.waiting.pop_first()
+        {
+            self.running += 1;
+            let row = TaskRow {
+                namespace_id: destination.namespace_id.clone(),
+                task_queue: destination.name.clone(),
+                kind: call.kind,
+                sequence: call.sequence,
+                ..TaskRow::default()
+            };
+            started.push(QueuedCall {
+                group: call.group,
+                row,
+                ticket,
+            });
+        }
+        sometimes!(
+            !self.waiting.is_empty(),
+            "nexus: call waits for its destination"
+        );
+    }
+
     fn is_idle(&self) -> bool {
         self.running == 0 && self.waiting.is_empty()
     }

@@ -35,7 +35,9 @@ impl NexusState {
     pub(super) fn loaded(&self, records: Vec<NexusEndpointRecord>, key: &[u8]) {
         let mut endpoints = Endpoints::default();
         endpoints.key = SigningKey::new(key);
-        records.into_iter().for_each(|record| endpoints.put(record));
+        for record in records {
+            endpoints.put(record);
+        }
         *lock(&self.endpoints) = Arc::new(endpoints);
     }
 }

@@ -19,12 +19,12 @@ pub(crate) struct PendingRequest {
 
 struct PendingTask {
     namespace_id: String,
-    /// Until a poller has it.
+    /// None once a poller has taken it.
     request: Option<PendingRequest>,
     reply: oneshot::Sender<Reply>,
 }
 
-/// All of them, by id.
+/// The Nexus tasks whose callers wait at this node, by id.
 #[derive(Default)]
 pub(crate) struct PendingTasks(Mutex<HashMap<String, PendingTask>>);
 
@@ -36,6 +36,7 @@ pub(crate) struct TaskGuard<'a> {
 }
 
 impl PendingTasks {
+    /// Keeps a request for a poller until the guard is dropped. The worker's reply arrives in the guard.
     pub(crate) fn register<'a>(
         &'a self,
         id: &'a str,
@@ -74,13 +75,17 @@ impl PendingTasks {
 
     /// Gives the caller a reply of a worker in this namespace. Returns whether it waited for one.
     pub(crate) fn answer(&self, id: &str, namespace_id: &str, reply: Reply) -> bool {
-        let mut inner = lock(&self.0);
-        inner
+        let mut tasks = lock(&self.0);
+        let is_in_namespace = tasks
             .get(id)
-            .is_some_and(|pending| pending.namespace_id == namespace_id)
-            && inner
-                .remove(id)
-                .is_some_and(|pending| pending.reply.send(reply).is_ok())
+            .is_some_and(|pending| pending.namespace_id == namespace_id);
+        if !is_in_namespace {
+            return false;
+        }
+
+        tasks
+            .remove(id)
+            .is_some_and(|pending| pending.reply.send(reply).is_ok())
     }
 }
 
