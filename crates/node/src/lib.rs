@@ -77,7 +77,7 @@ pub use leader::test_clock::TestClock;
 pub use lists::info as execution_info;
 pub use nexus::completions::refusal_of;
 pub use node::Node;
-pub use queues::fencing::fenced;
+pub use queues::attempt_token::fenced;
 pub use resources::Resources;
 pub use salvage::salvage_state;
 pub use service::Service;

@@ -105,10 +105,7 @@ pub(crate) async fn find<R: Runtime>(
         caught_up.await?;
     } else {
         let _caught_up = node
-            .within(
-                R::Instant::now() + metadata::APPLIED_WITHIN.get(),
-                caught_up,
-            )
+            .within(R::Instant::now() + metadata::APPLY_TIMEOUT.get(), caught_up)
             .await;
     }
     Ok(node.state().deployments.get(namespace_id, name))

@@ -19,7 +19,7 @@ use prost::Message;
 
 use crate::metrics::{Role, SHARED_NAME, span};
 use crate::node::Node;
-use crate::routing::queue_calls::ASK_WITHIN;
+use crate::routing::queue_calls::OWNER_CALL_TIMEOUT;
 use crate::routing::{command_gate, leader_calls};
 use crate::service::Namespace;
 use crate::state::matching::queries::OfferedQuery;
@@ -166,7 +166,7 @@ pub(crate) async fn take<R: Runtime>(
             offer.node,
             (SHARED_NAME, Role::Matching),
             call,
-            ASK_WITHIN.get(),
+            OWNER_CALL_TIMEOUT.get(),
         )
         .await
         .ok()?
@@ -244,7 +244,7 @@ pub(crate) async fn answer<R: Runtime>(
         caller,
         operation,
         Call::AnswerNexusTask(answer),
-        ASK_WITHIN.get(),
+        OWNER_CALL_TIMEOUT.get(),
     )
     .await;
     answered

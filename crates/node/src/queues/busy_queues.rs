@@ -31,25 +31,26 @@ async fn busy_queues<R: Runtime>(
     namespace: &Namespace,
     change: &ChangeDeployment,
 ) -> Vec<DeploymentPoll> {
-    let Some(known) = node.state().deployments.get(&namespace.id, &change.name) else {
+    let Some(deployment) = node.state().deployments.get(&namespace.id, &change.name) else {
         return Vec::new();
     };
+
     let mut busy = Vec::new();
-    for queue in left_behind(&known, &change.build_id) {
+    for queue in left_behind(&deployment, &change.build_id) {
         let current = node
             .state()
             .deployments
             .routing(&namespace.id, &queue.task_queue, queue.r#type())
             .current;
-        if current.is_some_and(|current| current.deployment == change.name)
-            && is_busy(node, namespace, &queue).await
-        {
+        let is_routed_here = current.is_some_and(|current| current.deployment == change.name);
+        if is_routed_here && is_busy(node, namespace, &queue).await {
             busy.push(queue);
         }
     }
     busy
 }
 
+/// Whether a queue has a backlog, or has had new tasks lately. False if its owner does not answer.
 async fn is_busy<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,

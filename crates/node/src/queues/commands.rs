@@ -12,7 +12,7 @@ use prost::Message;
 
 use crate::nexus::tasks;
 use crate::node::Node;
-use crate::queues::fencing::fenced;
+use crate::queues::attempt_token::fenced;
 use crate::state::unwanted_attempts::Attempt;
 
 const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
@@ -20,12 +20,12 @@ const OPERATION: &str = "ExecuteCommands";
 const REQUEST_TYPE: &str = "temporal.api.nexusservices.workerservice.v1.ExecuteCommandsRequest";
 
 const TRIES: usize = 3;
-const ANSWER_WITHIN: Knob<Duration> =
+const REPLY_TIMEOUT: Knob<Duration> =
     Knob::near("queues commands: answer within", Duration::from_secs(10));
-/// The commands that one entry causes are sent together.
+/// How long to wait for more commands, so that those which one entry causes are sent together.
 const GATHER_FOR: Knob<Duration> =
     Knob::near("queues commands: gather for", Duration::from_millis(5));
-/// A token holds several ids, and a task must fit into a message.
+/// How many commands one task holds at most. A token holds several ids, and a task must fit into a message.
 const COMMANDS_MAX: usize = 200;
 
 #[derive(Clone, PartialEq, Message)]
@@ -34,46 +34,43 @@ struct ExecuteCommandsRequest {
     commands: Vec<WorkerCommand>,
 }
 
-/// Runs until the node stops.
+/// Sends cancellations for unwanted attempts to their workers, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (unwanted, key) = (
-        &node.state().unwanted_attempts,
-        SealKey::new(&node.config().cluster_id),
-    );
+    let unwanted = &node.state().unwanted_attempts;
+    let key = SealKey::new(&node.config().cluster_id);
+
     while !node.is_stopped() {
-        node.sleep_or_wake(
-            Knob::near("queues commands: wait in run", Duration::from_secs(60)).get(),
-            unwanted.added.notified(),
-        )
-        .await;
+        let idle_for = Knob::near("queues commands: wait in run", Duration::from_secs(60)).get();
+        node.sleep_or_wake(idle_for, unwanted.added.notified())
+            .await;
         R::sleep(GATHER_FOR.get()).await;
+
         let released_ns = node.state().restored.released_ns();
-        for (queue, tokens) in unwanted.take() {
-            for some in tokens.chunks(COMMANDS_MAX) {
-                R::spawn_supervised(
-                    "worker command",
-                    send(
-                        node.clone(),
-                        queue.clone(),
-                        cancellation::<R>(key, released_ns, some),
-                    ),
-                );
+        for (queue, attempts) in unwanted.take() {
+            for batch in attempts.chunks(COMMANDS_MAX) {
+                let request = cancellation::<R>(key, released_ns, batch);
+                R::spawn_supervised("worker command", send(node.clone(), queue.clone(), request));
             }
         }
     }
 }
 
-/// A worker finds an activity by the very bytes of its token.
-fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) -> Request {
-    let cancel = |(token, started_ns): &Attempt| WorkerCommand {
-        r#type: Some(worker_command::Type::CancelActivity(
-            CancelActivityCommand {
-                task_token: key
-                    .close(&fenced(token.to_vec(), released_ns, *started_ns))
-                    .into(),
-            },
-        )),
+/// The Nexus request that tells a worker to cancel these attempts.
+fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, attempts: &[Attempt]) -> Request {
+    let cancel = |(token, started_ns): &Attempt| {
+        // A worker finds an activity by the bytes of its token, so they must be exactly those that it got with the task.
+        let task_token = key.close(&fenced(token.to_vec(), released_ns, *started_ns));
+        let command = CancelActivityCommand {
+            task_token: task_token.into(),
+        };
+        WorkerCommand {
+            r#type: Some(worker_command::Type::CancelActivity(command)),
+        }
     };
+    let commands = ExecuteCommandsRequest {
+        commands: attempts.iter().map(cancel).collect(),
+    };
+
     let metadata = [
         ("encoding", "binary/protobuf"),
         ("messageType", REQUEST_TYPE),
@@ -83,13 +80,10 @@ fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) 
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
             .collect(),
-        data: ExecuteCommandsRequest {
-            commands: tokens.iter().map(cancel).collect(),
-        }
-        .encode_to_vec()
-        .into(),
+        data: commands.encode_to_vec().into(),
         ..Payload::default()
     };
+
     let start = StartOperationRequest {
         service: SERVICE.into(),
         operation: OPERATION.into(),
@@ -104,7 +98,7 @@ fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, tokens: &[Attempt]) 
     }
 }
 
-/// Any reply ends it: a worker that refuses a command would do so again.
+/// Sends a request to a worker's control queue, and retries only if no reply comes. A worker that refuses a command would do so again.
 async fn send<R: Runtime>(
     node: Node<R>,
     (namespace_id, queue): (String, String),
@@ -113,16 +107,18 @@ async fn send<R: Runtime>(
     let Some(namespace) = node.state().registry.by_id(&namespace_id) else {
         return;
     };
+
     for _ in 0..TRIES {
         let sent = tasks::dispatch_inbound(
             &node,
             &namespace,
             &queue,
             request.clone(),
-            ANSWER_WITHIN.get(),
+            REPLY_TIMEOUT.get(),
         )
         .await;
-        if !matches!(sent, Ok(None)) || node.is_stopped() {
+        let has_timed_out = matches!(sent, Ok(None));
+        if !has_timed_out || node.is_stopped() {
             return;
         }
     }

@@ -11,43 +11,46 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const TELL_WITHIN: Knob<Duration> =
+const FORWARD_TIMEOUT: Knob<Duration> =
     Knob::near("queues heartbeats: tell within", Duration::from_secs(1));
 
+/// Records heartbeats that a client has sent to this node, and forwards them to the other live members.
 pub(crate) async fn record<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
     heartbeats: Vec<WorkerHeartbeat>,
 ) {
-    let all = WorkerHeartbeats {
+    let batch = WorkerHeartbeats {
         namespace_id: namespace_id.into(),
         heartbeats,
     };
-    record_here(node, all.clone());
-    if all.heartbeats.is_empty() || node.level().now() < features::SHARED_WORKER_HEARTBEATS {
+    record_here(node, batch.clone());
+    if batch.heartbeats.is_empty() || node.level().now() < features::SHARED_WORKER_HEARTBEATS {
         return;
     }
+
     let cluster = node.state().members.now();
     // A node that this does not reach learns of the worker with its next heartbeat.
-    let told = mainstay_shard::live(&cluster)
+    let calls = mainstay_shard::live(&cluster)
         .filter(|member| member.node_id != node.id())
         .map(|member| {
-            let call = Call::WorkerHeartbeats(all.clone());
+            let call = Call::WorkerHeartbeats(batch.clone());
             leader_calls::call_node::<_, ()>(
                 node,
                 member.node_id,
                 (SHARED_NAME, Role::Matching),
                 call,
-                TELL_WITHIN.get(),
+                FORWARD_TIMEOUT.get(),
             )
         });
-    let _told = join_all(told).await;
+    let _replies = join_all(calls).await;
 }
 
-pub(crate) fn record_here<R: Runtime>(node: &Node<R>, all: WorkerHeartbeats) {
-    for heartbeat in all.heartbeats {
+/// Records heartbeats on this node only.
+pub(crate) fn record_here<R: Runtime>(node: &Node<R>, batch: WorkerHeartbeats) {
+    for heartbeat in batch.heartbeats {
         node.state()
             .workers
-            .record(&all.namespace_id, heartbeat, node.now());
+            .record(&batch.namespace_id, heartbeat, node.now());
     }
 }

@@ -22,18 +22,18 @@ use crate::service::Namespace;
 
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("queues lost workers: look every", Duration::from_secs(1));
-/// If a rest takes this much longer, the node itself has stood still.
+/// If a sleep takes this much longer than it should, the node itself has stood still.
 const STALL: Knob<Duration> = Knob::near("queues lost workers: stall", Duration::from_secs(2));
 /// A worker is never lost before it has missed so many heartbeats.
 const MISSED_MIN: u32 = 3;
-/// Between the heartbeats of an SDK, by default and at most.
+/// The time between the heartbeats of an SDK, by default and at most.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Attempts that are ended at once.
-const TOGETHER: usize = 64;
+/// How many attempts are ended at once.
+const CONCURRENT_ABANDONS: usize = 64;
 
 /// A worker that has attempts in shards that this node leads.
 struct WatchedWorker<I> {
-    /// Of the last heartbeat that this node has seen.
+    /// The number of the last heartbeat that this node has seen.
     number: Option<u64>,
     interval: Duration,
     silent_since: I,
@@ -42,79 +42,95 @@ struct WatchedWorker<I> {
 /// By namespace id and instance key.
 type Watchlist<I> = BTreeMap<(String, String), WatchedWorker<I>>;
 
-/// Runs until the node stops.
+/// Watches the workers that have running attempts, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (mut watched, mut epoch) = (Watchlist::<R::Instant>::new(), 0);
+    let mut watched = Watchlist::<R::Instant>::new();
+    let mut epoch = 0;
+
     while node.until_released().await {
         let due = R::Instant::now() + LOOK_EVERY.get();
         node.sleep_until(due).await;
+
+        // Heartbeats may have been missed through no fault of the workers. Their silence then counts from now.
         let earlier_epoch = std::mem::replace(&mut epoch, node.state().members.now().epoch);
-        if epoch != earlier_epoch
+        let was_disturbed = epoch != earlier_epoch
             || R::Instant::now() > due + STALL.get()
-            || leader_calls::is_any_cut_off(&node)
-        {
-            watched
-                .values_mut()
-                .for_each(|worker| worker.silent_since = R::Instant::now());
+            || leader_calls::is_any_cut_off(&node);
+        if was_disturbed {
+            for worker in watched.values_mut() {
+                worker.silent_since = R::Instant::now();
+            }
         }
+
+        // The list is built anew, which forgets the workers that have no attempts any more.
         let mut earlier = std::mem::take(&mut watched);
-        for namespace in node
-            .state()
-            .registry
-            .all()
-            .into_iter()
-            .filter(|it| it.lost_worker_timeout_ns > 0)
-        {
+        for namespace in node.state().registry.all() {
+            if namespace.lost_worker_timeout_ns <= 0 {
+                continue;
+            }
             for (instance_key, attempts) in attempts_by_worker(&node, &namespace) {
                 let key = (namespace.id.clone(), instance_key);
                 let worker = observe(&node, &key, earlier.remove(&key));
-                let timeout = span(namespace.lost_worker_timeout_ns)
-                    .unwrap_or_default()
-                    .max(worker.interval * MISSED_MIN);
-                if R::Instant::now() - worker.silent_since >= timeout
-                    && is_lost(&node, &key, &worker, timeout).await
-                {
-                    tracing::warn!(
-                        component = "matching",
-                        namespace = namespace.name,
-                        worker = key.1,
-                        attempts = attempts.len(),
-                        "a worker sends no heartbeats any more; its activities are retried"
-                    );
-                    for some in attempts.chunks(TOGETHER) {
-                        join_all(some.iter().map(|(group, row)| abandon(&node, *group, row))).await;
-                    }
-                }
+                abandon_if_lost(&node, &namespace, &key, &worker, &attempts).await;
                 watched.insert(key, worker);
             }
         }
     }
 }
 
-/// The running attempts in the shards that this node leads, each with its shard.
+/// Ends a worker's attempts if it has been silent for the namespace's timeout, here and at all other members.
+async fn abandon_if_lost<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    key: &(String, String),
+    worker: &WatchedWorker<R::Instant>,
+    attempts: &[(u32, TaskRow)],
+) {
+    let configured = span(namespace.lost_worker_timeout_ns).unwrap_or_default();
+    let timeout = configured.max(worker.interval * MISSED_MIN);
+    let is_silent_here = R::Instant::now() - worker.silent_since >= timeout;
+    if !is_silent_here || !is_lost(node, key, worker, timeout).await {
+        return;
+    }
+
+    tracing::warn!(
+        component = "matching",
+        namespace = namespace.name,
+        worker = key.1,
+        attempts = attempts.len(),
+        "a worker sends no heartbeats any more; its activities are retried"
+    );
+    for batch in attempts.chunks(CONCURRENT_ABANDONS) {
+        join_all(batch.iter().map(|(group, row)| abandon(node, *group, row))).await;
+    }
+}
+
+/// The running attempts in the shards that this node leads, each with its shard, by the instance key of their worker.
 fn attempts_by_worker<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
 ) -> BTreeMap<String, Vec<(u32, TaskRow)>> {
-    let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    let mut attempts: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for group in (1..node.group_count()).filter(|group| node.state().leads(*group)) {
-        let (Ok(shard), serving) = (node.shard(group), node.state().serving(group)) else {
+        let Ok(shard) = node.shard(group) else {
             continue;
         };
+        let serving = node.state().serving(group);
+
         // The store reports damage by itself, and the next look reads again.
         let _read = shard.tasks_of(Kind::Worker, &namespace.id, None, &mut |row| {
             if serving.serves(slot_of_task(&row)) {
-                found
-                    .entry(row.task_queue.clone())
-                    .or_default()
-                    .push((group, row));
+                // A row of this kind has the worker's instance key in place of a task queue.
+                let instance_key = row.task_queue.clone();
+                attempts.entry(instance_key).or_default().push((group, row));
             }
             true
         });
     }
-    found
+    attempts
 }
 
+/// What is known of a worker now. Its silence goes on if there is no new heartbeat since `earlier`, and begins now otherwise.
 fn observe<R: Runtime>(
     node: &Node<R>,
     (namespace_id, key): &(String, String),
@@ -127,13 +143,14 @@ fn observe<R: Runtime>(
             number: last.map(|last| last.number),
             interval: last
                 .and_then(|last| last.interval)
-                .map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX)),
+                .map_or(INTERVAL_MAX, |interval| interval.min(INTERVAL_MAX)),
             silent_since: R::Instant::now(),
         },
     }
 }
 
-/// Whether no live member has heard a worker for this long. One that nobody has ever heard sends no heartbeats, and is never lost.
+/// Whether all other live members confirm that they have not heard a worker within `timeout`. A worker that no node has ever heard
+/// sends no heartbeats, and is never lost.
 async fn is_lost<R: Runtime>(
     node: &Node<R>,
     (namespace_id, key): &(String, String),
@@ -141,34 +158,36 @@ async fn is_lost<R: Runtime>(
     timeout: Duration,
 ) -> bool {
     let cluster = node.state().members.now();
-    let asked = mainstay_shard::live(&cluster)
+    let calls = mainstay_shard::live(&cluster)
         .filter(|member| member.node_id != node.id())
         .map(|member| async {
             let call = Call::WorkerSilence(Named {
                 namespace_id: namespace_id.clone(),
                 id: key.clone(),
             });
-            let asked = leader_calls::call_node::<_, WorkerSilence>(
+            let reply = leader_calls::call_node::<_, WorkerSilence>(
                 node,
                 member.node_id,
                 (SHARED_NAME, Role::Matching),
                 call,
-                queue_calls::ASK_WITHIN.get(),
+                queue_calls::OWNER_CALL_TIMEOUT.get(),
             );
-            asked.await.ok()?.result().ok()
+            reply.await.ok()?.result().ok()
         });
-    let Some(answers) = join_all(asked)
-        .await
-        .into_iter()
-        .collect::<Option<Vec<_>>>()
-    else {
+
+    // A member that does not answer may be the one that hears the worker.
+    let answers: Option<Vec<_>> = join_all(calls).await.into_iter().collect();
+    let Some(answers) = answers else {
         return false;
     };
+
+    // Members that have never heard the worker report no silence.
     let mut silences = answers.iter().filter_map(|answer| answer.nanos).peekable();
-    (worker.number.is_some() || silences.peek().is_some())
-        && silences.all(|nanos| span(nanos).is_some_and(|it| it >= timeout))
+    let was_ever_heard = worker.number.is_some() || silences.peek().is_some();
+    was_ever_heard && silences.all(|nanos| span(nanos).is_some_and(|silence| silence >= timeout))
 }
 
+/// Proposes the end of one running attempt, so that its activity is retried.
 async fn abandon<R: Runtime>(node: &Node<R>, group: u32, row: &TaskRow) {
     sometimes!("workers: attempt of a lost worker ended");
     let op = Op::AbandonAttempt(AbandonAttempt {
@@ -182,6 +201,7 @@ async fn abandon<R: Runtime>(node: &Node<R>, group: u32, row: &TaskRow) {
         op: Some(op),
         ..Command::default()
     };
+
     // If the row stays, the next look finds it again.
     let _ended = Box::pin(propose::propose_here(
         node,

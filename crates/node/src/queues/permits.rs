@@ -20,34 +20,33 @@ use crate::state::matching::ledger::{Ledger, is_same_session};
 const TICK: Knob<Duration> = Knob::near("queues permits: tick", Duration::from_millis(250));
 /// A grant that has not started an attempt after so many ticks is voided.
 const TICKS_TO_START: Knob<usize> = Knob::new("permits: ticks to start an attempt", 4, &[2]);
-/// So often the shards that hold permits are asked although nothing seems wrong.
+/// After this many ticks, the shards that hold permits are asked although nothing seems wrong.
 const TICKS_TO_AUDIT: u32 = 120;
 const RETRY_AFTER: Knob<Duration> =
     Knob::near("queues permits: retry after", Duration::from_millis(50));
 
-/// Runs until the node stops.
+/// Spawns a task that keeps the count for each limited queue that this node gains, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.until_released().await {
         let dispatch = &node.state().dispatch;
         for tenure in dispatch.new_tenures() {
             R::spawn_supervised("permit count", keep_count(node.clone(), tenure));
         }
-        node.sleep_or_wake(
-            Knob::near("queues permits: wait in run", Duration::from_secs(60)).get(),
-            dispatch.limits_changed.notified(),
-        )
-        .await;
+
+        let idle_for = Knob::near("queues permits: wait in run", Duration::from_secs(60)).get();
+        node.sleep_or_wake(idle_for, dispatch.limits_changed.notified())
+            .await;
     }
 }
 
-/// One session after the other, until the tenure ends.
+/// Keeps the count of one queue until the tenure ends. Each session begins with a full count, and lasts until a shard is split or
+/// has seen another session.
 async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
     let dispatch = &node.state().dispatch;
-    let founding = Placement::of(
-        node.state().slots.placement().first_shards(),
-        &SplitsRecord::default(),
-    );
+    let first_shards = node.state().slots.placement().first_shards();
+    let founding = Placement::of(first_shards, &SplitsRecord::default());
     let mut term = 0;
+
     while !node.is_stopped() && dispatch.recount(&tenure, node.now(), Ledger::forget) {
         term += 1;
         let first = Permit {
@@ -55,11 +54,11 @@ async fn keep_count<R: Runtime>(node: Node<R>, tenure: Tenure) {
             nonce: R::random() as u64,
             number: 0,
         };
+
         match begin_session(&node, &tenure, &founding, first).await {
             Ok(answers) => {
-                if dispatch.recount(&tenure, node.now(), |ledger| {
-                    ledger.counted(first, &answers)
-                }) {
+                let set_count = |ledger: &mut Ledger| ledger.counted(first, &answers);
+                if dispatch.recount(&tenure, node.now(), set_count) {
                     reconcile(&node, &tenure, &founding).await;
                 }
             }
@@ -81,29 +80,31 @@ async fn begin_session<R: Runtime>(
     founding: &Placement,
     first: Permit,
 ) -> Result<BTreeMap<u32, FencedPermits>, u64> {
-    let (mut answers, mut groups) = (BTreeMap::new(), founding.serving());
+    let mut answers = BTreeMap::new();
+    let mut groups = founding.serving();
+
     while !groups.is_empty() {
-        let fenced = join_all(
-            groups
-                .iter()
-                .map(|group| fence(node, tenure, *group, first, true)),
-        )
-        .await;
-        let mut targets = BTreeSet::new();
-        for (group, fenced) in groups.into_iter().zip(fenced) {
-            let fenced = fenced.map_err(|_| 0u64)?;
-            let lowest = fenced.lowest.unwrap_or_default();
+        let calls = groups
+            .iter()
+            .map(|group| void_permits_below(node, tenure, *group, first, true));
+        let results = join_all(calls).await;
+
+        let mut split_off = BTreeSet::new();
+        for (group, result) in groups.into_iter().zip(results) {
+            let answer = result.map_err(|_| 0u64)?;
+            let lowest = answer.lowest.unwrap_or_default();
             if !is_same_session(&lowest, &first) {
                 return Err(lowest.term);
             }
-            targets.extend(fenced.left.iter().map(|left| left.target));
-            answers.insert(group, fenced);
+            split_off.extend(answer.left.iter().map(|left| left.target));
+            answers.insert(group, answer);
         }
+
         sometimes!(
-            !targets.is_empty(),
+            !split_off.is_empty(),
             "permits: counted in a shard that was split off"
         );
-        groups = targets.into_iter().collect();
+        groups = split_off.into_iter().collect();
     }
     Ok(answers)
 }
@@ -111,31 +112,44 @@ async fn begin_session<R: Runtime>(
 /// Settles uncertain permits with their shards, until the session or the tenure ends.
 async fn reconcile<R: Runtime>(node: &Node<R>, tenure: &Tenure, founding: &Placement) {
     let dispatch = &node.state().dispatch;
-    // The number of the next grant at each of the last ticks.
+    // The number of the next grant at each of the last ticks. Permits below the oldest of them are overdue.
     let mut marks = VecDeque::from(vec![0; TICKS_TO_START.get()]);
+
     for tick in (1..=TICKS_TO_AUDIT).cycle() {
         node.sleep(TICK.get()).await;
+
         let overdue = marks.pop_front().unwrap_or_default();
-        let asking = dispatch.reconciliations(tenure, founding, overdue, tick == TICKS_TO_AUDIT);
-        let Some((questions, next_number)) = asking.filter(|_| !node.is_stopped()) else {
+        let is_audit = tick == TICKS_TO_AUDIT;
+        let Some((questions, next_number)) =
+            dispatch.reconciliations(tenure, founding, overdue, is_audit)
+        else {
             return;
         };
+        if node.is_stopped() {
+            return;
+        }
         marks.push_back(next_number);
-        let settled = questions.iter().map(|asked| async move {
-            let Ok(fenced) = fence(node, tenure, asked.group, asked.lowest, false).await else {
-                dispatch.doubt_again(tenure, asked.group);
+
+        // Each call returns whether the session goes on.
+        let calls = questions.iter().map(|question| async move {
+            let Ok(answer) =
+                void_permits_below(node, tenure, question.group, question.lowest, false).await
+            else {
+                dispatch.doubt_again(tenure, question.group);
                 return true;
             };
-            dispatch.reconciled(tenure, asked, &fenced, node.now())
+            dispatch.reconciled(tenure, question, &answer, node.now())
         });
-        if join_all(settled).await.contains(&false) {
+        if join_all(calls).await.contains(&false) {
             sometimes!("permits: session ended");
             return;
         }
     }
 }
 
-async fn fence<R: Runtime>(
+/// Has a shard start no more attempts with permits below `lowest`, and returns the permits that its running attempts hold. `begins`
+/// says that `lowest` is the first permit of a new session.
+async fn void_permits_below<R: Runtime>(
     node: &Node<R>,
     tenure: &Tenure,
     group: u32,
@@ -152,11 +166,10 @@ async fn fence<R: Runtime>(
         op: Some(op),
         ..Command::default()
     };
-    match Box::pin(propose::propose(node, group, command))
-        .await?
-        .reply
-    {
-        Some(reply::Reply::FencedPermits(fenced)) => Ok(fenced),
+
+    let reply = Box::pin(propose::propose(node, group, command)).await?;
+    match reply.reply {
+        Some(reply::Reply::FencedPermits(answer)) => Ok(answer),
         _ => Err(Error::Internal("unexpected response to a fence".into())),
     }
 }

@@ -58,13 +58,14 @@ pub(crate) trait PollRequest: Send + Sync {
     const KIND: QueueKind;
     type Task: Send;
 
+    /// The fields that all kinds of polls have.
     fn polling(&self) -> PollParameters<'_>;
 
-    /// None if the task is gone.
+    /// Starts the task that this poll was matched with. None if the task is gone.
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: MatchedTask,
+        matched: MatchedTask,
     ) -> impl Future<Output = Result<Option<Self::Task>, Error>> + Send;
 
     /// The task of a spare poll. Only polls for workflow tasks can be spare.
@@ -77,6 +78,7 @@ pub(crate) trait PollRequest: Send + Sync {
         None
     }
 
+    /// The field of a task that carries the advice on how many pollers to use.
     fn scaling(task: &mut Self::Task) -> &mut Option<PollerScalingDecision>;
 }
 
@@ -91,14 +93,13 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     if !works_in_time(node, deadline).await || !is_known_in_time(node, P::KIND, deadline).await {
         return Ok(None);
     }
-    if namespace.is_held()
-        && node
-            .within(deadline, Box::pin(await_opening(node, &namespace.id)))
-            .await
-            .is_none()
-    {
-        return Ok(None);
+    if namespace.is_held() {
+        let opened = Box::pin(await_opening(node, &namespace.id));
+        if node.within(deadline, opened).await.is_none() {
+            return Ok(None);
+        }
     }
+
     let PollParameters {
         queue,
         identity,
@@ -109,7 +110,7 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         worker,
     } = request.polling();
     let is_workflow = P::KIND == QueueKind::Workflow;
-    let sticky = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
+    let sticky_queue = queue.filter(|queue| is_workflow && queue.kind() == TaskQueueKind::Sticky);
     let name = queue.map(|queue| queue.name.clone()).unwrap_or_default();
     let key = QueueKey {
         namespace_id: namespace.id.clone(),
@@ -125,23 +126,25 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
         deployed,
         worker,
     };
-    // So that the poll ends when its worker shuts down.
+
+    // Registering the poll lets it end when its worker shuts down.
     let worker = node.state().leaving.poll(WorkerKey {
         namespace_id: namespace.id.clone(),
         instance_key: instance_key.into(),
     });
-    let known_as = [
-        namespace.id.as_str(),
-        sticky.map_or(&key.name, |queue| &queue.normal_name),
-        identity,
-    ];
-    let sticky = sticky.is_some();
+
+    // A worker that lags behind its sticky tasks gets new workflows later. Its polls of both queues name it by the normal one.
+    let normal_queue = sticky_queue.map_or(&key.name, |queue| &queue.normal_name);
+    let worker_name = [namespace.id.as_str(), normal_queue, identity];
+    let sticky = sticky_queue.is_some();
     if is_workflow
         && !sticky
-        && let Some(pause) = node.state().lagging.pause(known_as, node.now())
+        && let Some(pause) = node.state().lagging.pause(worker_name, node.now())
     {
         R::sleep(pause.min(timeout / 2)).await;
     }
+
+    // Another activity would only add to the results for which the node has no memory.
     if P::KIND == QueueKind::Activity
         && node
             .resources()
@@ -149,15 +152,17 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
     {
         Box::pin(await_results(node, &namespace.name, &worker, timeout / 2)).await;
     }
+
+    // A matched task may turn out to be gone. The poll then waits for the next one.
     let mut since = node.now();
-    while let Some(matched) =
+    while let Some(outcome) =
         sticky_polls::next_task(node, &key, sticky, &poller, &worker, deadline).await
     {
         let scaling = scaling(node, &key, &mut since);
-        let task = match matched {
-            // In a box, so that the polls that only wait are small.
-            PollOutcome::Given(given) => {
-                match Box::pin(start(node, &namespace, &request, *given, deadline)).await {
+        let task = match outcome {
+            // The start is boxed, so that the futures of polls that only wait are small.
+            PollOutcome::Given(matched) => {
+                match Box::pin(start(node, &namespace, &request, *matched, deadline)).await {
                     // The task was given back. To its worker the queue looks empty until there is room for the result.
                     Err(Error::ResourceExhausted {
                         cause: PersistenceStorageLimit,
@@ -185,19 +190,23 @@ pub(crate) async fn poll<R: Runtime, P: PollRequest>(
                 P::of_spare_poll(*task)
             }
         };
-        if let Some(mut task) = task {
-            if let Some(waited) = P::waited(&task).filter(|_| sticky) {
-                node.state().lagging.took(known_as, waited, node.now());
-            }
-            *P::scaling(&mut task) = scaling;
-            return Ok(Some(task));
+        let Some(mut task) = task else {
+            continue;
+        };
+
+        if sticky && let Some(waited) = P::waited(&task) {
+            node.state().lagging.took(worker_name, waited, node.now());
         }
+        *P::scaling(&mut task) = scaling;
+        return Ok(Some(task));
     }
+
     node.state().dispatch.queues.of(&key, sticky).timed_out();
     Ok(None)
 }
 
-/// Waits behind the results that lack memory. `limit` keeps a worker that never stops retrying from blocking its namespace.
+/// Waits until the namespace's results that lack memory have been accepted, or the worker shuts down. `limit` keeps a worker that
+/// never stops retrying from blocking its namespace.
 async fn await_results<R: Runtime>(
     node: &Node<R>,
     namespace: &str,
@@ -213,13 +222,15 @@ async fn await_results<R: Runtime>(
         {
             R::sleep(pause).await;
         }
+        // A reservation of one byte is granted only after those that already wait.
         drop(node.resources().results.reserve(namespace, 1).await);
     };
     node.within(R::Instant::now() + limit, select2(accepted, worker.ends()))
         .await;
 }
 
-/// None if the task is gone, or the poll has ended before the node had memory for it.
+/// Reserves memory for a matched task's response, and starts the task. None if the task is gone, or the poll has ended before the
+/// node had the memory.
 async fn start<R: Runtime, P: PollRequest>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -234,8 +245,8 @@ async fn start<R: Runtime, P: PollRequest>(
     request.start(node, matched).await
 }
 
-/// The advice that a worker gets with a task: to use more or fewer pollers. `since`: when the poll began to wait for
-/// this task.
+/// The advice that a worker gets with a task: to use more or fewer pollers. `since` is when the poll began to wait for this task,
+/// and is set to now for the next one.
 fn scaling<R: Runtime>(
     node: &Node<R>,
     queue: &QueueKey,
@@ -249,14 +260,15 @@ fn scaling<R: Runtime>(
     })
 }
 
-/// Whether the cluster works before a poll ends: one that was restored from a backup gives out no tasks at first.
+/// Waits until nothing holds the cluster, and returns false if the poll must end first. A cluster that was restored from a backup,
+/// for example, gives out no tasks before its release.
 async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool {
     let holds = node.holds();
     if holds.is_empty() {
         return true;
     }
 
-    // The next poll may reach the cluster that takes over.
+    // A fenced cluster ends polls early, since the next poll may reach the cluster that takes over.
     let limit = Knob::near(
         "queues poll: wait in a fenced cluster",
         Duration::from_secs(2),
@@ -271,41 +283,34 @@ async fn works_in_time<R: Runtime>(node: &Node<R>, deadline: R::Instant) -> bool
 
 /// Waits until a namespace is no longer held.
 async fn await_opening<R: Runtime>(node: &Node<R>, namespace_id: &str) {
-    while node
-        .state()
-        .registry
+    let registry = &node.state().registry;
+    while registry
         .by_id(namespace_id)
         .is_none_or(|namespace| namespace.is_held())
     {
-        R::sleep(
-            Knob::near(
-                "queues poll: wait for a held namespace",
-                Duration::from_millis(250),
-            )
-            .get(),
-        )
-        .await;
+        let pause = Knob::near(
+            "queues poll: wait for a held namespace",
+            Duration::from_millis(250),
+        );
+        R::sleep(pause.get()).await;
     }
 }
 
-/// Whether all nodes know a kind of queue before a poll ends. Older ones would take a Nexus queue for a workflow queue.
+/// Waits until all nodes know a kind of queue, and returns false if the poll must end first. Older nodes would take a Nexus queue for
+/// a workflow queue.
 async fn is_known_in_time<R: Runtime>(
     node: &Node<R>,
     kind: QueueKind,
     deadline: R::Instant,
 ) -> bool {
     while kind == QueueKind::Nexus && node.level().now() < features::NEXUS {
-        node.sleep_until(
-            deadline.min(
-                R::Instant::now()
-                    + Knob::near(
-                        "queues poll: wait in is known in time",
-                        Duration::from_secs(1),
-                    )
-                    .get(),
-            ),
-        )
-        .await;
+        let pause = Knob::near(
+            "queues poll: wait in is known in time",
+            Duration::from_secs(1),
+        );
+        let next_look = R::Instant::now() + pause.get();
+        node.sleep_until(deadline.min(next_look)).await;
+
         if node.is_stopped() || R::Instant::now() >= deadline {
             return false;
         }
@@ -316,8 +321,11 @@ async fn is_known_in_time<R: Runtime>(
 /// The build of the worker's code, if the worker names one in the form that came before deployments. A worker that asks for the versioning of
 /// that time counts as unversioned.
 fn build_of(capabilities: Option<&WorkerVersionCapabilities>) -> Option<String> {
-    let plain = capabilities.filter(|c| !c.use_versioning && !c.build_id.is_empty());
-    plain.map(|c| c.build_id.clone())
+    let capabilities = capabilities?;
+    if capabilities.use_versioning || capabilities.build_id.is_empty() {
+        return None;
+    }
+    Some(capabilities.build_id.clone())
 }
 
 impl PollRequest for api::PollWorkflowTaskQueueRequest {
@@ -331,13 +339,13 @@ impl PollRequest for api::PollWorkflowTaskQueueRequest {
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: MatchedTask,
+        matched: MatchedTask,
     ) -> impl Future<Output = Result<Option<WorkflowTask>, Error>> + Send {
         let sticky = self
             .task_queue
             .as_ref()
             .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
-        start_workflow_task(node, given, self, sticky)
+        start_workflow_task(node, matched, self, sticky)
     }
 
     fn of_spare_poll(task: WorkflowTask) -> Option<WorkflowTask> {
@@ -381,9 +389,9 @@ impl PollRequest for (api::PollActivityTaskQueueRequest, Sdk) {
     fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: MatchedTask,
+        matched: MatchedTask,
     ) -> impl Future<Output = Result<Option<ActivityTaskStarted>, Error>> + Send {
-        start_activity_task(node, given, &self.0, &self.1)
+        start_activity_task(node, matched, &self.0, &self.1)
     }
 
     fn scaling(task: &mut ActivityTaskStarted) -> &mut Option<PollerScalingDecision> {
@@ -405,9 +413,9 @@ impl PollRequest for api::PollNexusTaskQueueRequest {
     async fn start<R: Runtime>(
         &self,
         node: &Node<R>,
-        given: MatchedTask,
+        matched: MatchedTask,
     ) -> Result<Option<NexusTask>, Error> {
-        Ok(start_nexus_task(node, given).await)
+        Ok(start_nexus_task(node, matched).await)
     }
 
     fn scaling(task: &mut NexusTask) -> &mut Option<PollerScalingDecision> {

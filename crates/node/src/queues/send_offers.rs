@@ -11,28 +11,28 @@ use crate::node::Node;
 use crate::peer_messages;
 use crate::routing::leader_calls;
 
-const SEND_WITHIN: Knob<Duration> =
+const SEND_TIMEOUT: Knob<Duration> =
     Knob::near("queues send offers: send within", Duration::from_secs(3));
 const RETRY_AFTER: Knob<Duration> = Knob::near(
     "queues send offers: retry after",
     Duration::from_millis(100),
 );
 
-/// Runs until the node stops.
+/// Sends the batches of the offer outbox, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let outbox = &node.state().dispatch.outbox;
         for (to, offers) in outbox.take() {
             R::spawn_supervised("offer delivery", send(node.clone(), to, offers));
         }
-        node.sleep_or_wake(
-            Knob::near("queues send offers: wait in run", Duration::from_secs(10)).get(),
-            outbox.ready.notified(),
-        )
-        .await;
+
+        let idle_for = Knob::near("queues send offers: wait in run", Duration::from_secs(10)).get();
+        node.sleep_or_wake(idle_for, outbox.ready.notified()).await;
     }
 }
 
+/// Sends one batch, and takes the leases for local matching that the owner grants in its answer. Without an answer the batch returns to
+/// the outbox after a pause.
 async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
     let begun = node.now();
     let sent = leader_calls::call_node::<_, Leases>(
@@ -40,9 +40,10 @@ async fn send<R: Runtime>(node: Node<R>, to: u64, offers: Offers) {
         to,
         ("AddTasks", Role::Matching),
         call::Call::Offers(offers.clone()),
-        SEND_WITHIN.get(),
+        SEND_TIMEOUT.get(),
     )
     .await;
+
     let unsent = if let Ok(answer) = sent {
         for queue in answer.result().unwrap_or_default().queues {
             node.state()

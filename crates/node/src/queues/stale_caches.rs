@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::queues::workflow_task::entity_of;
 use crate::routing::propose::{self, Proposal};
 
-/// Rejects a response that may come from such a cache.
+/// Fails the workflow task and returns `NotFound` if this completion may come from a cache that is older than the restore.
 pub(crate) async fn reject_first_response<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -37,13 +37,15 @@ pub(crate) async fn reject_first_response<R: Runtime>(
         &request.worker_instance_key
     };
     let record = history::read_record(node, group, &entity, run)?;
-    let is_newer = record.start_ns > mainstay_shard::last_loss_ns(&restored);
-    if is_newer
-        || restored.released_ns == 0
-        || !node.state().restored.is_first_response(run, worker)
-    {
+
+    let began_after_loss = record.start_ns > mainstay_shard::last_loss_ns(&restored);
+    let is_released = restored.released_ns != 0;
+    let may_be_stale =
+        !began_after_loss && is_released && node.state().restored.is_first_response(run, worker);
+    if !may_be_stale {
         return Ok(());
     }
+
     let failure = api::RespondWorkflowTaskFailedRequest {
         cause: WorkflowTaskFailedCause::ResetStickyTaskQueue as i32,
         identity: request.identity.clone(),
@@ -60,5 +62,6 @@ pub(crate) async fn reject_first_response<R: Runtime>(
         ..Command::default()
     };
     propose::propose_here(node, group, command, Proposal::default()).await?;
+
     Err(Error::not_found("Workflow task not found."))
 }

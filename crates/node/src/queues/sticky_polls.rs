@@ -1,7 +1,12 @@
-//! Reserved polls in a cluster. The node that receives the end of an activity names a [spare poll](crate::state::spare_polls) of the workflow's
-//! sticky queue in the command. The entry starts the next workflow task, and the leader returns that with its reply.
+//! Reserves polls of sticky queues in a cluster. A poll is *reserved* when a log entry names it, and then gets its task from that entry.
 //!
-//! This node repeats the command itself, with the same id and poll, and the recorded outcome has the started task. So a failover loses no task.
+//! A single node can reserve any poll in its own queues (`routing::reserved_polls`). In a cluster, polls wait at their queue's owner, so
+//! each node keeps some sticky polls back as *spare* ones, which it can reserve ([`crate::state::spare_polls`]). This module has the two
+//! sides that use them: the poll that waits, and the command that reserves.
+//!
+//! The node that receives the end of an activity names a spare poll of the workflow's sticky queue in the command. The entry starts the
+//! next workflow task, and the leader returns that with its reply. This node repeats the command itself, with the same id and poll, and
+//! the recorded outcome has the started task. So a failover loses no task.
 
 use mainstay_api::command_gate::CommandKind;
 use mainstay_api::log::started_task::Task;
@@ -24,22 +29,24 @@ use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 use crate::state::spare_polls::Turn;
 
-/// What a poll for a workflow task has got.
+/// What a poll has got.
 pub(crate) enum PollOutcome {
-    /// From its queue.
+    /// A task from its queue, which the poll still has to start.
     Given(Box<MatchedTask>),
-    /// From the command that reserved it.
+    /// A task that the command which reserved the poll has already started.
     Started(Box<WorkflowTask>),
 }
 
-/// As on a single node, nobody knows yet whose workers a task is for where there are deployments.
+/// Whether this node keeps spare polls for a namespace. It keeps none where there are deployments: as on a single node, it is not known
+/// in advance which version's workers a task is for.
 fn has_spare_polls<R: Runtime>(node: &Node<R>, namespace_id: &str) -> bool {
     !node.is_single_node()
         && node.level().now() >= features::SPARE_POLLS
         && !node.state().deployments.exist_in(namespace_id)
 }
 
-/// Waits for the next task for a poll. None if the time is up, or if the worker shuts down.
+/// Waits for the next task for a poll of any kind: as a spare poll if it may be one, and otherwise in its queue. None if the time is up,
+/// or if the worker shuts down.
 pub(crate) async fn next_task<R: Runtime>(
     node: &Node<R>,
     queue: &QueueKey,
@@ -54,21 +61,25 @@ pub(crate) async fn next_task<R: Runtime>(
         .is_some_and(|deployed| deployed.is_versioned);
     let may_be_spare = sticky && !is_versioned && has_spare_polls(node, &queue.namespace_id);
     let polls = &node.state().spare_polls;
+
     loop {
-        let mut seat = may_be_spare.then(|| polls.join(queue, || named(node, queue, poller)));
+        // The seat counts the poll until the end of this iteration, whether it is spare or goes to the owner.
+        let mut seat = may_be_spare.then(|| polls.join(queue, || describe(node, queue, poller)));
         let Some(turn) = seat.as_mut().and_then(|seat| seat.turn.as_mut()) else {
             let matched = queue_calls::next_match(node, queue, poller, worker, deadline).await;
+            // An owner ends a poll early only if its worker has gone. The spare polls end with it.
             if may_be_spare && matched.is_none() && queue_calls::is_early::<R>(deadline) {
                 polls.end(queue);
             }
             return matched.map(|matched| PollOutcome::Given(Box::new(matched)));
         };
+
         let turn = match node
             .within(deadline, select2(worker.ends(), &mut *turn))
             .await
         {
             Some(Select2::Second(turn)) => turn.ok()?,
-            // It may have been reserved just now.
+            // The poll is to end. But if it was reserved just now, it must wait for the task that is being started.
             _ => {
                 turn.close();
                 turn.try_recv()
@@ -76,6 +87,7 @@ pub(crate) async fn next_task<R: Runtime>(
                     .filter(|turn| matches!(turn, Turn::Reserved(_)))?
             }
         };
+
         match turn {
             Turn::Reserved(task) => {
                 if let Ok(task) = task.await {
@@ -86,20 +98,22 @@ pub(crate) async fn next_task<R: Runtime>(
             Turn::JoinAgain => {}
             Turn::End => return None,
         }
+
         if R::Instant::now() >= deadline {
             return None;
         }
     }
 }
 
-fn named<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> ReservedPoll {
+/// A spare poll as a command would name it, without the request id that each reservation adds.
+fn describe<R: Runtime>(node: &Node<R>, queue: &QueueKey, poller: &Poller) -> ReservedPoll {
     ReservedPoll {
         principal: node.principal().cloned(),
         ..reserved_polls::describe(queue, true, poller)
     }
 }
 
-/// Submits a command that has entered, for a spare poll if there is one that it will create a task for.
+/// Submits a command that has passed the gate. If it will create a sticky workflow task, a spare poll is reserved for that, and gets it.
 pub(crate) async fn submit<R: Runtime>(node: &Node<R>, mut call: Execute) -> Result<Reply, Error> {
     let Some(poll) = reserve(node, call.command_mut()) else {
         return call.submit(node).await;
@@ -121,29 +135,31 @@ pub(crate) async fn submit<R: Runtime>(node: &Node<R>, mut call: Execute) -> Res
     .await
 }
 
+/// Reserves a spare poll for the task that follows a command, and names it in the command. Returns the sender for the poll's task.
 fn reserve<R: Runtime>(
     node: &Node<R>,
     command: &mut Command,
 ) -> Option<oneshot::Sender<WorkflowTask>> {
     let name = reserved_polls::sticky_queue_after(command.op.as_ref()?)?;
-    if !has_spare_polls(node, &command.namespace_id)
-        || !command_gate::would_admit(node, CommandKind::Dispatch, || {
-            node.route(&EntityKey::of(command))
-        })
-    {
+    if !has_spare_polls(node, &command.namespace_id) {
         return None;
     }
+    let group = || node.route(&EntityKey::of(command));
+    if !command_gate::would_admit(node, CommandKind::Dispatch, group) {
+        return None;
+    }
+
     let queue = QueueKey {
         namespace_id: command.namespace_id.clone(),
         name: name.into(),
         kind: QueueKind::Workflow,
     };
-    let (poll, give) = node.state().spare_polls.reserve(&queue)?;
+    let (poll, task_sender) = node.state().spare_polls.reserve(&queue)?;
     command.reserved_polls.push(ReservedPoll {
         request_id: RunId::from_random(R::random()).to_string(),
         ..poll
     });
-    Some(give)
+    Some(task_sender)
 }
 
 /// A command that names a spare poll.

@@ -52,10 +52,8 @@ impl LeaderCall for peer::CompleteWorkflowTask {
         node: &Node<R>,
         attempt: Attempt,
     ) -> Result<Self::Response, Error> {
-        let (token, request) = (
-            self.token.unwrap_or_default(),
-            self.request.unwrap_or_default(),
-        );
+        let token = self.token.unwrap_or_default();
+        let request = self.request.unwrap_or_default();
         let proposal = Proposal {
             command_id: self.command_id,
             may_repeat: attempt.may_repeat,

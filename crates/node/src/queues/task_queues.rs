@@ -29,7 +29,7 @@ use prost_types::{Duration, Timestamp as ProtoTimestamp};
 use crate::metrics::Role;
 use crate::node::Node;
 use crate::peer_messages::options_of;
-use crate::routing::queue_calls::ASK_WITHIN;
+use crate::routing::queue_calls::OWNER_CALL_TIMEOUT;
 use crate::routing::{leader_calls, metadata};
 use crate::service::Namespace;
 
@@ -39,6 +39,7 @@ const POLLER_RATE: f64 = 100_000.0;
 /// The rate that is shown for a queue without a limit.
 const SYSTEM_RATE: f32 = 4_000.0;
 
+/// Stores a queue's rate limits and fairness weights in the metadata group, and waits until the live nodes have them.
 pub(crate) async fn update_queue_configuration<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -59,29 +60,29 @@ pub(crate) async fn update_queue_configuration<R: Runtime>(
     }
 }
 
+/// What this node knows of the requested queue of one type, without the pollers that have been away for too long.
 fn queue_info<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
     request: &DescribeTaskQueueRequest,
     kind: TaskQueueType,
 ) -> QueueInfo {
-    let name = request
-        .task_queue
-        .as_ref()
-        .map(|queue| queue.name.as_str())
-        .unwrap_or_default();
-    let mut info = node
-        .state()
-        .dispatch
-        .describe(&key_of(namespace, name, kind), node.now());
-    let kept = node.config().deployments.get().pollers_kept;
-    info.pollers.retain(|seen| {
-        crate::metrics::span((node.now() - seen.last_access).as_nanos())
-            .is_none_or(|age| age <= kept)
+    let key = key_of(namespace, name_of(request), kind);
+    let mut info = node.state().dispatch.describe(&key, node.now());
+
+    let retention = node.config().deployments.get().pollers_kept;
+    info.pollers.retain(|poller| {
+        let age = crate::metrics::span((node.now() - poller.last_access).as_nanos());
+        age.is_none_or(|age| age <= retention)
     });
     info
 }
 
+fn name_of(request: &DescribeTaskQueueRequest) -> &str {
+    request.task_queue.as_ref().map_or("", |queue| &queue.name)
+}
+
+/// Describes a queue that this node owns.
 #[allow(deprecated)]
 pub(crate) fn queue_description<R: Runtime>(
     node: &Node<R>,
@@ -91,52 +92,56 @@ pub(crate) fn queue_description<R: Runtime>(
     if request.api_mode() == DescribeTaskQueueMode::Enhanced {
         return by_version(node, namespace, request);
     }
+
+    let state = node.state();
     let queue = request.task_queue.clone().unwrap_or_default();
     let info = queue_info(node, namespace, request, request.task_queue_type());
-    let stats = stats(&info);
-    let source = if info.rate_set_by_people {
-        RateLimitSource::Api
-    } else {
-        RateLimitSource::Worker
-    };
-    let rate = info
-        .rate_limit
-        .map_or((SYSTEM_RATE, RateLimitSource::System), |rate| {
-            (rate as f32, source)
-        });
-    let config = node
-        .state()
+    let config = state
         .configured
         .get(&namespace.id, request.task_queue_type, &queue.name);
-    let rate = configured_rate(config.as_ref()).map_or(rate, |rate| (rate, RateLimitSource::Api));
-    let routed = queue.kind() != TaskQueueKind::Sticky;
-    DescribeTaskQueueResponse {
+    let rate_limit = effective_rate_limit(&info, config.as_ref());
+
+    let mut response = DescribeTaskQueueResponse {
         pollers: info.pollers.iter().map(poller).collect(),
-        stats: request.report_stats.then_some(stats),
-        stats_by_priority_key: if request.report_stats {
-            by_priority(&info, stats, node.state().dispatch.priority(0))
-        } else {
-            BTreeMap::new()
-        },
-        versioning_info: routed.then(|| {
-            let deployments = &node.state().deployments;
-            versioning_info(&deployments.routing(
-                &namespace.id,
-                &queue.name,
-                request.task_queue_type(),
-            ))
-        }),
-        config: config.filter(|_| request.report_config),
-        effective_rate_limit: Some(EffectiveRateLimit {
-            requests_per_second: rate.0,
-            rate_limit_source: rate.1 as i32,
-        }),
-        task_queue_status: request.include_task_queue_status.then(|| TaskQueueStatus {
-            backlog_count_hint: info.backlog_count,
-            rate_per_second: f64::from(rate.0),
-            ..TaskQueueStatus::default()
-        }),
+        effective_rate_limit: Some(rate_limit),
         ..DescribeTaskQueueResponse::default()
+    };
+    if request.report_stats {
+        let stats = stats(&info);
+        response.stats = Some(stats);
+        response.stats_by_priority_key = by_priority(&info, stats, state.dispatch.priority(0));
+    }
+    if queue.kind() != TaskQueueKind::Sticky {
+        let routing =
+            state
+                .deployments
+                .routing(&namespace.id, &queue.name, request.task_queue_type());
+        response.versioning_info = Some(versioning_info(&routing));
+    }
+    if request.report_config {
+        response.config = config;
+    }
+    if request.include_task_queue_status {
+        response.task_queue_status = Some(TaskQueueStatus {
+            backlog_count_hint: info.backlog_count,
+            rate_per_second: f64::from(rate_limit.requests_per_second),
+            ..TaskQueueStatus::default()
+        });
+    }
+    response
+}
+
+/// The rate limit that a description shows: the configured one, else the one that the queue obeys, else Temporal's default.
+fn effective_rate_limit(info: &QueueInfo, config: Option<&TaskQueueConfig>) -> EffectiveRateLimit {
+    let (requests_per_second, source) = match (configured_rate(config), info.rate_limit) {
+        (Some(rate), _) => (rate, RateLimitSource::Api),
+        (None, Some(rate)) if info.rate_set_by_people => (rate as f32, RateLimitSource::Api),
+        (None, Some(rate)) => (rate as f32, RateLimitSource::Worker),
+        (None, None) => (SYSTEM_RATE, RateLimitSource::System),
+    };
+    EffectiveRateLimit {
+        requests_per_second,
+        rate_limit_source: source as i32,
     }
 }
 
@@ -195,33 +200,6 @@ fn by_version<R: Runtime>(
     namespace: &Namespace,
     request: &DescribeTaskQueueRequest,
 ) -> DescribeTaskQueueResponse {
-    let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    let version_of = |seen: &mainstay_matching::PollerInfo| {
-        let deployed = seen.deployed.as_ref().filter(|it| it.is_versioned);
-        deployed
-            .map(|it| format!("{}:{}", it.deployment, it.build))
-            .unwrap_or_default()
-    };
-    let pollers = |kind: i32| {
-        queue_info(
-            node,
-            namespace,
-            request,
-            kind.try_into().unwrap_or_default(),
-        )
-        .pollers
-    };
-    let asked = request.versions.clone();
-    let mut versions = asked
-        .as_ref()
-        .map(|asked| asked.build_ids.clone())
-        .unwrap_or_default();
-    if asked
-        .as_ref()
-        .is_none_or(|asked| asked.unversioned || asked.all_active)
-    {
-        versions.push(String::new());
-    }
     let types = if request.task_queue_types.is_empty() {
         vec![
             TaskQueueType::Workflow as i32,
@@ -230,58 +208,99 @@ fn by_version<R: Runtime>(
     } else {
         request.task_queue_types.clone()
     };
-    if asked.is_some_and(|asked| asked.all_active) {
-        versions.extend(
-            types
-                .iter()
-                .flat_map(|kind| pollers(*kind))
-                .map(|seen| version_of(&seen)),
-        );
+
+    let mut response = DescribeTaskQueueResponse::default();
+    for version in requested_versions(node, namespace, request, &types) {
+        let reachability = if !request.report_task_reachability {
+            BuildIdTaskReachability::Unspecified
+        } else if version.is_empty() {
+            BuildIdTaskReachability::Reachable
+        } else {
+            BuildIdTaskReachability::Unreachable
+        };
+        let types_info = types
+            .iter()
+            .map(|kind| (*kind, type_info(node, namespace, request, &version, *kind)))
+            .collect();
+
+        let info = TaskQueueVersionInfo {
+            types_info,
+            task_reachability: reachability as i32,
+        };
+        response.versions_info.insert(version, info);
     }
+    response
+}
+
+/// The names of the versions that a request in the older form selects, sorted. Without a selection that is only the unversioned one.
+#[allow(deprecated)]
+fn requested_versions<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    request: &DescribeTaskQueueRequest,
+    types: &[i32],
+) -> Vec<String> {
+    let Some(selection) = &request.versions else {
+        return vec![String::new()];
+    };
+
+    let mut versions = selection.build_ids.clone();
+    if selection.unversioned || selection.all_active {
+        versions.push(String::new());
+    }
+    if selection.all_active {
+        for kind in types {
+            let kind = (*kind).try_into().unwrap_or_default();
+            let pollers = queue_info(node, namespace, request, kind).pollers;
+            versions.extend(pollers.iter().map(version_name_of));
+        }
+    }
+
     versions.sort_unstable();
     versions.dedup();
-    let of_type = |version: &str, kind: i32| {
-        let (key, parsed) = (
-            key_of(namespace, name, kind.try_into().unwrap_or_default()),
-            Version::of_string(version),
-        );
-        let backlog = (parsed.is_some() || version.is_empty()).then(|| {
-            node.state()
-                .dispatch
-                .describe_version(&key, parsed.as_ref(), node.now())
-        });
-        TaskQueueTypeInfo {
-            pollers: pollers(kind)
-                .iter()
-                .filter(|seen| request.report_pollers && version_of(seen) == version)
-                .map(poller)
-                .collect(),
-            stats: request
-                .report_stats
-                .then(|| stats(&backlog.unwrap_or_default())),
-        }
+    versions
+}
+
+/// The pollers and the backlog of one version in the requested queue of one type, in the older form.
+#[allow(deprecated)]
+fn type_info<R: Runtime>(
+    node: &Node<R>,
+    namespace: &Namespace,
+    request: &DescribeTaskQueueRequest,
+    version: &str,
+    kind: i32,
+) -> TaskQueueTypeInfo {
+    let kind = kind.try_into().unwrap_or_default();
+    let key = key_of(namespace, name_of(request), kind);
+
+    // A name that is neither empty nor that of a deployment's version has no tasks.
+    let parsed = Version::of_string(version);
+    let backlog = if parsed.is_some() || version.is_empty() {
+        node.state()
+            .dispatch
+            .describe_version(&key, parsed.as_ref(), node.now())
+    } else {
+        QueueInfo::default()
     };
-    let info = |version: &str| {
-        let reachable = match (request.report_task_reachability, version.is_empty()) {
-            (false, _) => BuildIdTaskReachability::Unspecified,
-            (true, true) => BuildIdTaskReachability::Reachable,
-            (true, false) => BuildIdTaskReachability::Unreachable,
-        };
-        TaskQueueVersionInfo {
-            types_info: types
-                .iter()
-                .map(|kind| (*kind, of_type(version, *kind)))
-                .collect(),
-            task_reachability: reachable as i32,
+
+    let pollers = queue_info(node, namespace, request, kind).pollers;
+    TaskQueueTypeInfo {
+        pollers: pollers
+            .iter()
+            .filter(|seen| request.report_pollers && version_name_of(seen) == version)
+            .map(poller)
+            .collect(),
+        stats: request.report_stats.then(|| stats(&backlog)),
+    }
+}
+
+/// The version of a poller as the older form names it.
+fn version_name_of(poller: &mainstay_matching::PollerInfo) -> String {
+    match &poller.deployed {
+        Some(deployed) if deployed.is_versioned => {
+            format!("{}:{}", deployed.deployment, deployed.build)
         }
-    };
-    let versions_info = versions
-        .into_iter()
-        .map(|version| (version.clone(), info(&version)))
-        .collect();
-    DescribeTaskQueueResponse {
-        versions_info,
-        ..DescribeTaskQueueResponse::default()
+        _ => String::new(),
     }
 }
 
@@ -295,7 +314,7 @@ fn stats(info: &QueueInfo) -> TaskQueueStats {
     }
 }
 
-/// The default priority is always shown. Rates are not counted by priority, so it gets all of them.
+/// The statistics of a queue by priority. The `default` priority is always shown. Rates are not counted by priority, so it gets all of them.
 fn by_priority(
     info: &QueueInfo,
     all: TaskQueueStats,
@@ -342,8 +361,7 @@ fn version_backlog<R: Runtime>(
     request: &DescribeTaskQueueRequest,
     version: &Version,
 ) -> DescribeTaskQueueResponse {
-    let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    let key = key_of(namespace, name, request.task_queue_type());
+    let key = key_of(namespace, name_of(request), request.task_queue_type());
     let info = node
         .state()
         .dispatch
@@ -360,10 +378,10 @@ fn version_backlog<R: Runtime>(
 pub(crate) fn describe_here<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
-    asked: &peer::DescribeQueue,
+    describe: &peer::DescribeQueue,
 ) -> DescribeTaskQueueResponse {
-    let request = asked.request.clone().unwrap_or_default();
-    match asked.version.as_ref().and_then(Version::of) {
+    let request = describe.request.clone().unwrap_or_default();
+    match describe.version.as_ref().and_then(Version::of) {
         Some(version) => version_backlog(node, namespace, &request, &version),
         None => queue_description(node, namespace, &request),
     }
@@ -376,6 +394,7 @@ pub(crate) async fn describe_queue<R: Runtime>(
     request: DescribeTaskQueueRequest,
     version: Option<&Version>,
 ) -> Result<DescribeTaskQueueResponse, Error> {
+    // All types of a queue have the same owner.
     let name = request.task_queue.clone().unwrap_or_default().name;
     let key = QueueKey {
         namespace_id: namespace.id.clone(),
@@ -383,21 +402,23 @@ pub(crate) async fn describe_queue<R: Runtime>(
         kind: QueueKind::Workflow,
     };
     let owner = node.state().dispatch.owners().of(&key);
+
     let version = version.map(Version::message);
-    let asked = peer::DescribeQueue {
+    let describe = peer::DescribeQueue {
         namespace_id: namespace.id.clone(),
         request: Some(request),
         version,
     };
     if owner == node.id() {
-        return Ok(describe_here(node, namespace, &asked));
+        return Ok(describe_here(node, namespace, &describe));
     }
+
     let answer = leader_calls::call_node(
         node,
         owner,
         ("DescribeTaskQueue", Role::Matching),
-        call::Call::DescribeQueue(asked),
-        ASK_WITHIN.get(),
+        call::Call::DescribeQueue(describe),
+        OWNER_CALL_TIMEOUT.get(),
     )
     .await;
     answer

@@ -26,7 +26,7 @@ use crate::service::{NexusTask, Sdk, WorkflowTask};
 use crate::state::matching::matched_task::MatchedTask;
 use crate::state::slots::Place;
 
-/// Before a poll goes on whose task was not permitted to start.
+/// How long a poll waits before it goes on, if its task was not permitted to start.
 const REFUSED_PAUSE: Knob<Duration> = Knob::near(
     "queues task starts: refused pause",
     Duration::from_millis(50),
@@ -49,7 +49,7 @@ impl<R: Runtime> Drop for ReofferGuard<'_, R> {
     }
 }
 
-/// Reserves the memory of a large task's response. At the deadline the task is offered again.
+/// Reserves the memory for the response, if the task is large. None at the deadline, and then the task is offered again.
 pub(super) async fn await_memory<R: Runtime>(
     node: &Node<R>,
     namespace: &str,
@@ -62,6 +62,7 @@ pub(super) async fn await_memory<R: Runtime>(
         }
         _ => return Some((matched, None)),
     };
+
     sometimes!("memory: large task reserves its response");
     let mut waiting = ReofferGuard {
         node,
@@ -73,6 +74,7 @@ pub(super) async fn await_memory<R: Runtime>(
             Box::pin(node.resources().responses.reserve(namespace, bytes)),
         )
         .await?;
+
     // A connection that closes frees the memory of its responses before its other polls are cancelled. They must not start tasks with it.
     mainstay_consensus::let_others_run().await;
     Some((waiting.matched.take()?, Some(memory)))
@@ -87,13 +89,16 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     op: Op,
     call: impl FnOnce(BeginTask) -> C,
 ) -> Result<C::Response, Error> {
-    let (namespace_id, workflow_id) = (row.namespace_id.clone(), row.workflow_id.clone());
+    let namespace_id = row.namespace_id.clone();
+    let workflow_id = row.workflow_id.clone();
     let mut unstarted = ReofferGuard {
         node,
         matched: Some(MatchedTask::Row { group, row }),
     };
-    // Not at the leader, which cannot tell a new start from the repetition of one that must still reach its worker.
+
+    // The gate is checked here, because the leader cannot tell a new start from the repetition of one that must still reach its worker.
     command_gate::admit_kind(node, CommandKind::Dispatch, || group)?;
+
     let command = Some(Command {
         namespace_id,
         workflow_id,
@@ -102,9 +107,14 @@ async fn start_row<R: Runtime, T, C: LeaderCall<Response = Maybe<T>>>(
     });
     // The group that serves the workflow now need not be the one that offered the task.
     let started = leader_calls::at_leader(node, call(BeginTask { command }), Duration::ZERO).await;
-    if let Ok(Maybe(task)) = &started
-        && let Some(MatchedTask::Row { group, row }) = unstarted.matched.take()
-        && task.is_none()
+    let Ok(Maybe(task)) = &started else {
+        return started;
+    };
+
+    // The task has started or is gone, so the guard must not offer it again.
+    let matched = unstarted.matched.take();
+    if task.is_none()
+        && let Some(MatchedTask::Row { group, row }) = matched
     {
         // The leader's notice that it is gone may have been lost, and the queue's owner would offer it again for ever.
         node.state().dispatch.retract_row(group, &row, node.now());
@@ -175,6 +185,7 @@ impl LeaderCall for BeginActivityTask {
     }
 }
 
+/// The place of the entity whose task is to start.
 fn place_of(begin: &BeginTask) -> Place {
     begin
         .command
@@ -201,7 +212,7 @@ async fn begin_here<R: Runtime>(
     }
 }
 
-/// None if the task is gone.
+/// Starts whatever a poll for workflow tasks was matched with. `sticky` says whether it polls a sticky queue. None if the task is gone.
 pub(super) async fn start_workflow_task<R: Runtime>(
     node: &Node<R>,
     matched: MatchedTask,
@@ -227,37 +238,44 @@ pub(super) async fn start_workflow_task<R: Runtime>(
             started_task::Task::ActivityTask(_) => None,
         },
         MatchedTask::Row { group, mut row } => {
-            let target = row.versioning.as_mut().and_then(|v| v.target.take());
-            let mut poll = request.clone();
-            // The engine would refuse it, and no timer would bring another task.
-            if sticky && !row.sticky && node.level().now() < features::STALE_STICKY_POLLS {
-                poll.task_queue
-                    .get_or_insert_default()
-                    .set_kind(TaskQueueKind::Normal);
-            }
-            let start = StartWorkflowTask {
-                run_id: row.run_id.clone(),
-                scheduled_event_id: row.scheduled_event_id,
-                attempt: row.attempt,
-                task_sequence: row.sequence,
-                poll_request_id: RunId::from_random(R::random()).to_string(),
-                poll: Some(poll),
-                target,
-            };
-            start_row(
-                node,
-                group,
-                row,
-                Op::StartWorkflowTask(start),
-                BeginWorkflowTask,
-            )
-            .await?
-            .0
+            let op = workflow_task_start(node, &mut row, request, sticky);
+            start_row(node, group, row, op, BeginWorkflowTask).await?.0
         }
     })
 }
 
-/// None if the task is gone.
+/// The operation that starts the workflow task of a row for a poll. It takes the row's target version out of the row.
+fn workflow_task_start<R: Runtime>(
+    node: &Node<R>,
+    row: &mut TaskRow,
+    request: &api::PollWorkflowTaskQueueRequest,
+    sticky: bool,
+) -> Op {
+    let target = row
+        .versioning
+        .as_mut()
+        .and_then(|versioning| versioning.target.take());
+
+    // Below this level the engine would refuse a normal task to a sticky poll, and no timer would bring another task.
+    let mut poll = request.clone();
+    if sticky && !row.sticky && node.level().now() < features::STALE_STICKY_POLLS {
+        poll.task_queue
+            .get_or_insert_default()
+            .set_kind(TaskQueueKind::Normal);
+    }
+
+    Op::StartWorkflowTask(StartWorkflowTask {
+        run_id: row.run_id.clone(),
+        scheduled_event_id: row.scheduled_event_id,
+        attempt: row.attempt,
+        task_sequence: row.sequence,
+        poll_request_id: RunId::from_random(R::random()).to_string(),
+        poll: Some(poll),
+        target,
+    })
+}
+
+/// Starts the activity that a poll was matched with. None if the task is gone, or was given back for lack of a valid permit.
 pub(super) async fn start_activity_task<R: Runtime>(
     node: &Node<R>,
     matched: MatchedTask,
@@ -266,36 +284,8 @@ pub(super) async fn start_activity_task<R: Runtime>(
 ) -> Result<Option<ActivityTaskStarted>, Error> {
     Ok(match matched {
         MatchedTask::Row { group, row } => {
-            // Only a standalone activity, which has no events, shows the SDK.
-            let Sdk {
-                name: sdk_name,
-                version: sdk_version,
-            } = if row.scheduled_event_id == 0 {
-                sdk.clone()
-            } else {
-                Sdk::default()
-            };
-            let start = StartActivityTask {
-                run_id: row.run_id.clone(),
-                scheduled_event_id: row.scheduled_event_id,
-                attempt: row.attempt,
-                task_sequence: row.sequence,
-                poll_request_id: RunId::from_random(R::random()).to_string(),
-                poll: Some(request.clone()),
-                workflow_target: None,
-                permit: row.permit,
-                sdk_name,
-                sdk_version,
-            };
-            match start_row(
-                node,
-                group,
-                row,
-                Op::StartActivityTask(start),
-                BeginActivityTask,
-            )
-            .await
-            {
+            let op = activity_task_start::<R>(&row, request, sdk);
+            match start_row(node, group, row, op, BeginActivityTask).await {
                 // The task was given back. The queue's owner is about to learn what the shard knows, or the shard what the owner knows.
                 Err(error) if error == not_permitted() => {
                     R::sleep(REFUSED_PAUSE.get()).await;
@@ -312,7 +302,35 @@ pub(super) async fn start_activity_task<R: Runtime>(
     })
 }
 
-/// None if the task is gone.
+/// The operation that starts the activity of a row for a poll.
+fn activity_task_start<R: Runtime>(
+    row: &TaskRow,
+    request: &api::PollActivityTaskQueueRequest,
+    sdk: &Sdk,
+) -> Op {
+    // Only a standalone activity, which has no events, shows the SDK.
+    let is_standalone = row.scheduled_event_id == 0;
+    let sdk = if is_standalone {
+        sdk.clone()
+    } else {
+        Sdk::default()
+    };
+
+    Op::StartActivityTask(StartActivityTask {
+        run_id: row.run_id.clone(),
+        scheduled_event_id: row.scheduled_event_id,
+        attempt: row.attempt,
+        task_sequence: row.sequence,
+        poll_request_id: RunId::from_random(R::random()).to_string(),
+        poll: Some(request.clone()),
+        workflow_target: None,
+        permit: row.permit,
+        sdk_name: sdk.name,
+        sdk_version: sdk.version,
+    })
+}
+
+/// Takes the request of the Nexus task that a poll was matched with, from the node where its caller waits. None if the task is gone.
 pub(super) async fn start_nexus_task<R: Runtime>(
     node: &Node<R>,
     matched: MatchedTask,
@@ -324,8 +342,11 @@ pub(super) async fn start_nexus_task<R: Runtime>(
     let Some(MatchedTask::RemoteQuery(offer)) = &unstarted.matched else {
         return None;
     };
+
+    // The task is offered again only if the poll is cancelled during this call.
     let taken = nexus::tasks::take(node, offer).await;
     unstarted.matched = None;
+
     taken.map(|(token, request)| NexusTask {
         token,
         response: api::PollNexusTaskQueueResponse {

@@ -1,6 +1,5 @@
 //! Offers spilled tasks as their windows get room, and tells the owners of queues how many are left.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstay_api::record::TaskRow;
@@ -26,94 +25,99 @@ const CLASSIFY_PAUSE: Knob<Duration> = Knob::near(
     "queues task windows: classify pause",
     Duration::from_millis(1),
 );
-/// Tasks of a class that are offered at each report if their queue may no longer spill.
+/// How many tasks of each class are offered at each report if their queue may no longer spill.
 const RELEASED_MAX: usize = 4_096;
 
-/// Runs until the node stops.
+/// Refills windows, reports spilled tasks and classifies overflows, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let windows = &node.state().task_windows;
+    // None while nothing is spilled, so that a queue that begins to spill is reported at once.
     let mut next_report = None;
-    while !node.is_stopped() {
-        windows
-            .refills()
-            .into_iter()
-            .for_each(|refill| offer(&node, refill));
-        if next_report.is_none_or(|at| at <= R::Instant::now()) {
-            let spilling = report(&node);
 
-            next_report = (!spilling.is_empty()).then(|| R::Instant::now() + REPORT_EVERY.get());
+    while !node.is_stopped() {
+        for refill in windows.refills() {
+            offer(&node, refill);
         }
-        let classified: usize = windows
-            .unclassified()
-            .into_iter()
-            .map(|tasks| classify(&node, tasks))
-            .sum();
-        if classified >= CLASSIFIED_MAX {
+
+        if next_report.is_none_or(|at| at <= R::Instant::now()) {
+            let is_spilling = report(&node);
+            next_report = is_spilling.then(|| R::Instant::now() + REPORT_EVERY.get());
+        }
+
+        let mut classified = 0;
+        for tasks in windows.unclassified() {
+            classified += classify(&node, tasks);
+        }
+        let may_have_more = classified >= CLASSIFIED_MAX;
+        if may_have_more {
             node.sleep(CLASSIFY_PAUSE.get()).await;
             continue;
         }
+
         let until = next_report.unwrap_or_else(|| R::Instant::now() + IDLE_FOR.get());
         let _woken = node.within(until, windows.changed.notified()).await;
     }
 }
 
-/// Answers the groups that have spilled tasks.
-fn report<R: Runtime>(node: &Node<R>) -> BTreeSet<u32> {
-    let (state, mut spilling) = (node.state(), BTreeSet::new());
+/// Tells the owners of queues how many tasks are spilled. Returns whether any are.
+fn report<R: Runtime>(node: &Node<R>) -> bool {
+    let state = node.state();
+    let mut is_spilling = false;
+
     for report in state.task_windows.reports() {
+        // A ramp may have begun since these tasks were spilled.
         if !state.may_spill(&report.queue) {
-            offer(
-                node,
-                state
-                    .task_windows
-                    .release(report.group, &report.queue, RELEASED_MAX),
-            );
+            let released = state
+                .task_windows
+                .release(report.group, &report.queue, RELEASED_MAX);
+            offer(node, released);
         }
-        spilling.extend((!report.classes.is_empty()).then_some(report.group));
+
+        is_spilling |= !report.classes.is_empty();
         state.dispatch.report_spilled(report, node.now());
     }
-    spilling
+    is_spilling
 }
 
-fn offer<R: Runtime>(
-    node: &Node<R>,
-    Sequences {
-        group,
-        queue,
-        sequences,
-    }: Sequences,
-) {
-    for row in sequences
-        .into_iter()
-        .filter_map(|sequence| read(node, group, &queue, sequence))
-    {
+/// Reads the rows of tasks that have entered their window, and offers them.
+fn offer<R: Runtime>(node: &Node<R>, tasks: Sequences) {
+    for sequence in tasks.sequences {
+        let Some(row) = read(node, tasks.group, &tasks.queue, sequence) else {
+            continue;
+        };
         sometimes!("matching: spilled task offered from its row");
-        node.state().dispatch.offer_row(group, row, node.now());
+        node.state()
+            .dispatch
+            .offer_row(tasks.group, row, node.now());
     }
 }
 
-/// Answers how many tasks have left the overflow.
-fn classify<R: Runtime>(
-    node: &Node<R>,
-    Sequences {
+/// Moves tasks from an overflow to their classes, up to the first that must stay. Returns how many have moved.
+fn classify<R: Runtime>(node: &Node<R>, tasks: Sequences) -> usize {
+    let Sequences {
         group,
         queue,
         sequences,
-    }: Sequences,
-) -> usize {
-    let rows = sequences
-        .into_iter()
-        .filter_map(|sequence| read(node, group, &queue, sequence));
-    let classified = rows.map_while(|row| {
-        if node.state().task_windows.classify(group, &queue, &row)? {
+    } = tasks;
+    let mut classified = 0;
+
+    for sequence in sequences {
+        let Some(row) = read(node, group, &queue, sequence) else {
+            continue;
+        };
+        let Some(is_offered) = node.state().task_windows.classify(group, &queue, &row) else {
+            break;
+        };
+
+        if is_offered {
             node.state().dispatch.offer_row(group, row, node.now());
         }
-        Some(())
-    });
-    classified.count()
+        classified += 1;
+    }
+    classified
 }
 
-/// The row of an offered task. Without one the task leaves its window.
+/// Reads the row of a task in a window. If the row is gone, the task is removed from the window.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,

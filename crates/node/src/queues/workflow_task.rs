@@ -31,7 +31,7 @@ use crate::peer_messages::Maybe;
 use crate::queues::stale_caches;
 use crate::routing::limits::admit_completion;
 use crate::routing::propose::{self, Proposal};
-use crate::routing::queue_calls::ASK_WITHIN;
+use crate::routing::queue_calls::OWNER_CALL_TIMEOUT;
 use crate::routing::{command_gate, leader_calls};
 use crate::service::{WorkflowTask, WorkflowTaskCompletion};
 use crate::state::completion_pages::Page;
@@ -47,17 +47,17 @@ pub(crate) async fn take_query<R: Runtime>(
 ) -> Result<Option<WorkflowTask>, Error> {
     if query.node == node.id() {
         let pending = node.state().queries.find(&query.id);
-        return pending.map_or(Ok(None), |pending| query_task(node, &pending, sticky));
+        return match pending {
+            Some(pending) => query_task(node, &pending, sticky),
+            None => Ok(None),
+        };
     }
-    take_at(
-        node,
-        query.node,
-        call::Call::TakeQuery(peer::TakeQuery {
-            id: query.id,
-            sticky,
-        }),
-    )
-    .await
+
+    let take = peer::TakeQuery {
+        id: query.id,
+        sticky,
+    };
+    take_at(node, query.node, call::Call::TakeQuery(take)).await
 }
 
 /// Asks another node for a task in its memory. None if it does not answer: then a query's caller asks again, and a
@@ -72,11 +72,11 @@ async fn take_at<R: Runtime>(
         owner,
         (SHARED_NAME, Role::History),
         take,
-        ASK_WITHIN.get(),
+        OWNER_CALL_TIMEOUT.get(),
     )
     .await
     {
-        Ok(asked) => asked.result().map(|task| task.0),
+        Ok(reply) => reply.result().map(|task| task.0),
         Err(_) => Ok(None),
     }
 }
@@ -86,12 +86,8 @@ pub(crate) async fn take_speculative<R: Runtime>(
     node: &Node<R>,
     take: peer::TakeSpeculative,
 ) -> Result<Option<WorkflowTask>, Error> {
-    let leader = take
-        .offer
-        .as_ref()
-        .and_then(|offer| offer.key)
-        .unwrap_or_default()
-        .node;
+    let key = take.offer.as_ref().and_then(|offer| offer.key);
+    let leader = key.unwrap_or_default().node;
     if leader == node.id() {
         return give_speculative(node, &take);
     }
@@ -113,17 +109,12 @@ pub(crate) fn give_speculative<R: Runtime>(
         workflow_id: offer.workflow_id,
     };
     let id = offer.key.unwrap_or_default().id;
-    let target = offer.versioning.and_then(|v| v.target);
-    let TakeSpeculative {
-        identity,
-        request_id,
-        sticky,
-        ..
-    } = take;
+    let target = offer.versioning.and_then(|versioning| versioning.target);
+
     let taker = Taker {
-        identity,
-        request_id,
-        sticky: *sticky,
+        identity: &take.identity,
+        request_id: &take.request_id,
+        sticky: take.sticky,
         target: target.as_ref(),
     };
     let started = speculative_tasks::start_speculative(node, &entity, run, id, &taker)?;
@@ -138,8 +129,8 @@ pub(crate) fn task_of<R: Runtime>(
     prolonged_task_of(node, started, &BTreeSet::new(), 0)
 }
 
-/// The same for a worker that keeps some updates from the task before. `beside`: bytes of the other parts of its
-/// answer.
+/// Like [`task_of`], for a worker that still has the updates `prolonged` from the task before. `beside` is the size of the other parts
+/// of its response, which leave less room for history.
 fn prolonged_task_of<R: Runtime>(
     node: &Node<R>,
     started: WorkflowTaskStarted,
@@ -151,6 +142,7 @@ fn prolonged_task_of<R: Runtime>(
     let mut response = *started.response.unwrap_or_default();
     let (entity, run) = entity_of(&token)?;
     let group = node.route(&entity);
+
     response.queries = node.state().queries.attach(&entity, run, history_end);
     speculative_tasks::forget_accepted(node, &entity, run)?;
     let updates = &node.state().updates;
@@ -162,6 +154,7 @@ fn prolonged_task_of<R: Runtime>(
         history_end,
         prolonged,
     );
+
     let range = Range {
         first: started.first_event_id,
         end: started.next_event_id,
@@ -175,6 +168,8 @@ fn prolonged_task_of<R: Runtime>(
         !is_whole,
         "workflow task: history continues on another page"
     );
+
+    // Events that are not stored yet come last, so only a complete history can have them.
     if is_whole {
         read.events.extend(started.unwritten_events);
     }
@@ -189,7 +184,7 @@ fn prolonged_task_of<R: Runtime>(
     })
 }
 
-/// Makes a task of a query. None if the query's caller is gone.
+/// Makes a task of a query whose caller waits at this node. None if the caller is gone, another poller has the query, or the run cannot be read.
 pub(crate) fn query_task<R: Runtime>(
     node: &Node<R>,
     pending: &PendingQuery,
@@ -200,7 +195,7 @@ pub(crate) fn query_task<R: Runtime>(
     let Ok(record) = history::read_record(node, group, &pending.entity, run) else {
         return Ok(None);
     };
-    let previous = record.last_completed_started_event_id;
+
     // A sticky worker has the workflow in its cache and needs no history.
     let range = Range {
         first: if sticky { record.next_event_id } else { 1 },
@@ -211,6 +206,7 @@ pub(crate) fn query_task<R: Runtime>(
     };
     let read = history::read_events(node, group, &pending.entity, run, &range)?;
     let rest = (read.next < record.next_event_id).then(|| read.position(run, record.next_event_id));
+
     let token = TaskToken {
         kind: task_token::Kind::QueryTask as i32,
         namespace_id: pending.entity.namespace_id.clone(),
@@ -227,7 +223,7 @@ pub(crate) fn query_task<R: Runtime>(
         workflow_type: Some(WorkflowType {
             name: record.workflow_type.clone(),
         }),
-        previous_started_event_id: previous,
+        previous_started_event_id: record.last_completed_started_event_id,
         attempt: 1,
         history: Some(RawHistory {
             events: read.events,
@@ -240,13 +236,19 @@ pub(crate) fn query_task<R: Runtime>(
         }),
         ..api::PollWorkflowTaskQueueResponse::default()
     };
-    Ok(pending.taken().then_some(WorkflowTask {
+
+    if !pending.taken() {
+        return Ok(None);
+    }
+    Ok(Some(WorkflowTask {
         token,
         response,
         rest,
     }))
 }
 
+/// Completes a workflow task, at the leader of its shard. It proposes the worker's commands, gives the results of queries and updates
+/// to their callers, and returns the tasks that the worker gets at once. For a page that is not the last, the result is empty.
 pub(crate) async fn complete_workflow<R: Runtime>(
     node: &Node<R>,
     token: TaskToken,
@@ -255,7 +257,9 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     proposal: Proposal,
 ) -> Result<WorkflowTaskCompletion, Error> {
     let (entity, run) = entity_of(&token)?;
-    if request.intermediate_page || request.page_number != 0 {
+
+    let is_paged = request.intermediate_page || request.page_number != 0;
+    if is_paged {
         let received = Box::pin(super::completion_pages::receive(
             node,
             &token,
@@ -268,11 +272,10 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         let Some(whole) = received else {
             return Ok(WorkflowTaskCompletion::default());
         };
-        Page {
-            request,
-            invalid_inputs,
-        } = whole;
+        request = whole.request;
+        invalid_inputs = whole.invalid_inputs;
     }
+
     let group = node.route(&entity);
     admit_completion(node, &entity.namespace_id, &request)?;
     if node.state().restored.record().is_some() {
@@ -281,8 +284,10 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         ))
         .await?;
     }
+
+    // While the shard gives out no tasks, the response must not carry any either. The exception is a forced task: it keeps a local
+    // activity alive, which would run again without it.
     let dispatches = command_gate::would_admit(node, CommandKind::Dispatch, || group);
-    // A forced task keeps a local activity alive, which would run again without it.
     request.return_new_workflow_task &= dispatches || request.force_create_new_workflow_task;
     super::eager_activities::decline_where_limited(
         node,
@@ -291,6 +296,7 @@ pub(crate) async fn complete_workflow<R: Runtime>(
         &mut request.commands,
     )
     .await;
+
     let nexus = endpoints::facts(
         node,
         &entity.namespace_id,
@@ -301,29 +307,27 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     if let Some(facts) = &nexus {
         endpoints::audit_forbidden(node, &token, facts);
     }
-    let results = std::mem::take(&mut request.query_results);
-    let held = node.state().queries.claim(&entity, run);
-    let _updates = speculative_tasks::lock_updates(node, &entity, run);
+
+    // The run's queries and updates wait for the outcome of this completion. Results of queries never enter the log.
+    let query_results = std::mem::take(&mut request.query_results);
+    let claimed_queries = node.state().queries.claim(&entity, run);
+    let _updates_lock = speculative_tasks::lock_updates(node, &entity, run);
     let answers = Answers::of(&token, &request);
-    let sent_updates = node
-        .state()
-        .updates
-        .sent_with(&entity, run, token.started_ns);
-    let sent: BTreeSet<String> = sent_updates.iter().map(id_of_update).collect();
-    let kinds: Vec<CommandType> = request
+    let updates = &node.state().updates;
+    let sent_updates = updates.sent_with(&entity, run, token.started_ns);
+    let sent_update_ids: BTreeSet<String> = sent_updates.iter().map(id_of_update).collect();
+    let command_types: Vec<CommandType> = request
         .commands
         .iter()
         .map(|command| command.command_type())
         .collect();
+
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
         op: Some(Op::CompleteWorkflowTask(CompleteWorkflowTask {
             sent_updates,
-            updates_wait: node
-                .state()
-                .updates
-                .wait_since(&entity, run, token.started_ns),
+            updates_wait: updates.wait_since(&entity, run, token.started_ns),
             token: Some(token),
             request: Some(request),
             nexus,
@@ -332,37 +336,48 @@ pub(crate) async fn complete_workflow<R: Runtime>(
     };
     command_gate::admit(node, &command)?;
     let reply = propose::propose_here(node, group, command, proposal).await;
+
+    // Updates learn of a failure too. Queries are answered only by a completion that was applied.
     update::end_updates(node, &entity, run, &answers, reply.as_ref().err())?;
     let reply = reply?;
-    for (id, result) in results {
-        held.answer(&id, answer_of(result));
+    for (id, result) in query_results {
+        claimed_queries.answer(&id, answer_of(result));
     }
-    drop(held);
-    node.state().meter.outcomes.commands(kinds.into_iter());
+    drop(claimed_queries);
+    node.state()
+        .meter
+        .outcomes
+        .commands(command_types.into_iter());
+
     let Some(reply::Reply::WorkflowTaskCompleted(completed)) = reply.reply else {
         return Err(Error::Internal(
             "unexpected response to a workflow task completion".into(),
         ));
     };
+    let mut next_task = completed.workflow_task;
+    if next_task.is_none() && answers.wants_next {
+        next_task =
+            speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)?;
+    }
+
+    // After a heartbeat the worker still has the updates of this task, so the next one does not carry them again.
     let prolonged = if answers.heartbeat {
-        sent
+        sent_update_ids
     } else {
         BTreeSet::new()
     };
-    let mut next = completed.workflow_task;
-    if next.is_none() && answers.wants_next {
-        next = speculative_tasks::start_speculative_inline(node, &entity, run, &answers.identity)?;
-    }
-    let beside: usize = completed
+    let activity_bytes: usize = completed
         .activity_tasks
         .iter()
         .map(Message::encoded_len)
         .sum();
+    let workflow_task = next_task
+        .map(|started| prolonged_task_of(node, started, &prolonged, activity_bytes))
+        .transpose()?;
+
     Ok(WorkflowTaskCompletion {
         response: completed.response.unwrap_or_default(),
-        workflow_task: next
-            .map(|started| prolonged_task_of(node, started, &prolonged, beside))
-            .transpose()?,
+        workflow_task,
         activity_tasks: completed.activity_tasks,
     })
 }
@@ -375,16 +390,15 @@ fn id_of_update(request: &UpdateRequest) -> String {
         .unwrap_or_default()
 }
 
+/// The workflow and the run that a task token names.
 pub(crate) fn entity_of(token: &TaskToken) -> Result<(EntityKey, RunId), Error> {
     let run = token
         .run_id
         .parse()
         .map_err(|_| Error::invalid("Invalid RunId."))?;
-    Ok((
-        EntityKey {
-            namespace_id: token.namespace_id.clone(),
-            workflow_id: token.workflow_id.clone(),
-        },
-        run,
-    ))
+    let entity = EntityKey {
+        namespace_id: token.namespace_id.clone(),
+        workflow_id: token.workflow_id.clone(),
+    };
+    Ok((entity, run))
 }

@@ -31,7 +31,7 @@ const QUEUE_TIMEOUT_MIN: Knob<Duration> = Knob::near(
 /// Fractions of the caller's timeout. After the first, a call no longer leaves the pre-decode queue, since the rest may
 /// not suffice for the limiter and the log. After the second it is rejected wherever it waits. That is so late because
 /// SDKs retry for as long as there is time, and each attempt costs CPU.
-const PRE_DECODE_WITHIN: f64 = 0.8;
+const PRE_DECODE_TIMEOUT_SHARE: f64 = 0.8;
 const REJECT_AFTER: f64 = 0.95;
 /// Those times are rounded down to whole steps of the clock, so that many rejections share one wake-up and one write.
 const STEP: Knob<Duration> = Knob::near("routing admission: step", Duration::from_millis(200));
@@ -48,11 +48,16 @@ pub(crate) fn with_deadline<R: Runtime>(node: &Node<R>, timeout: Duration) -> No
 /// How long the caller's new work may be queued, if that is less than the default. Otherwise zero, which is also what
 /// nodes of the first release always send.
 pub(crate) fn queue_timeout<R: Runtime>(node: &Node<R>) -> Duration {
-    let left = node
-        .queue_deadline()
-        .map(|until| Duration::from_nanos((until - node.now()).as_nanos().max(0).unsigned_abs()));
-    left.filter(|left| *left < QUEUE_TIMEOUT.get())
-        .map_or(Duration::ZERO, |left| left.max(QUEUE_TIMEOUT_MIN.get()))
+    let Some(deadline) = node.queue_deadline() else {
+        return Duration::ZERO;
+    };
+
+    let left = Duration::from_nanos((deadline - node.now()).as_nanos().max(0).unsigned_abs());
+    if left < QUEUE_TIMEOUT.get() {
+        left.max(QUEUE_TIMEOUT_MIN.get())
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// A time span as state machines count it.
@@ -72,6 +77,7 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
     if group == METADATA_GROUP || !OpSpec::of(command.op.as_ref()).is_new_work {
         return Ok(None);
     }
+
     let acquisition = node
         .state()
         .command_limiter
@@ -82,13 +88,14 @@ pub(crate) async fn acquire_for_command<R: Runtime>(
         queue_timeout.min(QUEUE_TIMEOUT.get())
     };
     let permit = Arc::new(await_permit(node, &command.namespace_id, acquisition, timeout).await?);
+
     if let Some(pace) = permit.pace() {
         // Pacing does not delay this caller's response, only the next permit.
-        let kept = Arc::clone(&permit);
+        let paced_permit = Arc::clone(&permit);
         sometimes!("admission: new work is paced");
         R::spawn_supervised("admission pacing", async move {
             R::sleep(Duration::from_nanos(pace.as_nanos().unsigned_abs())).await;
-            drop(kept);
+            drop(paced_permit);
         });
     }
     Ok(Some(permit))
@@ -117,10 +124,13 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
     timeout: Duration,
 ) -> Option<PreDecodeWait<'_>> {
     let limiter = &node.state().command_limiter;
-    let (queue, begun) = (limiter.pre_decode_queue(&namespace.id)?, R::Instant::now());
-    let [give_up_at, reject_at] = [PRE_DECODE_WITHIN, REJECT_AFTER]
+    let queue = limiter.pre_decode_queue(&namespace.id)?;
+
+    let begun = R::Instant::now();
+    let [give_up_at, reject_at] = [PRE_DECODE_TIMEOUT_SHARE, REJECT_AFTER]
         .map(|part| begun + round_to_step(node.now(), timeout.mul_f64(part)));
     sometimes!("admission: call waits before it is decoded");
+
     Some(Box::pin(async move {
         let wait = limiter.wait_pre_decode(&queue, &namespace.id);
         if R::timeout_at(give_up_at, wait).await.is_ok() {
@@ -130,6 +140,8 @@ pub(crate) fn pre_decode_wait<R: Runtime>(
                 .admitted(R::Instant::now() - begun);
             return Ok(());
         }
+
+        // An earlier rejection would only make the SDK retry sooner.
         R::sleep_until(reject_at).await;
         Err(reject(node, &namespace.id, TIMED_OUT))
     }))
@@ -146,6 +158,7 @@ fn round_to_step(now: Timestamp, wait: Duration) -> Duration {
     }
 }
 
+/// Waits for the permit of a queued call. The call is rejected as overload at the timeout, or if the queue sheds it.
 async fn await_permit<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -156,6 +169,7 @@ async fn await_permit<R: Runtime>(
         Acquisition::Granted(permit) => return Ok(permit),
         Acquisition::Queued(queued) => queued,
     };
+
     let begun = R::Instant::now();
     match R::timeout(timeout, queued).await {
         Ok(Some(permit)) => {
@@ -177,6 +191,7 @@ async fn await_permit<R: Runtime>(
     }
 }
 
+/// Counts a rejection in the metrics, and returns the error for its caller.
 fn reject<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -212,19 +227,15 @@ impl<'a, R: Runtime> InFlight<'a, R> {
         }
     }
 
-    /// The command has completed. Its latency feeds the adaptive concurrency limit.
+    /// Feeds the latency of the command, which has succeeded, to the adaptive concurrency limit.
     pub(crate) fn completed(&self) {
-        let Self {
-            is_new_work,
-            was_alone,
-            ..
-        } = *self;
         let completion = Completion {
             latency: nanos(R::Instant::now() - self.begun),
-            is_new_work,
-            was_alone,
+            is_new_work: self.is_new_work,
+            was_alone: self.was_alone,
         };
-        let (state, now) = (self.node.state(), self.node.now());
+        let state = self.node.state();
+        let now = self.node.now();
         state
             .command_limiter
             .record_completion(completion, now, || state.dispatch.workers(now));

@@ -17,7 +17,7 @@ pub(crate) fn run<R: Runtime>(
     node: &Node<R>,
     command: Command,
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
-    // In a box before the future is made, which would otherwise keep room for it twice.
+    // The command is boxed before the future is made, which would otherwise keep room for it twice.
     let command = Box::new(command);
     async move { enter(node, command)?.submit(node).await }
 }

@@ -11,16 +11,21 @@ use mainstay_storage::StorageError;
 
 use crate::node::Node;
 
-/// Refuses the removal of a namespace whose lists are empty, as the leader of a shard that still has such an activity.
+/// Fails if a shard that this node leads still has a deleted standalone activity of the namespace. Call it before the removal of a
+/// namespace whose lists are empty.
 pub(super) async fn ensure_none<R: Runtime>(
     node: &Node<R>,
     group: u32,
     namespace_id: &str,
 ) -> Result<(), Error> {
-    let (group, namespace_id) = (node.group(group)?.clone(), namespace_id.to_owned());
+    let group = node.group(group)?.clone();
+    let namespace_id = namespace_id.to_owned();
+
+    // The timer of such an activity is due within `AFTER_DELETION_NS`, so the scan ends there.
     let scan = move || -> Result<bool, StorageError> {
         let shard = &group.machine().shard;
-        let (last_ns, mut has_one) = (shard.now()?.saturating_add(AFTER_DELETION_NS), false);
+        let last_ns = shard.now()?.saturating_add(AFTER_DELETION_NS);
+        let mut has_one = false;
         shard.timers_from(i64::MIN, &mut |row| {
             let is_near = row.due_ns <= last_ns;
             has_one = is_near && row.namespace_id == namespace_id && row.kind() == Kind::Retention;
@@ -28,6 +33,7 @@ pub(super) async fn ensure_none<R: Runtime>(
         })?;
         Ok(has_one)
     };
+
     if R::disk(scan).await.map_err(crate::unreadable)? {
         sometimes!("namespace deletion: waits for callbacks of a deleted activity");
         return Err(Error::FailedPrecondition(

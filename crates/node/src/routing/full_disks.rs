@@ -17,7 +17,7 @@ use crate::metrics::{Role, SHARED_NAME};
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-const TELL_EVERY: Knob<Duration> =
+const NOTICE_INTERVAL: Knob<Duration> =
     Knob::near("routing full disks: tell every", Duration::from_secs(1));
 /// How often work that waits for room looks again.
 pub(crate) const RETRY_AFTER: Knob<Duration> = Knob::near(
@@ -35,13 +35,14 @@ pub(crate) fn is_exhausted<R: Runtime>(node: &Node<R>) -> bool {
     node.0.disk.is_exhausted()
 }
 
-/// What operators are told of it.
+/// The problem and its remedy as operators are told, if the disk is full.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     is_full(node).then(|| {
         "the disk is full; free disk space, or raise --disk-budget if that is the limit".into()
     })
 }
 
+/// Whether this node is in a cluster whose members tell each other of full disks.
 fn has_others<R: Runtime>(node: &Node<R>) -> bool {
     !node.is_single_node() && node.level().now() >= features::FULL_DISKS_ARE_TOLD
 }
@@ -51,43 +52,45 @@ pub(crate) async fn tell<R: Runtime>(node: Node<R>) {
     while is_full(&node) && !node.is_stopped() {
         if has_others(&node) {
             node.0.full_disks.heard(node.id(), R::Instant::now());
-            let cluster = node.state().members.now();
-            for member in cluster
-                .members
-                .iter()
-                .filter(|member| !member.removed && member.node_id != node.id())
-            {
-                R::spawn_supervised("full disk notice", tell_one(node.clone(), member.node_id));
+            for member in &node.state().members.now().members {
+                if !member.removed && member.node_id != node.id() {
+                    R::spawn_supervised("full disk notice", tell_one(node.clone(), member.node_id));
+                }
             }
         }
-        R::sleep(TELL_EVERY.get()).await;
+        R::sleep(NOTICE_INTERVAL.get()).await;
     }
 }
 
 async fn tell_one<R: Runtime>(node: Node<R>, to: u64) {
     let call = call::Call::DiskFull(DiskFull { node_id: node.id() });
-    // It is said again in a second.
-    let _told = leader_calls::call_node::<_, ()>(
+    // A lost notice does no harm, since the next one follows in a second.
+    let _reply = leader_calls::call_node::<_, ()>(
         &node,
         to,
         (SHARED_NAME, Role::History),
         call,
-        TELL_EVERY.get(),
+        NOTICE_INTERVAL.get(),
     )
     .await;
 }
 
-/// Whether a group can take new work.
+/// Whether a group can take new work. `group` is called only if some disk is full.
 pub(crate) fn has_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) -> bool {
     if !has_others(node) {
         return !is_full(node);
     }
+
+    // This node knows its own disk better than its last notice says.
     let mut full = node.0.full_disks.full(R::Instant::now());
     full.retain(|id| *id != node.id());
-    full.extend(is_full(node).then(|| node.id()));
+    if is_full(node) {
+        full.push(node.id());
+    }
     if full.is_empty() {
         return true;
     }
+
     let group = group();
     let alive: Vec<u64> = live(&node.state().members.now())
         .map(|member| member.node_id)
@@ -100,11 +103,12 @@ pub(crate) fn has_room<R: Runtime>(node: &Node<R>, group: impl FnOnce() -> u32) 
     )
 }
 
+/// A group's voters as the replica here knows them, or else the nodes that the metadata group has assigned to it.
 fn voters<R: Runtime>(node: &Node<R>, group: u32) -> Vec<u64> {
     match node.group(group) {
         Ok(replica) if node.has_replica(group) => replica.members().voters.into_iter().collect(),
         _ => replicas_of(&node.state().replica_assignments.now(), group)
-            .map(|of| of.nodes.clone())
+            .map(|assignment| assignment.nodes.clone())
             .unwrap_or_default(),
     }
 }
@@ -115,8 +119,11 @@ fn can_go_on(voters: &[u64], leader: Option<u64>, alive: &[u64], full: &[u64]) -
         .iter()
         .filter(|id| alive.contains(id) && !full.contains(id))
         .count();
-    let are_enough = 2 * with_room > voters.len() || !voters.iter().any(|id| full.contains(id));
-    are_enough && leader.is_none_or(|leader| !full.contains(&leader))
+    let majority_has_room = 2 * with_room > voters.len();
+    let is_any_voter_full = voters.iter().any(|id| full.contains(id));
+    let is_leader_full = leader.is_some_and(|leader| full.contains(&leader));
+
+    (majority_has_room || !is_any_voter_full) && !is_leader_full
 }
 
 #[cfg(test)]

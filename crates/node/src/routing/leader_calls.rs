@@ -27,7 +27,7 @@ use crate::state::health::Impairment;
 use crate::state::slots::Place;
 
 /// How much longer than its own wait limit a call looks for a leader.
-const SEEK_WITHIN: Knob<Duration> =
+const SEEK_TIMEOUT: Knob<Duration> =
     Knob::near("routing leader calls: seek within", Duration::from_secs(10));
 
 /// This node is cut off if no majority has answered it for the first time, and still has not after the second.
@@ -38,9 +38,9 @@ const CUT_OFF_AFTER: Knob<Duration> = Knob::near(
 const CUT_OFF_FOR: Knob<Duration> =
     Knob::near("routing leader calls: cut off for", Duration::from_secs(1));
 
-/// Between two attempts.
+/// The pause between two attempts.
 const PAUSE: Knob<Duration> = Knob::near("routing leader calls: pause", Duration::from_millis(25));
-/// The same for a long poll that finds no room on a connection: there are thousands of them then.
+/// The pause of a long poll that finds no room on a connection. It is longer, since there are thousands of them then.
 const CROWDED_PAUSE: Knob<Duration> = Knob::near(
     "routing leader calls: crowded pause",
     Duration::from_millis(250),
@@ -52,7 +52,7 @@ const LONG_POLLS_PERCENT: usize = 50;
 const SHORT_POLLS_PERCENT: usize = 75;
 const SHORT_POLL: Knob<Duration> =
     Knob::near("routing leader calls: short poll", Duration::from_millis(5));
-/// Redirects that are followed at once. More of them mean that nodes name each other.
+/// How many redirects are followed without a pause. More of them mean that nodes name each other.
 const PROMPT_REDIRECTS: usize = 3;
 
 /// A call that the leader of a group carries out, whichever node it was made at.
@@ -98,7 +98,7 @@ pub(crate) struct Attempt {
     pub(crate) may_repeat: bool,
 }
 
-/// Carries a call out at its leader. Looks for the leader as long as it takes, but at most [`SEEK_WITHIN`] beyond `within`. A node that
+/// Carries a call out at its leader. Looks for the leader as long as it takes, but at most [`SEEK_TIMEOUT`] beyond `within`. A node that
 /// is cut off from the others gives up sooner, so that its caller asks another.
 pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
@@ -109,19 +109,17 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     if node.is_single_node() {
         return on_single_node(node, &call, within).await;
     }
-    // In a box, or it would be most of the future of every call.
+
+    // The search is boxed, or it would be most of the future of every call.
     match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
         Select2::First(result) => result,
         Select2::Second(()) => {
             sometimes!("routing: node cut off from the majority");
-            let reason = match node
-                .state()
-                .health
-                .impairment()
-                .filter(|it| it.stops_service())
-            {
-                Some(impairment) => format!("this node cannot serve ({})", impairment.problem()),
-                None => "this node cannot reach a majority of the nodes (quorum)".into(),
+            let reason = match node.state().health.impairment() {
+                Some(impairment) if impairment.stops_service() => {
+                    format!("this node cannot serve ({})", impairment.problem())
+                }
+                _ => "this node cannot reach a majority of the nodes (quorum)".into(),
             };
             Err(Error::Unavailable(format!(
                 "{reason}; call another node, or try again"
@@ -130,46 +128,51 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     }
 }
 
-/// Only a split makes a single node try again. Its commands have no ids, so one is repeated only after its shard has refused it.
+/// Carries a call out on a node without a cluster. Only a split makes it try again. Its commands have no ids, so one is repeated only
+/// after its shard has refused it.
 async fn on_single_node<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,
     within: Duration,
 ) -> Result<C::Response, Error> {
-    let (place, begun) = (call.place(), R::Instant::now());
+    let place = call.place();
+    let begun = R::Instant::now();
     let mut attempt = Attempt {
         group: node.group_at(place),
         time_left: within,
         may_repeat: false,
     };
+
     loop {
         let group = attempt.group;
         if node.state().leads(group) && !node.is_on_its_way(place, group) {
             let work = Box::pin(async {
-                // Again, since `led` notices only a later freeze.
+                // The slot is checked again inside, since `led` notices only a freeze that comes after it has begun.
                 if C::READS {
                     ensure_served(node, place, group)?;
                 }
                 call.clone().run(node, attempt).await
             });
-            match if C::READS {
+            let result = if C::READS {
                 led(node, group, work).await
             } else {
                 work.await
-            } {
+            };
+            match result {
                 Err(Error::Moved) => attempt.may_repeat = C::READS,
                 result => return outcome::<C>(result, attempt.may_repeat),
             }
         }
+
         sometimes!("routing: call of a single node waits for a split");
-        if begun.elapsed() >= within + SEEK_WITHIN.get() || node.is_stopped() {
+        if begun.elapsed() >= within + SEEK_TIMEOUT.get() || node.is_stopped() {
             return Err(Error::Unavailable(format!(
                 "shard {group} is handing slots over in a split; try again"
             )));
         }
         R::sleep(PAUSE.get()).await;
-        (attempt.group, attempt.time_left) =
-            (node.group_at(place), within.saturating_sub(begun.elapsed()));
+        attempt.group = node.group_at(place);
+        attempt.time_left = within.saturating_sub(begun.elapsed());
     }
 }
 
@@ -208,18 +211,21 @@ async fn cut_off<R: Runtime>(node: &Node<R>, place: Place) {
     }
 }
 
-/// Whether calls for any group should give up.
+/// Whether this node [is cut off](is_cut_off) from at least one group.
 pub(crate) fn is_any_cut_off<R: Runtime>(node: &Node<R>) -> bool {
     let Some(peers) = node.peers() else {
         return false;
     };
-    // The usual case, without a look at each group.
+    // Usually this node reaches all others, and then no group needs a look.
     let reaches_all = peers.nodes().into_iter().all(|id| reaches(node, id));
-    node.state()
-        .health
-        .impairment()
-        .is_some_and(Impairment::stops_service)
+    is_out_of_service(node)
         || (!reaches_all && (0..node.group_count()).any(|group| is_cut_off(node, group)))
+}
+
+/// Whether a partial failure keeps all new entries from this node.
+fn is_out_of_service<R: Runtime>(node: &Node<R>) -> bool {
+    let impairment = node.state().health.impairment();
+    impairment.is_some_and(Impairment::stops_service)
 }
 
 /// Whether a node has answered this one lately.
@@ -239,29 +245,36 @@ pub(crate) fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     let Ok(voters) = node.group(group).map(|group| group.members().voters) else {
         return false;
     };
-    node.state()
-        .health
-        .impairment()
-        .is_some_and(Impairment::stops_service)
-        || (!voters.is_empty()
-            && 2 * voters.iter().filter(|id| reaches(node, **id)).count() <= voters.len())
+    if is_out_of_service(node) {
+        return true;
+    }
+
+    let reached = voters.iter().filter(|id| reaches(node, **id)).count();
+    !voters.is_empty() && 2 * reached <= voters.len()
 }
 
+/// Tries a call at one supposed leader after the other, until one answers or [`SEEK_TIMEOUT`] beyond `within` has passed.
 async fn seek<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,
     within: Duration,
 ) -> Result<C::Response, Error> {
     let place = call.place();
-    let (begun, mut hint, mut may_repeat, mut tries) = (R::Instant::now(), None, false, 0);
-    let mut before = None;
+    let begun = R::Instant::now();
+    // The leader that the last redirect has named.
+    let mut hint = None;
+    let mut may_repeat = false;
+    let mut tries = 0;
+    let mut last_group = None;
+
     loop {
         let me = node.id();
         let group = node.group_at(place);
-        if before.replace(group).is_some_and(|before| before != group) {
+        if last_group.replace(group).is_some_and(|last| last != group) {
             sometimes!("routing: call redirected after a split");
             hint = None;
         }
+
         let leader = hint
             .take()
             .filter(|id| *id != me)
@@ -270,8 +283,9 @@ async fn seek<R: Runtime, C: LeaderCall>(
         // such a node.
         let leader = leader
             .or_else(|| node.some_replica(group, tries))
-            .or_else(|| somebody(node, tries));
+            .or_else(|| any_other_member(node, tries));
         tries += 1;
+
         let left = within.saturating_sub(R::Instant::now() - begun);
         if node.is_on_its_way(place, group) {
             sometimes!("routing: call waits for a slot that is moving");
@@ -290,16 +304,15 @@ async fn seek<R: Runtime, C: LeaderCall>(
                 result => return outcome::<C>(result, may_repeat),
             }
         } else if let Some(leader) = leader.filter(|leader| *leader != me) {
-            let (within, is_long_poll) = (left + SEEK_WITHIN.get(), C::WAITS && !left.is_zero());
             let options = CallOptions {
                 group,
                 place,
-                within,
-                is_long_poll,
+                timeout: left + SEEK_TIMEOUT.get(),
+                is_long_poll: C::WAITS && !left.is_zero(),
                 ..CallOptions::for_node(C::NAME, C::ROLE, left)
             };
-            let asked = call_group::<_, C::Response>(node, leader, call.message(), options);
-            match select2(asked, groups::another_leader(node, group, leader)).await {
+            let reply = call_group::<_, C::Response>(node, leader, call.message(), options);
+            match select2(reply, groups::another_leader(node, group, leader)).await {
                 Select2::First(Ok(PeerReply::Done(result))) => {
                     return outcome::<C>(result, may_repeat);
                 }
@@ -313,6 +326,7 @@ async fn seek<R: Runtime, C: LeaderCall>(
                     hint = next.filter(|next| *next != leader);
                     may_repeat |= !is_not_attempted;
                 }
+                // The call was never sent.
                 Select2::First(Err(PeerError::Unreachable(_))) => {}
                 Select2::First(Err(_)) | Select2::Second(()) => {
                     sometimes!("routing: call repeated after an unknown outcome");
@@ -320,7 +334,8 @@ async fn seek<R: Runtime, C: LeaderCall>(
                 }
             }
         }
-        if R::Instant::now() - begun >= within + SEEK_WITHIN.get() || node.is_stopped() {
+
+        if R::Instant::now() - begun >= within + SEEK_TIMEOUT.get() || node.is_stopped() {
             sometimes!("routing: no leader answered in time");
             return Err(Error::Unavailable(format!(
                 "shard {group} has no leader that answers; try again"
@@ -360,8 +375,8 @@ pub(crate) fn of_repetition(error: Error) -> Error {
 }
 
 /// Any other member, a different one at each attempt.
-fn somebody<R: Runtime>(node: &Node<R>, tries: usize) -> Option<u64> {
-    // Not only the founders: all of them may have been replaced.
+fn any_other_member<R: Runtime>(node: &Node<R>, tries: usize) -> Option<u64> {
+    // All known nodes count, not only the founders: all of them may have been replaced.
     let mut others = node.peers()?.nodes();
     // One that has withdrawn may still believe that it leads, and never respond.
     let withdrawn = node.state().health.now().withdrawn;
@@ -398,9 +413,9 @@ pub(crate) async fn led<R: Runtime, T: Send>(
 /// Makes sure that the group serves the slot of a read. The caller's table of slots may be older or newer than the one
 /// here, and then the read would see the frozen rows of a split's source, or a replica of its target that lags.
 fn ensure_served<R: Runtime>(node: &Node<R>, place: Place, group: u32) -> Result<(), Error> {
-    if matches!(place, Place::Slot(_))
-        && (node.group_at(place) != group || node.is_on_its_way(place, group))
-    {
+    let has_moved = matches!(place, Place::Slot(_))
+        && (node.group_at(place) != group || node.is_on_its_way(place, group));
+    if has_moved {
         sometimes!("routing: read refused for a slot that has moved");
         return Err(Error::Moved);
     }
@@ -427,14 +442,10 @@ pub(crate) fn call_node<R: Runtime, T: Wire>(
     to: u64,
     operation: (&'static str, Role),
     call: call::Call,
-    within: Duration,
+    timeout: Duration,
 ) -> impl Future<Output = Result<PeerReply<T>, PeerError>> + Send {
-    call_group(
-        node,
-        to,
-        call,
-        CallOptions::for_node(operation.0, operation.1, within),
-    )
+    let (name, role) = operation;
+    call_group(node, to, call, CallOptions::for_node(name, role, timeout))
 }
 
 /// Lets a worker's poll wait at another node until its time is up. Its answer is given more time.
@@ -451,13 +462,14 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     } else {
         may_wait
     };
-    let options = CallOptions::for_node("PollTaskQueue", Role::Matching, may_wait);
     let options = CallOptions {
-        within: may_wait + SEEK_WITHIN.get(),
+        timeout: may_wait + SEEK_TIMEOUT.get(),
         is_long_poll: !is_short,
-        ..options
+        ..CallOptions::for_node("PollTaskQueue", Role::Matching, may_wait)
     };
+
     match call_group(node, to, call::Call::Poll(poll), options).await? {
+        // An empty answer would end the worker's poll. An error has it tried again.
         PeerReply::Done(Ok(peer::Given { offer: None })) if is_short => {
             Err(delay_long_poll::<R>(CROWDED_PAUSE.get()).await)
         }
@@ -465,14 +477,15 @@ pub(crate) async fn poll_at_node<R: Runtime>(
     }
 }
 
-/// How much of the connection to a node is in use, if long polls must share it with other calls.
+/// How many percent of the connection to a node are in use, if long polls must share it with other calls. Otherwise 0.
 fn shared_percent_in_use<R: Runtime>(node: &Node<R>, to: u64) -> usize {
-    let peers = node
-        .peers()
-        .filter(|_| node.level().now() < features::LONG_POLL_SERVICE);
-    peers.map_or(0, |peers| peers.percent_in_use(to))
+    match node.peers() {
+        Some(peers) if node.level().now() < features::LONG_POLL_SERVICE => peers.percent_in_use(to),
+        _ => 0,
+    }
 }
 
+/// Waits, and returns the error of a long poll that found no room on the connection.
 async fn delay_long_poll<R: Runtime>(pause: Duration) -> PeerError {
     sometimes!("routing: long poll held back below feature level 3");
     R::sleep(pause).await;
@@ -490,26 +503,26 @@ struct CallOptions {
     /// How long the other node may wait for something to happen.
     may_wait: Duration,
     /// The timeout of the response.
-    within: Duration,
+    timeout: Duration,
     is_long_poll: bool,
 }
 
 impl CallOptions {
     /// For a call to the node itself, whatever it leads.
-    fn for_node(name: &'static str, role: Role, within: Duration) -> Self {
-        let (group, place) = (METADATA_GROUP, Place::Group(METADATA_GROUP));
+    fn for_node(name: &'static str, role: Role, timeout: Duration) -> Self {
         Self {
-            group,
-            place,
+            group: METADATA_GROUP,
+            place: Place::Group(METADATA_GROUP),
             name,
             role,
-            may_wait: within,
-            within,
+            may_wait: timeout,
+            timeout,
             is_long_poll: false,
         }
     }
 }
 
+/// Sends a call to another node once, and decodes its answer.
 fn call_group<R: Runtime, T: Wire>(
     node: &Node<R>,
     to: u64,
@@ -522,14 +535,12 @@ fn call_group<R: Runtime, T: Wire>(
         name,
         role,
         may_wait,
-        within,
+        timeout,
         is_long_poll,
     } = options;
-    // The message is encoded before the future is made, which would be as large as the largest message otherwise.
-    let (measured, begun) = (
-        node.state().meter.calls.begin(name, role),
-        R::Instant::now(),
-    );
+    let measured = node.state().meter.calls.begin(name, role);
+    let begun = R::Instant::now();
+
     let within_ms = u64::try_from(may_wait.as_millis()).unwrap_or(u64::MAX);
     let slot_and_one = match place {
         Place::Slot(slot) => u32::from(slot) + 1,
@@ -541,6 +552,8 @@ fn call_group<R: Runtime, T: Wire>(
     } else {
         CALL_SERVICE
     };
+
+    // The message is encoded before the future is made, which would be as large as the largest message otherwise.
     let call: Bytes = Call {
         group,
         within_ms,
@@ -550,6 +563,7 @@ fn call_group<R: Runtime, T: Wire>(
     }
     .encode_to_vec()
     .into();
+
     async move {
         let Some(peers) = node.peers() else {
             return Err(PeerError::Unreachable("this node has no cluster".into()));
@@ -557,7 +571,7 @@ fn call_group<R: Runtime, T: Wire>(
         let answer = if is_long_poll && shared_percent_in_use(node, to) >= LONG_POLLS_PERCENT {
             Err(delay_long_poll::<R>(CROWDED_PAUSE.get().min(may_wait)).await)
         } else {
-            peers.call(to, service, call, within).await
+            peers.call(to, service, call, timeout).await
         };
         measured.ended(R::Instant::now() - begun, answer.is_err());
         answer.map(read_answer)
@@ -570,6 +584,7 @@ pub(crate) enum PeerReply<T> {
     /// The asked node does not lead the group, or does not own the queue. Perhaps it knows who does.
     Moved {
         leader: Option<u64>,
+        /// Whether the call is certain to have had no effect.
         is_not_attempted: bool,
     },
 }

@@ -12,15 +12,17 @@ use crate::node::Node;
 /// The limits of a namespace at a feature level. An entry without a namespace, such as a delivery of messages, may concern
 /// any, and gets the largest sizes.
 pub(crate) fn of_namespace<R: Runtime>(node: &Node<R>, namespace_id: &str, level: u32) -> Limits {
-    let (server, own) = (node.config().limits.get(), &node.config().namespace_limits);
-    let limits = match own.largest() {
+    let server = node.config().limits.get();
+    let overrides = &node.config().namespace_limits;
+
+    let limits = match overrides.largest() {
         None => server,
         Some(largest) if namespace_id.is_empty() => server.or_larger(&largest),
         Some(_) => node
             .state()
             .registry
             .by_id(namespace_id)
-            .and_then(|it| own.get(&it.name))
+            .and_then(|namespace| overrides.get(&namespace.name))
             .unwrap_or(server),
     };
     limits.at_level(level)
@@ -39,11 +41,13 @@ pub(crate) fn admit_completion<R: Runtime>(
     if size <= GRPC_MESSAGE_SIZE_MAX {
         return Ok(());
     }
+
     let level = node.level().now();
     let max = of_namespace(node, namespace_id, level).worker_response_size_max();
     if size <= max {
         return Ok(());
     }
+
     Err(Error::FailedPrecondition(format!(
         "the completion of the workflow task has {size} bytes, and the limit is {max} on the node that leads its shard, at \
          feature level {level}; give all nodes the same limit.blobSize.error and system.transactionSizeLimit"

@@ -20,7 +20,7 @@ use crate::peer_messages::Wire;
 use crate::routing::{leader_calls, propose, reads};
 
 /// How long a write waits for nodes that lag.
-pub(crate) const APPLIED_WITHIN: Knob<Duration> =
+pub(crate) const APPLY_TIMEOUT: Knob<Duration> =
     Knob::near("routing metadata: applied within", Duration::from_secs(1));
 
 /// Commits a command in the metadata group, and waits until the live nodes have applied it.
@@ -43,9 +43,11 @@ pub(crate) fn await_live_nodes<R: Runtime>(node: &Node<R>) -> BoxFuture<'_, ()> 
         };
         let _applied = join(reads::await_applied(node, METADATA_GROUP, index), others).await;
     };
+
+    // A single node has applied the write before it got the reply.
     Box::pin(async {
         if !node.is_single_node() {
-            node.within(R::Instant::now() + APPLIED_WITHIN.get(), applied)
+            node.within(R::Instant::now() + APPLY_TIMEOUT.get(), applied)
                 .await;
         }
     })
@@ -64,7 +66,7 @@ pub(crate) async fn broadcast<R: Runtime, T: Wire + Send + 'static>(
             member.node_id,
             (SHARED_NAME, Role::History),
             call.clone(),
-            APPLIED_WITHIN.get(),
+            APPLY_TIMEOUT.get(),
         )
     });
     join_all(calls)

@@ -34,8 +34,7 @@ use crate::state::slots::Place;
 /// The target of spans that belong to traces.
 const TRACE: &str = "mainstay::trace";
 
-/// The run that a client's or worker's call is about. Some refusals of such calls concern everybody who waits for the
-/// run.
+/// The run that a client's or worker's call is about. Some refusals of such calls concern all callers that wait for the run.
 struct Subject {
     entity: EntityKey,
     /// Empty for the current run.
@@ -84,7 +83,7 @@ impl Execute {
         &mut self.command
     }
 
-    /// Proposes the command wherever its leader is: again by force, if it ends an entity and is discarded.
+    /// Proposes the command wherever its leader is. A command that ends an entity is proposed again by force if its entry is discarded.
     pub(crate) async fn submit<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
         if mainstay_shard::takes_force(&self.command)
             && node.level().now() >= features::FAULT_ISOLATION
@@ -94,6 +93,7 @@ impl Execute {
         self.submit_once(node).await
     }
 
+    /// Proposes the command wherever its leader is, and does not repeat it by force.
     pub(super) async fn submit_once<R: Runtime>(self, node: &Node<R>) -> Result<Reply, Error> {
         leader_calls::at_leader(node, self, admission::queue_timeout(node)).await
     }
@@ -105,15 +105,15 @@ impl Execute {
         }
     }
 
-    /// As another node asks for it.
-    pub(crate) fn of_peer(group: u32, asked: peer::Execute) -> Self {
-        let command = Box::new(asked.command.unwrap_or_default());
+    /// The command that another node has forwarded to this one as the leader of `group`.
+    pub(crate) fn of_peer(group: u32, execute: peer::Execute) -> Self {
+        let command = Box::new(execute.command.unwrap_or_default());
         // Whether it may be a repetition is told by the attempt.
         Self {
             place: Place::Group(group),
             command,
             proposal: Proposal {
-                command_id: asked.command_id,
+                command_id: execute.command_id,
                 ..Proposal::default()
             },
         }
@@ -150,12 +150,14 @@ impl LeaderCall for Execute {
     }
 }
 
-/// A new command's proposal.
+/// The proposal of a new command. It gets an id if it may be repeated after a failover and is not idempotent.
 pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Proposal {
     if node.is_single_node() || OpSpec::of(op).is_idempotent {
         return Proposal::default();
     }
-    // Its outcome is forgotten by this time, so it must not be too early, as that of a node that has just started may be.
+
+    // The id holds a time, by whose age the command's outcome is forgotten. So it must not be too early, as the clock of a node that
+    // has just started may be.
     let command_id = mainstay_shard::command_id(
         node.now().max(R::wall_clock()).as_nanos(),
         R::random() as u64,
@@ -166,23 +168,21 @@ pub(crate) fn first_proposal<R: Runtime>(node: &Node<R>, op: Option<&Op>) -> Pro
     }
 }
 
-/// Tells those who wait for a run that a call about it was refused.
+/// Tells the callers that wait for a run that a call about it was refused, if Temporal would drop the run from memory for that.
 fn note_refusal<R: Runtime>(node: &Node<R>, group: u32, subject: &Subject, error: &Error) {
     if !subject.call.drops_memory(error) {
         return;
     }
-    let current = || {
-        node.shard(group)
-            .ok()?
-            .execution(&subject.entity)
-            .ok()
-            .flatten()
+
+    let current_run_id = || {
+        let execution = node.shard(group).ok()?.execution(&subject.entity).ok()??;
+        Some(execution.current_run_id)
     };
-    let run = match subject.run_id.as_str() {
-        "" => current().map(|execution| execution.current_run_id),
+    let run_id = match subject.run_id.as_str() {
+        "" => current_run_id(),
         id => Some(id.to_string()),
     };
-    if let Some(run) = run.and_then(|run| run.parse().ok()) {
+    if let Some(run) = run_id.and_then(|id| id.parse().ok()) {
         drop_memory(node, &subject.entity, run);
     }
 }
@@ -214,7 +214,8 @@ pub(crate) fn propose_here<R: Runtime>(
     propose_as_leader(node, group, Box::new(command), proposal, Duration::ZERO)
 }
 
-/// `queue_timeout`: see [`admission::queue_timeout`].
+/// Does all that a leader must do before a command is proposed, proposes it, and returns its reply. For `queue_timeout`, see
+/// [`admission::queue_timeout`].
 async fn propose_as_leader<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -223,6 +224,8 @@ async fn propose_as_leader<R: Runtime>(
     queue_timeout: Duration,
 ) -> Result<Reply, Error> {
     command_gate::admit_at_leader(node, OpSpec::of(command.op.as_ref()).kind)?;
+
+    // A member's registration holds this guard until it is answered, so that a rise of the feature level can wait for it.
     let mut _registration = None;
     if group == METADATA_GROUP {
         match command.op {
@@ -243,9 +246,13 @@ async fn propose_as_leader<R: Runtime>(
     } else if !command.workflow_id.is_empty() {
         command.principal = node.principal().cloned();
     }
+
+    // The command may use only what all members know at the current feature level.
     if !matches!(command.op, Some(Op::RaiseLevel(_))) {
         mainstay_shard::fit(node.level().now(), &mut command)?;
     }
+
+    // The shard must know each namespace that the command concerns.
     if !command.namespace_id.is_empty() && group != METADATA_GROUP {
         ensure_namespace(node, group, &command.namespace_id).await?;
     }
@@ -253,7 +260,7 @@ async fn propose_as_leader<R: Runtime>(
         let namespaces: BTreeSet<&str> = delivery
             .messages
             .iter()
-            .map(|m| m.namespace_id.as_str())
+            .map(|message| message.namespace_id.as_str())
             .collect();
         for namespace_id in namespaces {
             match ensure_namespace(node, group, namespace_id).await {
@@ -263,6 +270,8 @@ async fn propose_as_leader<R: Runtime>(
             }
         }
     }
+
+    // Revisions of a namespace enter a shard's log one at a time, so that an older one never follows a newer one.
     let mut _namespace_turn = None;
     if group != METADATA_GROUP
         && let Some(Op::PutNamespace(PutNamespace {
@@ -279,15 +288,17 @@ async fn propose_as_leader<R: Runtime>(
         }
         _namespace_turn = Some(turn);
     }
+
     let turn = command_gate::await_turn(node, group, &command, queue_timeout).await?;
     let pinned = version_facts::complete(node, group, &mut command)?;
-    let (has_caller, epoch) = (
-        !mainstay_shard::is_background(&command),
-        groups::epoch_as_leader(node, group),
-    );
+    let has_caller = !mainstay_shard::is_background(&command);
+    let epoch = groups::epoch_as_leader(node, group);
     let reply = stamp_and_propose(node, group, *command, proposal).await;
     drop(turn);
-    if let (Some(pinned), Ok(_)) = (pinned, &reply) {
+
+    if reply.is_ok()
+        && let Some(pinned) = pinned
+    {
         pinned.tell(node);
     }
     if has_caller && matches!(reply, Err(Error::Discarded)) {
@@ -300,21 +311,22 @@ async fn propose_as_leader<R: Runtime>(
 /// barrier, or be in the log and not applied yet.
 async fn await_registrations<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     drop(node.state().members.registrations.write().await);
+
     let last = node
         .group(METADATA_GROUP)?
         .last_index()
         .await
         .map_err(|error| refusal(&error, node.is_single_node()))?;
-    match reads::await_applied(node, METADATA_GROUP, last).await? {
-        true => Ok(()),
-        false => Err(Error::Unavailable(
+    if !reads::await_applied(node, METADATA_GROUP, last).await? {
+        return Err(Error::Unavailable(
             "the metadata group has entries that are not committed; try again".into(),
-        )),
+        ));
     }
+    Ok(())
 }
 
-/// Refuses a member whose release knows too little, and a level that a member's release does not know. So nobody is ever sent an entry
-/// that it would apply differently.
+/// Refuses a member whose release does not know the cluster's feature level, and a level that a member's release does not know. So no
+/// node is ever sent an entry that it would apply differently.
 fn ensure_level_is_known<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     let cluster = node.state().members.now();
     let (members, level) = match &command.op {
@@ -325,9 +337,10 @@ fn ensure_level_is_known<R: Runtime>(node: &Node<R>, command: &Command) -> Resul
         Some(Op::RaiseLevel(raise)) => (cluster.members.as_slice(), raise.level),
         _ => return Ok(()),
     };
-    let ignorant =
+
+    let is_too_old =
         |member: &&MemberRecord| !member.removed && features::newest_of(&member.version) < level;
-    match members.iter().find(ignorant) {
+    match members.iter().find(is_too_old) {
         Some(MemberRecord { name, version, .. }) => Err(Error::FailedPrecondition(format!(
             "node {name} runs release {}, which does not know feature level {level}",
             features::release_of(version)
@@ -336,8 +349,9 @@ fn ensure_level_is_known<R: Runtime>(node: &Node<R>, command: &Command) -> Resul
     }
 }
 
-/// Everything that needs the command happens before the future is made, so that the future holds only the encoded
-/// entry.
+/// Encodes a command as an entry and proposes it to a group that this node leads, without the checks of [`propose_here`].
+///
+/// Everything that needs the command happens before the future is made, so that the future holds only the encoded entry.
 pub(crate) fn stamp_and_propose<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -346,6 +360,8 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
 ) -> impl Future<Output = Result<Reply, Error>> + Send {
     node.state().updates.attach(&mut command);
     let reserved = reserved_polls::reserve(node, &mut command);
+
+    // The subject is needed only to tell waiting callers of a refusal.
     let subject = if node.state().watchers.is_empty() {
         None
     } else {
@@ -353,18 +369,21 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
     };
     let measured = node.state().meter.commands.begin::<R>(command.op.as_ref());
     let is_new_work = OpSpec::of(command.op.as_ref()).is_new_work;
-    let (term, entry) = (proposal.term, stamped(node, command, proposal));
+
+    let term = proposal.term;
+    let entry = stamped(node, command, proposal);
     node.0.disk.proposed(entry.len());
+
     // Only calls that are traced get this span.
     let is_traced = Span::current()
         .metadata()
         .is_some_and(|metadata| metadata.target() == TRACE);
-    let span = match is_traced {
-        true => {
-            tracing::info_span!(target: TRACE, "propose", "shard-id" = group, bytes = entry.len())
-        }
-        false => Span::none(),
+    let span = if is_traced {
+        tracing::info_span!(target: TRACE, "propose", "shard-id" = group, bytes = entry.len())
+    } else {
+        Span::none()
     };
+
     async move {
         let in_flight = InFlight::begin(node, is_new_work);
         let consensus = node.group(group)?;
@@ -377,10 +396,11 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
             ),
             Some(reserved) => {
                 // Pollers wait for the result too, so the proposal must go on if its caller goes away.
-                let (cloned, consensus) = (node.clone(), consensus.clone());
+                let node = node.clone();
+                let consensus = consensus.clone();
                 let proposed = async move {
                     let mut answer = answered(
-                        &cloned,
+                        &node,
                         group,
                         consensus.propose_in(term, entry).await,
                         subject,
@@ -391,6 +411,7 @@ pub(crate) fn stamp_and_propose<R: Runtime>(
                 uncancellable::<R, _>(proposed.instrument(span)).await
             }
         };
+
         if outcome.is_ok() {
             in_flight.completed();
         }
@@ -422,6 +443,7 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
         version <= node.level().newest(),
         "this node could not apply its own entry"
     );
+
     let limits = limits::of_namespace(node, &command.namespace_id, version);
     let entry = Entry {
         command_id: proposal.command_id,
@@ -436,6 +458,7 @@ fn stamped<R: Runtime>(node: &Node<R>, command: Command, proposal: Proposal) -> 
     entry.with_limits(&limits).encode_to_vec().into()
 }
 
+/// The result of a proposal for its caller. In `proposed`, the outer error is Raft's, and the inner one is a refusal by apply.
 fn answered<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -448,7 +471,7 @@ fn answered<R: Runtime>(
     proposed.unwrap_or_else(|error| Err(refusal(&error, node.is_single_node())))
 }
 
-/// `is_single_node`: there is no other node that the caller could ask.
+/// An error of Raft as a caller gets it. In a cluster, `Moved` has the call retried at the next leader; a single node has no other.
 fn refusal(error: &mainstay_consensus::Error, is_single_node: bool) -> Error {
     use mainstay_consensus::Error as E;
     match error {
@@ -483,6 +506,8 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
         .registry
         .await_turn_to_put(group, namespace_id)
         .await;
+
+    // Another command may have put the namespace while this one waited for its turn.
     let mut missing = node.state().registry.missing(group, namespace_id);
     if let Err(Error::NamespaceNotFound(_)) = missing {
         sometimes!("namespaces: leader had not heard of a namespace");
@@ -494,6 +519,7 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
         Box::pin(reads::catch_up(node, METADATA_GROUP)).await?;
         missing = node.state().registry.missing(group, namespace_id);
     }
+
     match missing? {
         None => Ok(()),
         Some(namespace) => stamp_and_propose(node, group, put(&namespace), Proposal::default())
@@ -502,6 +528,7 @@ pub(crate) async fn ensure_namespace<R: Runtime>(
     }
 }
 
+/// The command that stores a namespace in a group.
 pub(crate) fn put(record: &NamespaceRecord) -> Command {
     Command {
         op: Some(Op::PutNamespace(PutNamespace {

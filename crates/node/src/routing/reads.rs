@@ -21,7 +21,7 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a read waits for the replica here.
-const CAUGHT_UP_WITHIN: Knob<Duration> =
+const CATCH_UP_TIMEOUT: Knob<Duration> =
     Knob::near("routing reads: caught up within", Duration::from_secs(10));
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("routing reads: look every", Duration::from_millis(2));
@@ -38,14 +38,18 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>, group: u32) -> Result<(
     if node.is_single_node() {
         return Ok(());
     }
+
+    // The replica of a shard that exists may still be opening.
     while node.group(group).is_err()
         && group <= node.state().slots.placement().shards()
         && !node.is_stopped()
     {
         R::sleep(LOOK_EVERY.get()).await;
     }
+
     let began = R::Instant::now();
-    if await_applied(node, group, committed_at_leader(node, group).await?).await? {
+    let committed = committed_at_leader(node, group).await?;
+    if await_applied(node, group, committed).await? {
         tell_read(node, group, began);
         return Ok(());
     }
@@ -59,11 +63,8 @@ pub(crate) async fn committed_at_leader<R: Runtime>(
     node: &Node<R>,
     group: u32,
 ) -> Result<u64, Error> {
-    Ok(
-        leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO)
-            .await?
-            .index,
-    )
+    let answer = leader_calls::at_leader(node, CommittedIndex { group }, Duration::ZERO).await?;
+    Ok(answer.index)
 }
 
 /// Asks the leader of a group for the time of its last entry. None if it has none, or is of an earlier level.
@@ -117,7 +118,7 @@ pub(crate) async fn await_applied<R: Runtime>(
     group: u32,
     index: u64,
 ) -> Result<bool, Error> {
-    let deadline = R::Instant::now() + CAUGHT_UP_WITHIN.get();
+    let deadline = R::Instant::now() + CATCH_UP_TIMEOUT.get();
     while node.applied(group)? < index || groups::is_quarantined(node, group) {
         if R::Instant::now() >= deadline || !node.has_replica(group) {
             sometimes!("reads: gave up waiting for the local replica");
@@ -137,13 +138,15 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
     if !node.has_replica(group) || node.group(group).is_err() || stands_still {
         return Ok(false);
     }
+
     let began = R::Instant::now();
     let index = committed_at_leader(node, group).await?;
-    let is_near = |at: u64| at + LAG_MAX.get() >= index;
-    if !is_near(node.applied(group)?) || groups::is_quarantined(node, group) {
+    let is_near = node.applied(group)? + LAG_MAX.get() >= index;
+    if !is_near || groups::is_quarantined(node, group) {
         sometimes!("lists: local replica too far behind to be read");
         return Ok(false);
     }
+
     let is_usable = await_applied(node, group, index).await?
         && groups::ensure_confirmed(node, group, &*node.0.stores.state).is_ok();
     if is_usable {
@@ -152,6 +155,7 @@ pub(crate) async fn is_at_hand<R: Runtime>(node: &Node<R>, group: u32) -> Result
     Ok(is_usable)
 }
 
+/// Tells the simulator how fresh the replica was for a read that began at `began`.
 fn tell_read<R: Runtime>(node: &Node<R>, group: u32, began: R::Instant) {
     mark::tell(|| Fact::Read {
         group,
@@ -166,10 +170,11 @@ pub(crate) async fn named_namespace<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
 ) -> Result<Namespace, Error> {
-    if let Some(known) = node.state().registry.by_id(namespace_id) {
-        return Ok(known);
+    if let Some(namespace) = node.state().registry.by_id(namespace_id) {
+        return Ok(namespace);
     }
+
     catch_up(node, METADATA_GROUP).await?;
-    let known = node.state().registry.by_id(namespace_id);
-    known.ok_or_else(|| Error::NamespaceNotFound(namespace_id.to_string()))
+    let namespace = node.state().registry.by_id(namespace_id);
+    namespace.ok_or_else(|| Error::NamespaceNotFound(namespace_id.to_string()))
 }

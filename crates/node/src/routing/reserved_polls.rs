@@ -1,11 +1,11 @@
-//! Reserves waiting polls for the tasks that a command will create. Then the entry that creates a task also starts it,
-//! and the start needs no entry of its own.
+//! Reserves waiting polls for the tasks that a command will create, on a single node. A poll is *reserved* when a log entry names it.
+//! Then the entry that creates a task also starts it, and the start needs no entry of its own.
 //!
 //! The queues are guessed from the command: a start names one, so do scheduled activities, and the token of a completed
 //! activity names the queue of its workflow's next task. A wrong guess costs nothing, the poll simply waits again.
 //!
-//! This is for a single node. In a cluster another leader may have to repeat the command, and that leader has other
-//! pollers; there the node that forwards a command reserves (`queues::sticky_polls`).
+//! In a cluster another leader may have to repeat the command, and that leader has other pollers. There the node that forwards
+//! a command reserves (`queues::sticky_polls`), and only one of the *spare* polls that it has kept back for this (`state::spare_polls`).
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 use crate::routing::full_disks;
 
-/// Polls that one command may reserve.
+/// How many polls one command may reserve.
 const POLLS_MAX: usize = 32;
 
 /// The polls that a command reserved, by request id. If this is dropped, they wait again.
@@ -38,16 +38,17 @@ struct HeldPoll {
 }
 
 impl<R: Runtime> PollReservations<R> {
-    /// Gives the tasks that apply started to their polls.
+    /// Gives the tasks that apply started to their polls, and takes them out of the reply. The other polls wait again.
     pub(crate) fn settle(mut self, reply: Option<&mut Reply>) {
-        let started = reply
-            .map(|reply| std::mem::take(&mut reply.started_tasks))
-            .unwrap_or_default();
-        for started in started {
-            if let (Some(held), Some(task)) =
-                (self.polls.remove(&started.poll_request_id), started.task)
+        let Some(reply) = reply else {
+            return;
+        };
+
+        let dispatch = &self.node.state().dispatch;
+        for started in std::mem::take(&mut reply.started_tasks) {
+            if let Some(held) = self.polls.remove(&started.poll_request_id)
+                && let Some(task) = started.task
             {
-                let dispatch = &self.node.state().dispatch;
                 dispatch
                     .queues
                     .of(&held.queue, held.sticky)
@@ -73,7 +74,7 @@ impl<R: Runtime> Drop for PollReservations<R> {
     }
 }
 
-/// Reserves polls for a command and names them in it.
+/// Reserves polls for a command and names them in it. None if there are none.
 pub(crate) fn reserve<R: Runtime>(
     node: &Node<R>,
     command: &mut Command,
@@ -85,27 +86,33 @@ pub(crate) fn reserve<R: Runtime>(
     if matches!(command.op, Some(Op::StartWorkflow(_))) && node.state().updates.expects_starts() {
         return None;
     }
+
     let mut polls = BTreeMap::new();
-    for wanted in wanted(command.op.as_ref()?).into_iter().take(POLLS_MAX) {
+    for candidate in candidate_queues(command.op.as_ref()?)
+        .into_iter()
+        .take(POLLS_MAX)
+    {
+        let sticky = candidate.sticky;
         let queue = QueueKey {
             namespace_id: command.namespace_id.clone(),
-            name: wanted.queue.into(),
-            kind: wanted.kind,
+            name: candidate.queue.into(),
+            kind: candidate.kind,
         };
         let Some((reservation, principal)) = node.state().dispatch.reserve(&queue, node.now())
         else {
             continue;
         };
+
         let request_id = RunId::from_random(R::random()).to_string();
+        let poller = reservation.poller();
         let poll = ReservedPoll {
             request_id: request_id.clone(),
             principal: principal.filter(|_| node.level().now() >= features::PRINCIPALS),
-            worker: reservation
-                .poller()
+            worker: poller
                 .worker
                 .as_deref()
                 .and_then(|worker| needed_of(node, command, worker)),
-            ..describe(&queue, wanted.sticky, reservation.poller())
+            ..describe(&queue, sticky, poller)
         };
         command.reserved_polls.push(poll);
         polls.insert(
@@ -113,11 +120,15 @@ pub(crate) fn reserve<R: Runtime>(
             HeldPoll {
                 reservation,
                 queue,
-                sticky: wanted.sticky,
+                sticky,
             },
         );
     }
-    (!polls.is_empty()).then(|| PollReservations {
+
+    if polls.is_empty() {
+        return None;
+    }
+    Some(PollReservations {
         node: node.clone(),
         polls,
     })
@@ -145,17 +156,21 @@ fn needed_of<R: Runtime>(
         node.state()
             .registry
             .by_id(&command.namespace_id)
-            .is_some_and(|it| it.lost_worker_timeout_ns > 0)
+            .is_some_and(|namespace| namespace.lost_worker_timeout_ns > 0)
     };
     let is_needed = matches!(command.op, Some(Op::StartStandaloneActivity(_)))
         || !worker.control_queue.is_empty()
         || is_watched();
+    if !is_needed {
+        return None;
+    }
+
     let WorkerDetails {
         instance_key,
         control_queue,
         sdk_name,
         sdk_version,
-    } = is_needed.then(|| worker.clone())?;
+    } = worker.clone();
     Some(PollingWorker {
         instance_key,
         control_queue,
@@ -181,77 +196,76 @@ impl<'a> CandidateQueue<'a> {
     }
 }
 
-fn wanted(op: &Op) -> Vec<CandidateQueue<'_>> {
+/// The queues in which an operation is likely to create tasks at once, with one item for each task.
+fn candidate_queues(op: &Op) -> Vec<CandidateQueue<'_>> {
+    if let Op::CompleteWorkflowTask(complete) = op {
+        return complete.request.as_ref().map(scheduled).unwrap_or_default();
+    }
+    only_candidate(op).into_iter().collect()
+}
+
+/// The queue of the task that an operation is likely to create at once, for operations that create one at most.
+fn only_candidate(op: &Op) -> Option<CandidateQueue<'_>> {
     match op {
         Op::StartWorkflow(start) => {
-            let Some(request) = &start.request else {
-                return Vec::new();
-            };
-            let later = request.workflow_start_delay.is_some() || !request.cron_schedule.is_empty();
-            let queue = request
-                .task_queue
-                .as_ref()
-                .filter(|_| !later && !request.request_eager_execution);
-            queue
-                .map(|queue| CandidateQueue::workflow(&queue.name, false))
-                .into_iter()
-                .collect()
+            let request = start.request.as_ref()?;
+            let begins_later =
+                request.workflow_start_delay.is_some() || !request.cron_schedule.is_empty();
+            // The caller of an eager start gets the first task itself.
+            if begins_later || request.request_eager_execution {
+                return None;
+            }
+            let queue = request.task_queue.as_ref()?;
+            Some(CandidateQueue::workflow(&queue.name, false))
         }
         Op::SignalWithStart(request) => {
-            let queue = request.task_queue.as_ref();
-            queue
-                .map(|queue| CandidateQueue::workflow(&queue.name, false))
-                .into_iter()
-                .collect()
+            let queue = request.task_queue.as_ref()?;
+            Some(CandidateQueue::workflow(&queue.name, false))
         }
         Op::StartStandaloneActivity(start) => {
-            let at_once = start.request.as_ref().filter(|request| {
-                request
-                    .start_delay
-                    .is_none_or(|it| it == Default::default())
-            });
-            let queue = at_once.and_then(|request| request.task_queue.as_ref());
-            queue
-                .map(|queue| CandidateQueue {
-                    queue: &queue.name,
-                    kind: QueueKind::Activity,
-                    sticky: false,
-                })
-                .into_iter()
-                .collect()
+            let request = start.request.as_ref()?;
+            let begins_later = request
+                .start_delay
+                .is_some_and(|delay| delay != Default::default());
+            if begins_later {
+                return None;
+            }
+            let queue = request.task_queue.as_ref()?;
+            Some(CandidateQueue {
+                queue: &queue.name,
+                kind: QueueKind::Activity,
+                sticky: false,
+            })
         }
-        Op::CompleteWorkflowTask(complete) => {
-            complete.request.as_ref().map(scheduled).unwrap_or_default()
-        }
-        _ => after_activity(op).into_iter().collect(),
+        _ => after_activity(op),
     }
 }
 
 /// The tasks that a completion schedules. An eager activity is not among them: the completing worker gets it in the
 /// answer.
 fn scheduled(request: &RespondWorkflowTaskCompletedRequest) -> Vec<CandidateQueue<'_>> {
-    let queues =
-        request
-            .commands
-            .iter()
-            .filter_map(|command| match command.attributes.as_ref()? {
-                Attributes::ScheduleActivityTaskCommandAttributes(schedule)
-                    if !schedule.request_eager_execution =>
-                {
-                    Some((schedule.task_queue.as_ref()?, QueueKind::Activity))
-                }
-                Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(next) => {
-                    Some((next.task_queue.as_ref()?, QueueKind::Workflow))
-                }
-                _ => None,
+    let mut candidates = Vec::new();
+    for command in &request.commands {
+        let (queue, kind) = match &command.attributes {
+            Some(Attributes::ScheduleActivityTaskCommandAttributes(schedule))
+                if !schedule.request_eager_execution =>
+            {
+                (&schedule.task_queue, QueueKind::Activity)
+            }
+            Some(Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(next)) => {
+                (&next.task_queue, QueueKind::Workflow)
+            }
+            _ => continue,
+        };
+        if let Some(queue) = queue {
+            candidates.push(CandidateQueue {
+                queue: &queue.name,
+                kind,
+                sticky: false,
             });
-    queues
-        .map(|(queue, kind)| CandidateQueue {
-            queue: &queue.name,
-            kind,
-            sticky: false,
-        })
-        .collect()
+        }
+    }
+    candidates
 }
 
 /// The task that follows the end of an activity: its workflow's next one.
@@ -275,6 +289,6 @@ fn after_activity(op: &Op) -> Option<CandidateQueue<'_>> {
 /// The sticky queue in which the end of an activity will create a task.
 pub(crate) fn sticky_queue_after(op: &Op) -> Option<&str> {
     after_activity(op)
-        .filter(|wanted| wanted.sticky)
-        .map(|wanted| wanted.queue)
+        .filter(|candidate| candidate.sticky)
+        .map(|candidate| candidate.queue)
 }

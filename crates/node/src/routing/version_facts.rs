@@ -26,7 +26,10 @@ use crate::node::Node;
 use crate::routing::{metadata, reads};
 use crate::state::matching::versions::{self, OfTask};
 
-/// A version to which people pin a workflow.
+/// A task queue and a version, of which the engine will need to know whether the queue is in the version.
+type Question = (String, WorkerDeploymentVersion);
+
+/// A version to which a caller pins a workflow.
 pub(crate) struct PinnedVersion {
     namespace_id: String,
     version: Version,
@@ -40,7 +43,7 @@ impl PinnedVersion {
         }
     }
 
-    /// A workflow was pinned to the version. Its deployment learns of that if it takes the version for one without workflows.
+    /// Tells the deployment in the background that a workflow was pinned to the version, if it takes the version for one without workflows.
     pub(crate) fn tell<R: Runtime>(self, node: &Node<R>) {
         if !matches!(
             self.status(node),
@@ -52,7 +55,7 @@ impl PinnedVersion {
         let node = node.for_itself();
         R::spawn_supervised("version pin", async move {
             // If that fails, `jobs::drainage` finds the workflow when it next counts those of unused versions.
-            let _told = self.resume_drainage(&node).await;
+            let _ignored = self.resume_drainage(&node).await;
         });
     }
 
@@ -106,97 +109,91 @@ pub(crate) fn complete<R: Runtime>(
     if node.level().now() < features::WORKFLOW_VERSIONS {
         return Ok(None);
     }
+
     let entity = EntityKey::of(command);
-    let record = |run_id: &str| read(node, group, &entity, run_id);
-    let mut asked: Vec<(String, WorkerDeploymentVersion)> = Vec::new();
-    let pinned = match &mut command.op {
+    let read_run = |run_id: &str| read(node, group, &entity, run_id);
+    let mut questions: Vec<Question> = Vec::new();
+    let mut pinned = None;
+
+    match &mut command.op {
         Some(Op::StartWorkflow(start)) => {
-            let request = start.request.as_ref();
-            let queue = request.and_then(|request| request.task_queue.as_ref());
-            begun(
+            if let Some(request) = &start.request {
+                pinned = pin_at_start(
+                    node,
+                    &entity,
+                    request.task_queue.as_ref(),
+                    request.versioning_override.as_ref(),
+                )?;
+            }
+        }
+        Some(Op::SignalWithStart(request)) => {
+            pinned = pin_at_start(
                 node,
                 &entity,
-                queue,
-                request.and_then(|request| request.versioning_override.as_ref()),
-            )?
+                request.task_queue.as_ref(),
+                request.versioning_override.as_ref(),
+            )?;
         }
-        Some(Op::SignalWithStart(request)) => begun(
-            node,
-            &entity,
-            request.task_queue.as_ref(),
-            request.versioning_override.as_ref(),
-        )?,
-        // The version learns of the workflow when that begins, not now.
+        // The version learns of a scheduled workflow when that begins, not now.
         Some(Op::CreateSchedule(request)) => {
-            scheduled(node, &entity, request.schedule.as_ref())?;
-            None
+            check_schedule(node, &entity, request.schedule.as_ref())?
         }
         Some(Op::UpdateSchedule(request)) => {
-            scheduled(node, &entity, request.schedule.as_ref())?;
-            None
+            check_schedule(node, &entity, request.schedule.as_ref())?
         }
         Some(Op::StartActivityTask(start))
             if node.state().deployments.exist_in(&entity.namespace_id) =>
         {
             start.workflow_target =
-                record(&start.run_id).map(|record| target(node, &entity, &record));
-            None
+                read_run(&start.run_id).map(|record| target(node, &entity, &record));
         }
         Some(Op::UpdateOptions(request)) => {
-            let given = request
-                .workflow_execution_options
-                .as_ref()
-                .and_then(|wanted| wanted.versioning_override.as_ref());
             let run_id = request
                 .workflow_execution
                 .as_ref()
                 .map_or("", |execution| &execution.run_id);
-            given.and_then(|given| ask(&mut asked, given, || record(run_id)))
+            if let Some(options) = &request.workflow_execution_options
+                && let Some(given) = &options.versioning_override
+            {
+                pinned = ask_about_override(&mut questions, given, read_run(run_id));
+            }
         }
         Some(Op::Reset(request)) => {
-            let operations = request.post_reset_operations.iter();
-            let given = operations.filter_map(|operation| match &operation.variant {
-                Some(Variant::UpdateWorkflowOptions(update)) => update
-                    .workflow_execution_options
-                    .as_ref()?
-                    .versioning_override
-                    .as_ref(),
-                _ => None,
-            });
             let run_id = request
                 .workflow_execution
                 .as_ref()
                 .map_or("", |execution| &execution.run_id);
-            given
-                .filter_map(|given| ask(&mut asked, given, || record(run_id)))
-                .last()
+            for operation in &request.post_reset_operations {
+                if let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant
+                    && let Some(options) = &update.workflow_execution_options
+                    && let Some(given) = &options.versioning_override
+                {
+                    // The last override that names a version counts.
+                    pinned = ask_about_override(&mut questions, given, read_run(run_id)).or(pinned);
+                }
+            }
         }
         Some(Op::CompleteWorkflowTask(complete)) => {
-            asked = asked_by(complete, record);
-            None
+            questions = asked_by_completion(complete, read_run)
         }
         Some(Op::RepairRelation(repair)) if repair.kind() == RepairKind::ResendStart => {
-            asked.extend(asked_by_resent_start(node, group, &entity, repair));
-            None
+            questions.extend(asked_by_resent_start(node, group, &entity, repair));
         }
-        _ => None,
+        _ => {}
+    }
+
+    let answer = |(task_queue, version): Question| {
+        let is_there = is_in(node, &entity.namespace_id, &task_queue, &version);
+        QueueVersion {
+            task_queue,
+            version: Some(version),
+            is_there,
+        }
     };
-    command.queue_versions = asked
-        .into_iter()
-        .map(|(task_queue, version)| {
-            let is_there = is_in(node, &entity.namespace_id, &task_queue, &version);
-            QueueVersion {
-                task_queue,
-                version: Some(version),
-                is_there,
-            }
-        })
-        .collect();
+    command.queue_versions = questions.into_iter().map(answer).collect();
+
     let version = pinned.as_ref().and_then(Version::of);
-    Ok(version.map(|version| PinnedVersion {
-        namespace_id: entity.namespace_id,
-        version,
-    }))
+    Ok(version.map(|version| PinnedVersion::new(entity.namespace_id, version)))
 }
 
 /// A run's record, if it can be read; an empty id means the current run. What cannot be read the engine reports.
@@ -216,6 +213,7 @@ fn read<R: Runtime>(
     shard.run(entity, run_id.parse().ok()?).ok()?
 }
 
+/// Whether workers of a version have polled a workflow task queue.
 fn is_in<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -223,12 +221,13 @@ fn is_in<R: Runtime>(
     version: &WorkerDeploymentVersion,
 ) -> bool {
     let known = &node.state().deployments;
-    Version::of(version)
-        .is_some_and(|own| known.has_queue(&own, namespace_id, task_queue, TaskQueueType::Workflow))
+    Version::of(version).is_some_and(|version| {
+        known.has_queue(&version, namespace_id, task_queue, TaskQueueType::Workflow)
+    })
 }
 
-/// A workflow may only begin pinned to a version that its task queue is in.
-fn begun<R: Runtime>(
+/// The version to which the override `given` pins a new workflow. It fails if the workflow's task queue is not in that version.
+fn pin_at_start<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     queue: Option<&TaskQueue>,
@@ -241,6 +240,7 @@ fn begun<R: Runtime>(
     if is_in(node, &entity.namespace_id, queue, &version) {
         return Ok(Some(version));
     }
+
     let WorkerDeploymentVersion {
         deployment_name,
         build_id,
@@ -250,8 +250,8 @@ fn begun<R: Runtime>(
     )))
 }
 
-/// The same for the workflows that a schedule is to begin.
-fn scheduled<R: Runtime>(
+/// Fails if the workflows of a schedule would be pinned to a version that their task queue is not in.
+fn check_schedule<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     schedule: Option<&Schedule>,
@@ -262,7 +262,7 @@ fn scheduled<R: Runtime>(
     let Some(Action::StartWorkflow(workflow)) = action else {
         return Ok(());
     };
-    begun(
+    pin_at_start(
         node,
         entity,
         workflow.task_queue.as_ref(),
@@ -271,23 +271,28 @@ fn scheduled<R: Runtime>(
     .map(drop)
 }
 
-/// Asks whether the version that an override names is in the task queue of the run. Returns the version. An override without one means the
-/// version that the run is pinned to.
-fn ask(
-    asked: &mut Vec<(String, WorkerDeploymentVersion)>,
+/// Adds the question whether the run's task queue is in the version that an override names, and returns that version. A pin without a
+/// version means the one that the run is pinned to already.
+fn ask_about_override(
+    questions: &mut Vec<Question>,
     given: &VersioningOverride,
-    record: impl FnOnce() -> Option<RunRecord>,
+    record: Option<RunRecord>,
 ) -> Option<WorkerDeploymentVersion> {
-    // Who asks about a run that is not there is told by the engine.
-    let record = record()?;
-    let is_pinned = matches!(given.r#override, Some(Override::Pinned(_)));
-    let own = || {
-        versioning_of_tasks(&record)
-            .filter(|v| is_pinned && v.pinned)
-            .and_then(|v| v.version)
+    // If the run does not exist, the engine tells the caller so.
+    let record = record?;
+
+    let is_pin = matches!(given.r#override, Some(Override::Pinned(_)));
+    let current_pin = || {
+        let versioning = versioning_of_tasks(&record)?;
+        if is_pin && versioning.pinned {
+            versioning.version
+        } else {
+            None
+        }
     };
-    let version = version_named_by(given).or_else(own)?;
-    asked.push((record.task_queue, version.clone()));
+    let version = version_named_by(given).or_else(current_pin)?;
+
+    questions.push((record.task_queue, version.clone()));
     Some(version)
 }
 
@@ -315,7 +320,7 @@ fn asked_by_resent_start<R: Runtime>(
     group: u32,
     entity: &EntityKey,
     repair: &RepairRelation,
-) -> Option<(String, WorkerDeploymentVersion)> {
+) -> Option<Question> {
     let parent = read(node, group, entity, &repair.run_id)?;
     let run = repair.run_id.parse().ok()?;
     let event = node
@@ -329,67 +334,73 @@ fn asked_by_resent_start<R: Runtime>(
         return None;
     };
 
-    let own = child
+    let overridden = child
         .versioning_override
         .as_ref()
         .and_then(version_named_by);
-    let version = own.or_else(|| versioning_of_tasks(&parent)?.version)?;
+    let version = overridden.or_else(|| versioning_of_tasks(&parent)?.version)?;
     Some((child.task_queue?.name, version))
 }
 
-/// The versions that new runs may begin on which a completed task asks for, with their task queues.
-fn asked_by(
+/// The versions on which the children and the continue-as-new of a completed workflow task may begin, each with its task queue.
+fn asked_by_completion(
     complete: &CompleteWorkflowTask,
-    record: impl Fn(&str) -> Option<RunRecord>,
-) -> Vec<(String, WorkerDeploymentVersion)> {
+    read_run: impl Fn(&str) -> Option<RunRecord>,
+) -> Vec<Question> {
     let Some(request) = &complete.request else {
         return Vec::new();
     };
-    let begins = |attributes: &Attributes| match attributes {
-        Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
-            Some((a.task_queue.clone(), None))
+
+    // Only the new runs that name a task queue or a version need an answer.
+    let mut new_runs = Vec::new();
+    for command in &request.commands {
+        let (queue, overridden) = match &command.attributes {
+            Some(Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(next)) => {
+                (&next.task_queue, None)
+            }
+            Some(Attributes::StartChildWorkflowExecutionCommandAttributes(child)) => (
+                &child.task_queue,
+                child
+                    .versioning_override
+                    .as_ref()
+                    .and_then(version_named_by),
+            ),
+            _ => continue,
+        };
+        let queue = queue.as_ref().map_or("", |queue| &queue.name);
+        if !queue.is_empty() || overridden.is_some() {
+            new_runs.push((queue, overridden));
         }
-        Attributes::StartChildWorkflowExecutionCommandAttributes(a) => Some((
-            a.task_queue.clone(),
-            a.versioning_override.as_ref().and_then(version_named_by),
-        )),
-        _ => None,
-    };
-    let begun = request
-        .commands
-        .iter()
-        .filter_map(|command| command.attributes.as_ref())
-        .filter_map(begins);
-    let begun = begun.map(|(queue, own)| (queue.unwrap_or_default().name, own));
-    let begun: Vec<_> = begun
-        .filter(|(queue, own)| !queue.is_empty() || own.is_some())
-        .collect();
-    if begun.is_empty() {
+    }
+    if new_runs.is_empty() {
         return Vec::new();
     }
+
+    // A new run may inherit the version that this run has, or the one that it gets from the completing worker.
     let run_id = complete.token.as_ref().map_or("", |token| &token.run_id);
-    let Some(record) = record(run_id) else {
+    let Some(record) = read_run(run_id) else {
         return Vec::new();
     };
-    let of_worker =
+    let run_version = versioning_of_tasks(&record).and_then(|versioning| versioning.version);
+    let worker_version =
         Version::of_worker(request.deployment_options.as_ref()).map(|version| version.message());
-    let inherited: Vec<_> = versioning_of_tasks(&record)
-        .and_then(|v| v.version)
-        .into_iter()
-        .chain(of_worker)
-        .collect();
-    let mut asked = Vec::new();
-    for (queue, own) in begun {
+
+    let mut questions = Vec::new();
+    for (queue, overridden) in new_runs {
         let queue = if queue.is_empty() {
-            record.task_queue.clone()
+            &record.task_queue
         } else {
             queue
         };
-        for version in own.into_iter().chain(inherited.iter().cloned()) {
-            if !asked.contains(&(queue.clone(), version.clone())) {
-                asked.push((queue.clone(), version));
+        for version in [&overridden, &run_version, &worker_version]
+            .into_iter()
+            .flatten()
+        {
+            let question = (queue.to_owned(), version.clone());
+            if !questions.contains(&question) {
+                questions.push(question);
             }
         }
     }
-    asked
+    questions
 }
