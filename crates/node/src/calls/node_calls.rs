@@ -29,9 +29,13 @@ pub(super) async fn poll<R: Runtime>(
 ) -> Result<Given, Error> {
     let queue = peer_messages::own_queue(poll.queue.unwrap_or_default());
     let owners = node.state().dispatch.owners();
-    if poll.epoch <= owners.epoch && !owners.is_mine(&queue) {
+
+    // A caller that knows a later epoch is believed: this node is about to learn that it owns the queue.
+    let caller_knows_more = poll.epoch > owners.epoch;
+    if !caller_knows_more && !owners.is_mine(&queue) {
         return Err(Error::Moved);
     }
+
     let deployed = peer_messages::deployed(node.level().now(), poll.deployment_options.as_ref());
     let peer::Poll {
         identity,
@@ -47,6 +51,7 @@ pub(super) async fn poll<R: Runtime>(
         deployed,
         worker: None,
     };
+
     let mut waiting = node
         .state()
         .dispatch
@@ -65,16 +70,16 @@ pub(super) async fn poll<R: Runtime>(
     }
 }
 
-/// Returns when this node knows the metadata group's log so far.
+/// Returns when this node has applied the metadata group's log up to the requested index. It fails if that takes longer than `within`.
 pub(super) async fn await_metadata<R: Runtime>(
     node: &Node<R>,
-    asked: &peer::ReadIndex,
+    request: &peer::ReadIndex,
     within: Duration,
 ) -> Result<(), Error> {
     let applied = node
         .within(
             R::Instant::now() + within,
-            reads::await_applied(node, METADATA_GROUP, asked.index),
+            reads::await_applied(node, METADATA_GROUP, request.index),
         )
         .await;
     let is_known = applied.transpose()?.unwrap_or_default();
@@ -86,21 +91,21 @@ pub(super) async fn await_metadata<R: Runtime>(
 }
 
 /// The builds of a deployment whose workers wait for tasks at this node or have polled it lately.
-pub(super) fn polled_builds<R: Runtime>(node: &Node<R>, asked: &peer::Named) -> peer::Names {
+pub(super) fn polled_builds<R: Runtime>(node: &Node<R>, request: &peer::Named) -> peer::Names {
     peer::Names {
-        names: deployments::polled_builds_here(node, &asked.namespace_id, &asked.id),
+        names: deployments::polled_builds_here(node, &request.namespace_id, &request.id),
     }
 }
 
 pub(super) async fn describe_queue<R: Runtime>(
     node: &Node<R>,
-    asked: peer::DescribeQueue,
+    request: peer::DescribeQueue,
 ) -> Result<DescribeTaskQueueResponse, Error> {
-    let namespace = reads::named_namespace(node, &asked.namespace_id).await?;
-    Ok(task_queues::describe_here(node, &namespace, &asked))
+    let namespace = reads::named_namespace(node, &request.namespace_id).await?;
+    Ok(task_queues::describe_here(node, &namespace, &request))
 }
 
-/// A worker shuts down. The queue is its sticky queue, or stands for the worker itself.
+/// Ends the polls of a worker that shuts down. The queue is its sticky queue, or stands for the worker itself.
 pub(super) fn unload<R: Runtime>(node: &Node<R>, queue: Queue) {
     match peer_messages::worker_of_queue(&queue) {
         Some(worker) => node.state().leaving.went(worker, node.now()),
@@ -111,8 +116,8 @@ pub(super) fn unload<R: Runtime>(node: &Node<R>, queue: Queue) {
     }
 }
 
-pub(super) fn note_full_disk<R: Runtime>(node: &Node<R>, of: u64) {
-    node.0.full_disks.heard(of, R::Instant::now());
+pub(super) fn note_full_disk<R: Runtime>(node: &Node<R>, full_node: u64) {
+    node.0.full_disks.heard(full_node, R::Instant::now());
 }
 
 pub(super) fn has_poller<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag {
@@ -132,6 +137,7 @@ pub(super) fn is_rate_limited<R: Runtime>(node: &Node<R>, queue: Queue) -> Flag 
     }
 }
 
+/// How long ago this node has had a worker's last heartbeat. The answer is empty if it knows none.
 pub(super) fn worker_silence<R: Runtime>(
     node: &Node<R>,
     worker: &peer::Named,
@@ -152,26 +158,29 @@ pub(super) fn forget_poller<R: Runtime>(node: &Node<R>, forget: peer::ForgetPoll
         .forget_poller(&queue, &forget.identity, node.now());
 }
 
-/// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker.
+/// Takes tasks for queues that this node owns, and learns which queries of this node lost their sticky worker. Returns the leases for
+/// local matching that it grants to the sender.
 pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) -> peer::Leases {
+    // Only the queues for which the sender has normal tasks can get a lease.
+    let mut queues = BTreeSet::new();
     for offer in &offers.offers {
-        if let Some(What::StickyUnavailable(id)) = &offer.what
-            && let Some(pending) = node.state().queries.find(id)
-        {
-            pending.sticky_unavailable();
+        match &offer.what {
+            Some(What::StickyUnavailable(id)) => {
+                if let Some(pending) = node.state().queries.find(id) {
+                    pending.sticky_unavailable();
+                }
+            }
+            Some(What::Row(row)) if !row.sticky => {
+                queues.extend(offer.queue.clone().map(peer_messages::own_queue));
+            }
+            _ => {}
         }
     }
-    let (dispatch, now) = (&node.state().dispatch, node.now());
-    let of_rows = offers
-        .offers
-        .iter()
-        .filter(|offer| matches!(&offer.what, Some(What::Row(row)) if !row.sticky));
-    let mut queues = BTreeSet::from_iter(
-        of_rows
-            .filter_map(|offer| offer.queue.clone())
-            .map(peer_messages::own_queue),
-    );
+
+    let dispatch = &node.state().dispatch;
+    let now = node.now();
     dispatch.receive(offers, now);
+
     queues.retain(|queue| {
         node.level().now() >= features::LOCAL_MATCHING && dispatch.grants_lease(queue, now)
     });
@@ -180,15 +189,15 @@ pub(super) fn receive_offers<R: Runtime>(node: &Node<R>, offers: Offers) -> peer
     }
 }
 
+/// Makes a task of a query whose caller waits here, for a poller at another node. The answer is empty if the query is gone.
 pub(super) fn take_query<R: Runtime>(
     node: &Node<R>,
     take: &peer::TakeQuery,
 ) -> Result<Maybe<WorkflowTask>, Error> {
-    let pending = node.state().queries.find(&take.id);
-    let task = pending.map_or(Ok(None), |pending| {
-        workflow_task::query_task(node, &pending, take.sticky)
-    });
-    task.map(Maybe)
+    let Some(pending) = node.state().queries.find(&take.id) else {
+        return Ok(Maybe(None));
+    };
+    workflow_task::query_task(node, &pending, take.sticky).map(Maybe)
 }
 
 pub(super) fn take_speculative<R: Runtime>(
@@ -201,9 +210,9 @@ pub(super) fn take_speculative<R: Runtime>(
 /// Locks out older releases, or holds the feature level back.
 pub(super) async fn change_level<R: Runtime>(
     node: &Node<R>,
-    asked: ChangeLevel,
+    request: ChangeLevel,
 ) -> Result<(), Error> {
-    match asked.change {
+    match request.change {
         Some(change) => upgrade::obey(node, change).await,
         None => Err(Error::Unimplemented("a call of a newer version".into())),
     }

@@ -49,6 +49,7 @@ pub(crate) struct Range {
     pub(crate) end: i64,
     /// Whether the last page ended inside of the first batch of this one.
     pub(crate) inside_batch: bool,
+    /// How many batches the page may have.
     pub(crate) batches: usize,
     pub(crate) reverse: bool,
     /// The first events of the parts that resets added, in order. Empty if a page need not end where a part does.
@@ -58,7 +59,7 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// The rest of the part that contains an event: where reading goes on, and where it must stop.
+    /// The events that are left to read in the part that contains the event `next`: the first one, and the one behind the last.
     fn part(&self, next: i64) -> (i64, i64) {
         let mut forks = self.forks.iter().copied();
         if self.reverse {
@@ -89,36 +90,42 @@ pub(crate) struct EventPage {
 }
 
 impl EventPage {
-    /// Adds a batch to the page, or as much of it as fits.
+    /// Adds a batch, whose first event has the id `first`, or as much of it as fits. A page always takes at least one event.
     fn take(&mut self, first: i64, mut batch: Vec<Bytes>, range: &Range) {
         let size = |event: &Bytes| event.len() + FRAME_BYTES;
-        let all: usize = batch.iter().map(size).sum();
-        if !self.events.is_empty() && self.bytes + all > range.room().min(PAGE_BYTES.get()) {
+        let batch_bytes: usize = batch.iter().map(size).sum();
+        let page_bytes_max = range.room().min(PAGE_BYTES.get());
+        if !self.events.is_empty() && self.bytes + batch_bytes > page_bytes_max {
             sometimes!("history: page cut at its byte limit");
             self.is_full = true;
             return;
         }
+
+        // The page before may have ended inside of this batch.
         let end = first.saturating_add(i64::try_from(batch.len()).unwrap_or(i64::MAX));
-        // How many events of this batch the page before had.
-        let (step, had) = if range.reverse {
-            (-1, end - 1 - self.next)
+        let already_read = if range.reverse {
+            end - 1 - self.next
         } else {
-            (1, self.next - first)
+            self.next - first
         };
-        let had = usize::try_from(had).unwrap_or(0);
+        let already_read = usize::try_from(already_read).unwrap_or(0);
         if range.reverse {
             batch.reverse();
         }
-        for event in batch.into_iter().skip(had) {
+
+        // A page's first batch is cut only if no answer could hold it.
+        for event in batch.into_iter().skip(already_read) {
             let bytes = self.bytes + size(&event);
             if !self.events.is_empty() && bytes > range.room() {
-                (self.is_full, self.inside_batch) = (true, true);
+                self.is_full = true;
+                self.inside_batch = true;
                 return;
             }
             self.bytes = bytes;
-            self.next += step;
+            self.next += if range.reverse { -1 } else { 1 };
             self.events.push(event);
         }
+
         self.next = if range.reverse { first - 1 } else { end };
         self.is_full = self.bytes >= PAGE_BYTES.get();
     }
@@ -132,7 +139,7 @@ impl EventPage {
     }
 }
 
-/// Finds the run that a client means, and reads its record.
+/// Finds the run that a client means, and reads its record. An empty `run_id` means the current run.
 pub(crate) fn read_run<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -158,24 +165,25 @@ pub(crate) fn read_record<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
 ) -> Result<RunRecord, Error> {
-    let (shard, begun) = (node.shard(group)?, R::Instant::now());
-    let found = shard.run(entity, run).map_err(unreadable);
-    node.state()
-        .meter
-        .reads
-        .execution
-        .ended(R::Instant::now() - begun, found.is_err());
-    if let Some(mut record) = found? {
-        let task = node.state().updates.task(entity, run);
-        if let Some(task) = task.filter(|task| mainstay_engine::speculative::fits(&record, task)) {
-            record.workflow_task = Some(task);
-        }
-        return Ok(record);
+    let shard = node.shard(group)?;
+    let begun = R::Instant::now();
+    let stored = shard.run(entity, run).map_err(unreadable);
+    let metrics = &node.state().meter.reads.execution;
+    metrics.ended(R::Instant::now() - begun, stored.is_err());
+
+    let Some(mut record) = stored? else {
+        let id = &entity.workflow_id;
+        let text =
+            format!("workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\"");
+        return Err(Error::not_found(text));
+    };
+
+    if let Some(task) = node.state().updates.task(entity, run)
+        && mainstay_engine::speculative::fits(&record, &task)
+    {
+        record.workflow_task = Some(task);
     }
-    let id = &entity.workflow_id;
-    let text =
-        format!("workflow execution not found for workflow ID \"{id}\" and run ID \"{run}\"");
-    Err(Error::not_found(text))
+    Ok(record)
 }
 
 /// How a run began and what follows it.
@@ -185,13 +193,14 @@ pub(crate) fn read_details<R: Runtime>(
     entity: &EntityKey,
     run: RunId,
 ) -> Result<RunDetails, Error> {
-    let found = node
+    let stored = node
         .shard(group)?
         .record(entity, &mainstay_engine::details_row(run))
         .map_err(unreadable)?;
-    Ok(found.unwrap_or_default())
+    Ok(stored.unwrap_or_default())
 }
 
+/// Reads one page of a run's stored events.
 pub(crate) fn read_events<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -199,66 +208,81 @@ pub(crate) fn read_events<R: Runtime>(
     run: RunId,
     range: &Range,
 ) -> Result<EventPage, Error> {
+    let shard = node.shard(group)?;
+    let begun = R::Instant::now();
+
+    // Batches are stored under their first event, so a page that begins inside of one must read from its beginning.
+    let batch_start = if range.inside_batch && !range.reverse {
+        Some(batch_of(shard, entity, run, range.first).map_err(unreadable)?)
+    } else {
+        None
+    };
+    let page = read_parts(shard, entity, run, range, batch_start).map_err(unreadable);
+    let metrics = &node.state().meter.reads.history;
+    metrics.ended(R::Instant::now() - begun, page.is_err());
+
+    let mut page = page?;
+    page.events = page
+        .events
+        .into_iter()
+        .map(mainstay_api::wire::readable_event)
+        .collect();
+    Ok(page)
+}
+
+/// Fills a page from one part of the history after the other. `batch_start` is where the first read begins, if that is before the range.
+fn read_parts(
+    shard: &Shard,
+    entity: &EntityKey,
+    run: RunId,
+    range: &Range,
+    mut batch_start: Option<i64>,
+) -> Result<EventPage, StorageError> {
     let next = if range.reverse {
         range.end - 1
     } else {
         range.first
     };
-    let mut read = EventPage {
+    let mut page = EventPage {
         events: Vec::new(),
         next,
         is_full: false,
         inside_batch: false,
         bytes: 0,
     };
-    let (shard, begun) = (node.shard(group)?, R::Instant::now());
-    let mut from = if range.inside_batch && !range.reverse {
-        Some(batch_of(shard, entity, run, range.first).map_err(unreadable)?)
-    } else {
-        None
-    };
-    let done = loop {
-        let (first, end) = range.part(read.next);
+
+    loop {
+        let (first, end) = range.part(page.next);
         let mut batches = 0;
         let visit = &mut |(first, batch): (i64, RawHistory)| {
             batches += 1;
-            read.take(first, batch.events, range);
-            read.is_full |= batches >= range.batches;
-            !read.is_full
+            page.take(first, batch.events, range);
+            page.is_full |= batches >= range.batches;
+            !page.is_full
         };
-        let from = from.take().unwrap_or(first);
-        let done = shard
-            .history(entity, run, from, end, range.reverse, visit)
-            .map_err(unreadable);
-        let is_last = if range.reverse {
+        let from = batch_start.take().unwrap_or(first);
+        shard.history(entity, run, from, end, range.reverse, visit)?;
+
+        let is_last_part = if range.reverse {
             first == range.first
         } else {
             end == range.end
         };
-        if done.is_err() || read.is_full || is_last {
-            break done;
+        if page.is_full || is_last_part {
+            return Ok(page);
         }
-        read.next = if range.reverse {
-            read.next.min(first - 1)
+
+        // Between parts, Temporal compares the number of events, not of batches, with the page size.
+        page.next = if range.reverse {
+            page.next.min(first - 1)
         } else {
-            read.next.max(end)
+            page.next.max(end)
         };
-        read.is_full = read.events.len() >= range.batches;
-        if read.is_full {
-            break done;
+        page.is_full = page.events.len() >= range.batches;
+        if page.is_full {
+            return Ok(page);
         }
-    };
-    node.state()
-        .meter
-        .reads
-        .history
-        .ended(R::Instant::now() - begun, done.is_err());
-    read.events = read
-        .events
-        .into_iter()
-        .map(mainstay_api::wire::readable_event)
-        .collect();
-    done.map(|()| read)
+    }
 }
 
 /// The events at which resets continued the history.
@@ -270,13 +294,13 @@ fn forks<R: Runtime>(
     record: &RunRecord,
 ) -> Result<Vec<i64>, Error> {
     let is_reset = record.last_reset_ns != 0;
-    Ok(if is_reset {
-        read_details(node, group, entity, run)?.forks
-    } else {
-        Vec::new()
-    })
+    if !is_reset {
+        return Ok(Vec::new());
+    }
+    Ok(read_details(node, group, entity, run)?.forks)
 }
 
+/// Answers a request for history in any of its forms: the close event alone, newest first, a plain page, or a long poll.
 pub(crate) async fn read_history<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -293,19 +317,25 @@ pub(crate) async fn read_history<R: Runtime>(
         .as_ref()
         .map_or(query.execution.run_id.as_str(), |at| at.run_id.as_str());
     let (run, record) = read_run(node, group, &entity, run_id)?;
+
     if query.close_event_only {
         return close_event(node, group, &entity, run, &query, deadline).await;
     }
     if query.reverse {
         return reverse_page(node, group, &entity, run, &record, &query);
     }
-    let waits = query.wait_new_event || query.position.as_ref().is_some_and(|at| at.wait);
-    if !waits {
+    if !is_long_poll(&query) {
         return page(node, group, &entity, run, &record, &query);
     }
     awaited_page(node, group, &entity, run, &query, deadline).await
 }
 
+/// Whether the caller wants to wait for events, by its request or by its page token.
+fn is_long_poll(query: &HistoryQuery) -> bool {
+    query.wait_new_event || query.position.as_ref().is_some_and(|at| at.wait)
+}
+
+/// The page at the query's position, oldest first. The last page also has the events of a workflow task that are not stored yet.
 pub(crate) fn page<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -315,7 +345,8 @@ pub(crate) fn page<R: Runtime>(
     query: &HistoryQuery,
 ) -> Result<HistoryPage, Error> {
     let at = query.position.clone().unwrap_or_default();
-    // Not the end that the first page saw: a task that was unwritten then may have been written since, and must not be left out.
+
+    // The end is the current one, not the one that the first page saw: a task that was unwritten then may have been written since, and must not be left out.
     let bound = record.next_event_id;
     let forks = forks(node, group, entity, run, record)?;
     let range = Range {
@@ -327,6 +358,7 @@ pub(crate) fn page<R: Runtime>(
         ..Range::default()
     };
     let mut read = read_events(node, group, entity, run, &range)?;
+
     let next = read.is_full.then(|| read.position(run, bound));
     if next.is_none() && read.next < bound {
         // The run may have been deleted since its record was read. A part must not pass for the whole history.
@@ -343,6 +375,7 @@ pub(crate) fn page<R: Runtime>(
     })
 }
 
+/// The page at the query's position, newest first.
 fn reverse_page<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -366,7 +399,9 @@ fn reverse_page<R: Runtime>(
         ..Range::default()
     };
     let read = read_events(node, group, entity, run, &range)?;
-    let next = (read.is_full && read.next >= 1).then(|| read.position(run, 0));
+
+    let has_more = read.is_full && read.next >= 1;
+    let next = has_more.then(|| read.position(run, 0));
     Ok(HistoryPage {
         history: RawHistory {
             events: read.events,
@@ -385,45 +420,49 @@ async fn awaited_page<R: Runtime>(
     deadline: R::Instant,
 ) -> Result<HistoryPage, Error> {
     let at = query.position.clone().unwrap_or_default();
-    let (first, inside_batch) = (at.event_id.max(1), at.inside_batch);
-    let wait = node.state().watchers.register(entity.clone(), run);
-    let page = wait_for_run(node, wait, deadline, || {
+    let first = at.event_id.max(1);
+
+    let read_page = || {
         let record = read_record(node, group, entity, run)?;
-        let (end, forks) = (
-            record.next_event_id,
-            forks(node, group, entity, run, &record)?,
-        );
-        let batches = page_size(query.page_size);
         let range = Range {
             first,
-            end,
-            inside_batch,
-            batches,
-            forks,
+            end: record.next_event_id,
+            inside_batch: at.inside_batch,
+            batches: page_size(query.page_size),
+            forks: forks(node, group, entity, run, &record)?,
             ..Range::default()
         };
         let read = read_events(node, group, entity, run, &range)?;
-        let open = is_open(&record);
-        let next = (open || read.next < record.next_event_id).then(|| HistoryPosition {
+        if read.events.is_empty() && is_open(&record) {
+            return Ok(None);
+        }
+
+        let has_more = is_open(&record) || read.next < record.next_event_id;
+        let next = has_more.then(|| HistoryPosition {
             wait: true,
             ..read.position(run, 0)
         });
-        Ok((!read.events.is_empty() || !open).then_some(HistoryPage {
+        Ok(Some(HistoryPage {
             history: RawHistory {
                 events: read.events,
             },
             next,
         }))
-    });
-    Ok(page.await?.unwrap_or_else(|| {
-        sometimes!("history: long poll ended without events");
-        HistoryPage {
-            history: RawHistory::default(),
-            next: Some(HistoryPosition::long_poll(run, first)),
-        }
-    }))
+    };
+
+    let wait = node.state().watchers.register(entity.clone(), run);
+    if let Some(page) = wait_for_run(node, wait, deadline, read_page).await? {
+        return Ok(page);
+    }
+
+    sometimes!("history: long poll ended without events");
+    Ok(HistoryPage {
+        history: RawHistory::default(),
+        next: Some(HistoryPosition::long_poll(run, first)),
+    })
 }
 
+/// A page with only the event that closed the run. It is empty if the run is still open at the deadline.
 async fn close_event<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -433,13 +472,16 @@ async fn close_event<R: Runtime>(
     deadline: R::Instant,
 ) -> Result<HistoryPage, Error> {
     let wait = node.state().close_watchers.register(entity.clone(), run);
-    let waits = query.wait_new_event || query.position.as_ref().is_some_and(|at| at.wait);
+    let waits = is_long_poll(query);
+
+    // The token with which a caller that waits asks again if the time is up.
     let mut next = None;
     let events = wait_for_run(node, wait, deadline, || {
         let record = read_record(node, group, entity, run)?;
         // A paused run counts as closed for callers that do not wait: they get its last event, as with Temporal.
         // Callers that wait, wait for the real end.
-        if !is_open(&record) || !waits && record.status() == Status::Paused {
+        let has_ended = !is_open(&record) || (!waits && record.status() == Status::Paused);
+        if has_ended {
             let range = Range {
                 first: 1,
                 end: record.next_event_id,
@@ -454,6 +496,7 @@ async fn close_event<R: Runtime>(
         next = waits.then(|| HistoryPosition::long_poll(run, record.next_event_id));
         Ok(None)
     });
+
     Ok(match events.await? {
         Some(events) => HistoryPage {
             history: RawHistory { events },
@@ -473,7 +516,8 @@ fn batch_of(
     run: RunId,
     event_id: i64,
 ) -> Result<i64, StorageError> {
-    let mut found = event_id;
+    // Reading backwards, the first batch is the one that has the event.
+    let mut batch_start = event_id;
     shard.history(
         entity,
         run,
@@ -481,11 +525,11 @@ fn batch_of(
         event_id.saturating_add(1),
         true,
         &mut |(first, _)| {
-            found = first;
+            batch_start = first;
             false
         },
     )?;
-    Ok(found)
+    Ok(batch_start)
 }
 
 fn unknown(entity: &EntityKey) -> Error {
@@ -496,42 +540,40 @@ fn is_open(record: &RunRecord) -> bool {
     matches!(record.status(), Status::Running | Status::Paused)
 }
 
-fn page_size(asked: usize) -> usize {
-    if asked == 0 {
+fn page_size(requested: usize) -> usize {
+    if requested == 0 {
         limits::HISTORY_PAGE_MAX
     } else {
-        asked.min(limits::HISTORY_PAGE_MAX)
+        requested.min(limits::HISTORY_PAGE_MAX)
     }
 }
 
+/// Adds the request ids of a run's signals to its description, as many as fit into the namespace's limit.
 fn add_signal_backlinks<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     described: &mut api::DescribeWorkflowExecutionResponse,
 ) -> Result<(), Error> {
-    let mut room =
-        crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now())
-            .signal_backlinks_size as usize;
-    let run = described
-        .workflow_execution_info
-        .as_ref()
-        .and_then(|info| info.execution.as_ref()?.run_id.parse().ok());
-    let Some(run) = run.filter(|_| room > 0) else {
+    let limits =
+        crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
+    let mut room = limits.signal_backlinks_size as usize;
+    if room == 0 {
+        return Ok(());
+    }
+    let info = described.workflow_execution_info.as_ref();
+    let Some(run) = info.and_then(|info| info.execution.as_ref()?.run_id.parse().ok()) else {
         return Ok(());
     };
-    let signals = node
-        .shard(node.route(entity))?
-        .read(|store| mainstay_engine::signal_request_ids(store, entity, run));
+
+    let shard = node.shard(node.route(entity))?;
+    let signals = shard.read(|store| mainstay_engine::signal_request_ids(store, entity, run));
     for (id, info) in signals.map_err(unreadable)? {
-        let Some(left) = room.checked_sub(id.len()) else {
+        if id.len() > room {
             break;
-        };
-        room = left;
-        described
-            .workflow_extended_info
-            .get_or_insert_default()
-            .request_id_infos
-            .insert(id, info);
+        }
+        room -= id.len();
+        let extended = described.workflow_extended_info.get_or_insert_default();
+        extended.request_id_infos.insert(id, info);
     }
     Ok(())
 }
@@ -547,6 +589,7 @@ pub(crate) fn describe_here<R: Runtime>(
     let described =
         shard.read(|store| mainstay_engine::describe(store, entity, run_id, &tasks, node.now()));
     let mut described = described.map_err(unreadable)??;
+
     let is_blocked = |name: &str| {
         node.state()
             .nexus
@@ -555,7 +598,12 @@ pub(crate) fn describe_here<R: Runtime>(
     };
     outbound::show_blocked(&mut described, is_blocked);
     add_signal_backlinks(node, entity, &mut described)?;
-    // A few activities with large heartbeats would make a description that no message can hold.
+    drop_excess_heartbeat_details(&mut described);
+    Ok(described)
+}
+
+/// Leaves out large heartbeat details beyond a total size. A few of them would make a description that no message can hold.
+fn drop_excess_heartbeat_details(described: &mut api::DescribeWorkflowExecutionResponse) {
     let mut bytes = 0;
     for activity in &mut described.pending_activities {
         let size = activity
@@ -568,5 +616,4 @@ pub(crate) fn describe_here<R: Runtime>(
             bytes += size;
         }
     }
-    Ok(described)
 }

@@ -50,7 +50,7 @@ const SILENT_FAILURE: Knob<mainstay_base::Duration> = Knob::new(
     &[mainstay_base::Duration::from_secs(4)],
 );
 /// A drained version counts as without workers if none takes a query in this time.
-const DRAINED_WITHIN: Knob<Duration> =
+const DRAINED_VERSION_TIMEOUT: Knob<Duration> =
     Knob::near("entities query: drained within", Duration::from_secs(3));
 const BUFFER_FULL: &str = "consistent query buffer is full, this may be caused by too many queries and workflow not able to process query fast enough";
 const TIMED_OUT: &str = "query timed out before a worker could process it";
@@ -86,7 +86,7 @@ impl<'a, R: Runtime> OfferGuard<'a, R> {
         }
     }
 
-    /// Returns whether no poller had taken it, as far as this node knows.
+    /// Takes the query out of its queue. Returns whether no poller had taken it, as far as this node knows.
     fn retract(&mut self) -> bool {
         let dispatch = &self.node.state().dispatch;
         self.offered
@@ -101,6 +101,7 @@ impl<R: Runtime> Drop for OfferGuard<'_, R> {
     }
 }
 
+/// Answers QueryWorkflow at the leader of the workflow's shard. It waits up to `timeout` for a worker's result.
 pub(crate) async fn ask<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -115,6 +116,7 @@ pub(crate) async fn ask<R: Runtime>(
     };
     let group = node.route(&entity);
     let (run, record) = history::read_run(node, group, &entity, &execution.run_id)?;
+
     let rejected = |status: Status| api::QueryWorkflowResponse {
         query_rejected: Some(QueryRejected {
             status: status as i32,
@@ -125,8 +127,9 @@ pub(crate) async fn ask<R: Runtime>(
     if is_rejected(&record, request.query_reject_condition()) {
         return Ok(rejected(record.status()));
     }
+
     let id = RunId::from_random(R::random()).to_string();
-    let (pending, mut heard) = PendingQuery::new(
+    let (pending, mut events) = PendingQuery::new(
         id,
         entity.clone(),
         run,
@@ -134,7 +137,8 @@ pub(crate) async fn ask<R: Runtime>(
         HistoryEnd::required_by(&record),
     );
     let _registered = node.state().queries.register(Arc::clone(&pending));
-    let answer = await_answer(node, group, &pending, &mut heard, deadline).await?;
+    let answer = await_answer(node, group, &pending, &mut events, deadline).await?;
+
     match answer {
         QueryOutcome::Answered(query_result) => Ok(api::QueryWorkflowResponse {
             query_result,
@@ -146,28 +150,34 @@ pub(crate) async fn ask<R: Runtime>(
     }
 }
 
+/// Brings a query to a worker and waits for its outcome. The way is chosen anew each time the run changes.
 async fn await_answer<R: Runtime>(
     node: &Node<R>,
     group: u32,
     pending: &Arc<PendingQuery>,
-    heard: &mut QueryEvents,
+    events: &mut QueryEvents,
     deadline: R::Instant,
 ) -> Result<QueryOutcome, Error> {
     let wait = node
         .state()
         .watchers
         .register(pending.entity.clone(), pending.run);
-    let (mut is_early, mut failures) = (false, Failures::default());
+    // Whether the query came before the run's first workflow task was completed. Such a query may wait even if the buffer is full.
+    let mut is_early = false;
+    let mut failures = Failures::default();
+
     loop {
         let changed = wait.changed();
         let record = history::read_record(node, group, &pending.entity, pending.run)?;
         let mut until = deadline;
+
+        // A completion that is being applied may answer the query, so nothing is decided before its result.
         if !pending.is_claimed() {
             is_early |= !has_completed_a_task(&record);
             match way_of(&record)? {
                 Way::Direct => {
                     node.state().queries.unbuffer(pending);
-                    return ask_directly(node, pending, &record, heard, deadline).await;
+                    return ask_directly(node, pending, &record, events, deadline).await;
                 }
                 // A paused run gets no workflow task.
                 Way::FirstTask { .. } if record.status() == Status::Paused => {
@@ -179,11 +189,11 @@ async fn await_answer<R: Runtime>(
                     }
                 }
                 Way::NextTask => {
-                    let rides = node
+                    let is_buffered = node
                         .state()
                         .queries
                         .buffer(pending, node.config().buffered_queries_max);
-                    if !rides && !is_early {
+                    if !is_buffered && !is_early {
                         return Err(Error::ResourceExhausted {
                             cause: ResourceExhaustedCause::BusyWorkflow,
                             message: BUFFER_FULL.into(),
@@ -191,6 +201,7 @@ async fn await_answer<R: Runtime>(
                     }
                 }
             }
+
             if let Some(at) = failures.are_enough_at(&record) {
                 if at <= node.now() {
                     sometimes!("query: refused while the workflow task fails");
@@ -199,8 +210,9 @@ async fn await_answer<R: Runtime>(
                 until = deadline.min(instant_of(node, at));
             }
         }
-        match node.within(until, select2(heard.recv(), changed)).await {
-            // The time is up, or the run must be read again.
+
+        match node.within(until, select2(events.recv(), changed)).await {
+            // The workflow task may have failed silently by now, so the run is read again.
             None if until < deadline && !node.is_stopped() => {}
             None => {
                 sometimes!("query: timed out waiting for a workflow task");
@@ -230,7 +242,7 @@ async fn ask_directly<R: Runtime>(
     node: &Node<R>,
     pending: &Arc<PendingQuery>,
     record: &RunRecord,
-    heard: &mut QueryEvents,
+    events: &mut QueryEvents,
     deadline: R::Instant,
 ) -> Result<QueryOutcome, Error> {
     let queue = |name: &str| QueueKey {
@@ -238,57 +250,59 @@ async fn ask_directly<R: Runtime>(
         name: name.to_string(),
         kind: QueueKind::Workflow,
     };
-    // Asked once: a query is offered as a task at most from here.
-    let _asked_before = pending.of_run.set(OfRun {
+    // This is set only once, since a query gets here only once.
+    let _already_set = pending.of_run.set(OfRun {
         task_queue: record.task_queue.clone(),
         versioning: mainstay_engine::versioning_of_tasks(record),
     });
-    let sticky = queue(&record.sticky_queue);
+
     // A closed run may have events that no worker has seen, and a sticky queue gets no history. So only an open run
     // uses it.
-    let remembered = record.close_ns == 0 && !record.sticky_queue.is_empty();
-    if remembered && queue_calls::has_recent_poller(node, &sticky).await {
+    let sticky = queue(&record.sticky_queue);
+    let may_use_sticky = record.close_ns == 0 && !record.sticky_queue.is_empty();
+    if may_use_sticky && queue_calls::has_recent_poller(node, &sticky).await {
         let wait_limit = Duration::from_nanos(record.sticky_timeout_ns.max(0).unsigned_abs());
         let until = deadline.min(R::Instant::now() + wait_limit);
         let mut task = OfferGuard::offer(node, pending, sticky, true);
-        let taken = node.within(until, news_of_task(heard)).await;
+        let taken = node.within(until, next_task_event(events)).await;
         match taken.flatten() {
-            Some(QueryEvent::Taken) => return hear_answer(node, heard, deadline).await,
+            Some(QueryEvent::Taken) => return receive_answer(node, events, deadline).await,
             Some(QueryEvent::Answered(answer)) => return Ok(answer),
             _ => {}
         }
-        if !task.retract() && taken_late(heard) {
-            return hear_answer(node, heard, deadline).await;
+
+        let was_still_queued = task.retract();
+        if !was_still_queued && taken_late(events) {
+            return receive_answer(node, events, deadline).await;
         }
         sometimes!("query: sticky worker did not take it");
         forget_sticky(node, pending).await;
     }
+
+    // A new owner of the queue does not know the query, so it is offered again whenever the queues are assigned anew.
     let normal = queue(&record.task_queue);
     loop {
         let epoch = node.state().dispatch.owners().epoch;
         let _task = OfferGuard::offer(node, pending, normal.clone(), false);
         let answered = async {
-            if let Some(version) = drained_version(node, pending).filter(|_| !pending.is_taken()) {
-                match node
-                    .within(
-                        deadline.min(R::Instant::now() + DRAINED_WITHIN.get()),
-                        news_of_task(heard),
-                    )
-                    .await
-                {
+            if let Some(version) = drained_version(node, pending)
+                && !pending.is_taken()
+            {
+                let until = deadline.min(R::Instant::now() + DRAINED_VERSION_TIMEOUT.get());
+                match node.within(until, next_task_event(events)).await {
                     Some(Some(QueryEvent::Answered(answer))) => return Ok(answer),
                     None if !node.is_stopped() => return Err(no_workers_of(&version)),
                     _ => {}
                 }
             }
-            hear_answer(node, heard, deadline).await
+            receive_answer(node, events, deadline).await
         };
-        let heard = select2(answered, node.state().members.queues_assigned_after(epoch)).await;
-        if let Select2::First(answer) = heard {
+        let reassigned = node.state().members.queues_assigned_after(epoch);
+        let outcome = select2(answered, reassigned).await;
+        if let Select2::First(answer) = outcome {
             return answer;
         }
         sometimes!("query: offered again to a new queue owner");
-        // The queue may have a new owner, which does not know the query. Offer it again.
     }
 }
 
@@ -305,14 +319,16 @@ fn drained_version<R: Runtime>(node: &Node<R>, pending: &PendingQuery) -> Option
         .state()
         .deployments
         .get(&pending.entity.namespace_id, &version.deployment)?;
-    let own = deployment
+    let record = deployment
         .versions
         .iter()
-        .find(|own| own.build_id == version.build)?;
-    (status_of(&deployment, own) == WorkerDeploymentVersionStatus::Drained).then_some(version)
+        .find(|record| record.build_id == version.build)?;
+
+    let is_drained = status_of(&deployment, record) == WorkerDeploymentVersionStatus::Drained;
+    is_drained.then_some(version)
 }
 
-/// Temporal's words.
+/// The error for a query that no worker of a drained version has taken, in Temporal's words.
 fn no_workers_of(Version { build, .. }: &Version) -> Error {
     Error::FailedPrecondition(format!(
         "You are trying to query a closed Workflow that is PINNED to Worker Deployment Version {build}, but {build} is drained and has \
@@ -323,8 +339,9 @@ fn no_workers_of(Version { build, .. }: &Version) -> Error {
     ))
 }
 
-/// What becomes of a query that was offered as a task. Before that it may have waited for a workflow task, and that this one ended is no news any more.
-async fn news_of_task(heard: &mut QueryEvents) -> Option<QueryEvent> {
+/// The next event of a query that was offered as a task. It skips `Released`, which is left over from a workflow task that the query
+/// has waited for earlier.
+async fn next_task_event(heard: &mut QueryEvents) -> Option<QueryEvent> {
     loop {
         match heard.recv().await {
             Some(QueryEvent::Released) => {}
@@ -333,7 +350,8 @@ async fn news_of_task(heard: &mut QueryEvents) -> Option<QueryEvent> {
     }
 }
 
-async fn hear_answer<R: Runtime>(
+/// Waits for the worker's answer, and ignores all other events.
+async fn receive_answer<R: Runtime>(
     node: &Node<R>,
     heard: &mut QueryEvents,
     deadline: R::Instant,
@@ -347,6 +365,7 @@ async fn hear_answer<R: Runtime>(
     }
 }
 
+/// Resets the run's sticky queue, whose worker has not taken the query.
 async fn forget_sticky<R: Runtime>(node: &Node<R>, pending: &PendingQuery) {
     let command = Command {
         namespace_id: pending.entity.namespace_id.clone(),
@@ -360,6 +379,7 @@ async fn forget_sticky<R: Runtime>(node: &Node<R>, pending: &PendingQuery) {
     let _refused = propose::propose(node, Place::of(&pending.entity), command).await;
 }
 
+/// Gives a worker's answer to the caller of a query that was sent as a task of its own.
 pub(crate) fn answer_query<R: Runtime>(
     node: &Node<R>,
     query_id: &str,
@@ -410,6 +430,7 @@ fn failed(message: String, failure: Option<Failure>) -> QueryOutcome {
     }
 }
 
+/// Whether the run's status meets the caller's condition for a rejection. A paused run rejects every query.
 fn is_rejected(record: &RunRecord, condition: QueryRejectCondition) -> bool {
     let status = record.status();
     match condition {
@@ -437,6 +458,7 @@ fn way_of(record: &RunRecord) -> Result<Way, Error> {
     let open = matches!(record.status(), Status::Running | Status::Paused);
     let ever_completed = has_completed_a_task(record);
     let pending = record.workflow_task.as_ref();
+
     if !open && !ever_completed {
         let text = "Workflow execution closed before WorkflowTaskStarted event";
         return Err(Error::WorkflowNotReady(text.into()));
@@ -444,6 +466,7 @@ fn way_of(record: &RunRecord) -> Result<Way, Error> {
     if pending.is_some_and(|task| task.attempt >= FAILING_FROM_ATTEMPT) {
         return Err(Error::WorkflowNotReady(FAILING.into()));
     }
+
     Ok(match pending {
         _ if !open => Way::Direct,
         Some(_) => Way::NextTask,
@@ -461,29 +484,32 @@ fn has_completed_a_task(record: &RunRecord) -> bool {
 /// Counts failed workflow tasks while a query waits.
 #[derive(Default)]
 struct Failures {
-    /// The count when the query came.
+    /// The run's count of failed tasks when the query came, or the lowest that it has had since.
     before: Option<i32>,
 }
 
 impl Failures {
-    /// When the query must give up. None if no task has failed.
+    /// From when the workflow task counts as failing, so that the query must give up. None if there is no such time yet.
     fn are_enough_at(&mut self, record: &RunRecord) -> Option<Timestamp> {
-        let failed = record.failed_tasks;
         // A completed task resets the run's count.
-        let before = *self
-            .before
-            .insert(self.before.map_or(failed, |before| before.min(failed)));
+        let failed = record.failed_tasks;
+        let before = self.before.map_or(failed, |before| before.min(failed));
+        self.before = Some(before);
         if failed - before >= FAILURES_MAX {
+            // That is a time long past.
             return Some(Timestamp::default());
         }
-        let task = record
-            .workflow_task
-            .as_ref()
-            .filter(|task| task.started_ns != 0 && failed > 0)?;
+
+        let task = record.workflow_task.as_ref()?;
+        let is_running_retry = task.started_ns != 0 && failed > 0;
+        if !is_running_retry {
+            return None;
+        }
         Some(shard_time(record, task.started_ns) + SILENT_FAILURE.get())
     }
 }
 
+/// Converts a time of the run, which may have skipped ahead, to the shard's time.
 fn shard_time(record: &RunRecord, ns: i64) -> Timestamp {
     Timestamp::from_nanos(mainstay_engine::shard_ns(record, ns))
 }
@@ -526,7 +552,7 @@ mod tests {
         drop(queries.claim(&entity, run));
         assert!(pending.taken());
         assert!(matches!(
-            news_of_task(&mut heard).now_or_never(),
+            next_task_event(&mut heard).now_or_never(),
             Some(Some(QueryEvent::Taken))
         ));
     }

@@ -14,10 +14,10 @@ pub(crate) async fn wait_for_run<R: Runtime, T>(
     mut read: impl FnMut() -> Result<Option<T>, Error>,
 ) -> Result<Option<T>, Error> {
     loop {
-        // Before the read, so that no change is missed.
+        // The wait begins before the read, so that no change is missed.
         let changed = wait.changed();
-        if let Some(found) = read()? {
-            return Ok(Some(found));
+        if let Some(result) = read()? {
+            return Ok(Some(result));
         }
         if node.within(deadline, changed).await.is_none() {
             return Ok(None);

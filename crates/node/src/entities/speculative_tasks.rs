@@ -28,8 +28,8 @@ use crate::unreadable;
 /// How long a speculative task waits for a poller.
 const SCHEDULE_TO_START: Duration = Duration::from_secs(5);
 
-/// When a look at a run or a time-out failed, it is repeated after this time.
-const LOOK_AGAIN_AFTER: Knob<Duration> = Knob::near(
+/// The pause before a retry, if a run could not be settled or a task's timeout could not be proposed.
+const RETRY_AFTER: Knob<Duration> = Knob::near(
     "entities speculative tasks: look again after",
     Duration::from_secs(1),
 );
@@ -37,7 +37,7 @@ const LOOK_AGAIN_AFTER: Knob<Duration> = Knob::near(
 /// Request id of a task that is started with the completion of the one before.
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
 
-/// Looks after the runs with updates until the node stops.
+/// Settles each run with updates that has changed, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let changed = node.state().updates.changed.notified();
@@ -48,16 +48,17 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 failed = true;
             }
         }
+
         let wait = if failed {
-            LOOK_AGAIN_AFTER.get()
+            RETRY_AFTER.get()
         } else {
-            LOOK_AGAIN_AFTER.get() * 60
+            RETRY_AFTER.get() * 60
         };
         node.sleep_or_wake(wait, changed).await;
     }
 }
 
-/// After a completion was applied, or failed, the run is looked at again when this is dropped.
+/// Marks a run while a completion of its workflow task is applied. When this is dropped, the run's updates are settled again.
 pub(crate) struct CompletionGuard<'a, R: Runtime> {
     node: &'a Node<R>,
     entity: &'a EntityKey,
@@ -74,7 +75,7 @@ impl<R: Runtime> Drop for CompletionGuard<'_, R> {
     }
 }
 
-fn ending(entity: EntityKey, op: TimeOutSpeculativeTask) -> Command {
+fn timeout_command(entity: EntityKey, op: TimeOutSpeculativeTask) -> Command {
     let EntityKey {
         namespace_id,
         workflow_id,
@@ -87,29 +88,30 @@ fn ending(entity: EntityKey, op: TimeOutSpeculativeTask) -> Command {
     }
 }
 
-/// What the caller of an update is told whose run closed before the update was accepted. If another run follows, the
-/// caller is told to try that one.
+/// The error for the caller of an update whose run closed before the update was accepted. If another run follows, it tells the caller
+/// to try that one. The outer error is a failed read.
 pub(crate) fn aborted_by_close<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
     record: Option<&RunRecord>,
 ) -> Result<Error, Error> {
-    let aborted = aborted_by_closing();
     let Some(record) = record.filter(|record| record.close_ns != 0) else {
-        return Ok(aborted);
+        return Ok(aborted_by_closing());
     };
-    let goes_on = record.status() == Status::ContinuedAsNew
+
+    let has_successor = record.status() == Status::ContinuedAsNew
         || !history::read_details(node, node.route(entity), entity, run)?
             .successor_run_id
             .is_empty();
-    Ok(if goes_on {
-        mainstay_engine::closing()
+    if has_successor {
+        Ok(mainstay_engine::closing())
     } else {
-        aborted
-    })
+        Ok(aborted_by_closing())
+    }
 }
 
+/// Leaves the decision about a run's updates to the caller, which is about to propose a completion, until the guard is dropped.
 pub(crate) fn lock_updates<'a, R: Runtime>(
     node: &'a Node<R>,
     entity: &'a EntityKey,
@@ -127,8 +129,8 @@ pub(crate) fn lock_updates<'a, R: Runtime>(
 /// The time for an event that is created here and not by applying an entry. It is never earlier than the shard's last
 /// entry, since the last leader's clock may have been ahead.
 fn event_time<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Timestamp, Error> {
-    let seen = node.shard(node.route(entity))?.now().map_err(unreadable)?;
-    Ok(node.now().max(Timestamp::from_nanos(seen)))
+    let shard_ns = node.shard(node.route(entity))?.now().map_err(unreadable)?;
+    Ok(node.now().max(Timestamp::from_nanos(shard_ns)))
 }
 
 /// Brings a run's updates and its speculative task in line with its rows.
@@ -138,6 +140,7 @@ pub(crate) fn settle<R: Runtime>(
     run: RunId,
 ) -> Result<(), Error> {
     let updates = &node.state().updates;
+
     let settling = updates.settling(run);
     let shard = node.shard(node.route(entity))?;
     let record = shard.run(entity, run).map_err(unreadable)?;
@@ -150,6 +153,7 @@ pub(crate) fn settle<R: Runtime>(
     let aborted = aborted_by_close(node, entity, run, record.as_ref())?;
     let consequence = updates.settle(entity, run, &look, &aborted);
     drop(settling);
+
     if let Some(id) = consequence.retract {
         node.state().dispatch.retract_speculative(id, node.now());
     }
@@ -157,7 +161,7 @@ pub(crate) fn settle<R: Runtime>(
         node.state()
             .dispatch
             .offer_speculative(offer_of(node, entity, run, record, task), node.now());
-        expire(node, entity, run, task, SCHEDULE_TO_START);
+        spawn_timeout(node, entity, run, task, SCHEDULE_TO_START);
     }
     if consequence.ended || consequence.retract.is_some() {
         node.state().watchers.wake(entity.clone(), run);
@@ -175,10 +179,10 @@ fn accepted_of<R: Runtime>(
     let shard = node.shard(node.route(entity))?;
     let mut accepted = BTreeSet::new();
     for id in ids {
-        let known: Option<UpdateRecord> = shard
+        let record: Option<UpdateRecord> = shard
             .record(entity, &mainstay_engine::update_row(run, id))
             .map_err(unreadable)?;
-        if known.is_some_and(|known| known.accepted_event_id != 0) {
+        if record.is_some_and(|record| record.accepted_event_id != 0) {
             accepted.insert(id.clone());
         }
     }
@@ -243,44 +247,54 @@ pub(crate) fn offer_speculative_again<R: Runtime>(
     Ok(())
 }
 
-/// Times a speculative task out if its state is still the same after `wait_limit`.
-fn expire<R: Runtime>(
+/// Spawns a task that times a speculative task out if it is still in the same state, scheduled or started, after `timeout`.
+fn spawn_timeout<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
     task: &WorkflowTaskRecord,
-    wait_limit: Duration,
+    timeout: Duration,
 ) {
-    let (node, entity, id, started) = (
-        node.for_itself(),
-        entity.clone(),
-        task.speculative_id,
-        task.started_ns,
-    );
+    let node = node.for_itself();
+    let entity = entity.clone();
+    let id = task.speculative_id;
+    let started_ns = task.started_ns;
+
     R::spawn_supervised("speculative task timeout", async move {
-        node.sleep(wait_limit).await;
-        let same =
-            |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started;
-        while !node.is_stopped() && node.state().updates.task(&entity, run).is_some_and(same) {
+        node.sleep(timeout).await;
+
+        let is_unchanged =
+            |task: WorkflowTaskRecord| task.speculative_id == id && task.started_ns == started_ns;
+        while !node.is_stopped()
+            && node
+                .state()
+                .updates
+                .task(&entity, run)
+                .is_some_and(is_unchanged)
+        {
             let op = TimeOutSpeculativeTask {
                 run_id: run.to_string(),
                 speculative_id: id,
-                started: started != 0,
+                started: started_ns != 0,
             };
-            let outcome = command_entry::run(&node, ending(entity.clone(), op)).await;
+            let outcome = command_entry::run(&node, timeout_command(entity.clone(), op)).await;
+
             // After any other refusal the run is closed or gone, or its entries fail in apply.
-            let Err(
-                Error::Unavailable(_) | Error::DiscardPending | Error::ResourceExhausted { .. },
-            ) = outcome
-            else {
+            let should_retry = matches!(
+                outcome,
+                Err(Error::Unavailable(_)
+                    | Error::DiscardPending
+                    | Error::ResourceExhausted { .. })
+            );
+            if !should_retry {
                 return;
-            };
-            node.sleep(LOOK_AGAIN_AFTER.get()).await;
+            }
+            node.sleep(RETRY_AFTER.get()).await;
         }
     });
 }
 
-/// Starts a speculative task for a worker. None if it is gone.
+/// Starts a speculative task for a worker, in memory only. None if it is gone, already started, or no longer fits its run.
 pub(crate) fn start_speculative<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -290,43 +304,29 @@ pub(crate) fn start_speculative<R: Runtime>(
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
     let updates = &node.state().updates;
     let _settling = updates.settling(run);
-    let Some(record) = node
-        .shard(node.route(entity))?
-        .run(entity, run)
-        .map_err(unreadable)?
-    else {
+    let shard = node.shard(node.route(entity))?;
+    let Some(record) = shard.run(entity, run).map_err(unreadable)? else {
         return Ok(None);
     };
-    let offered =
-        |task: &WorkflowTaskRecord| task.speculative_id == id && task.started_event_id == 0;
-    let task = updates
-        .task(entity, run)
-        .filter(offered)
-        .filter(|task| speculative::fits(&record, task));
-    let Some(mut task) = task else {
+
+    let Some(mut task) = updates.task(entity, run) else {
         return Ok(None);
     };
+    let is_still_offered = task.speculative_id == id && task.started_event_id == 0;
+    if !is_still_offered || !speculative::fits(&record, &task) {
+        return Ok(None);
+    }
+
     let limits =
         crate::routing::limits::of_namespace(node, &entity.namespace_id, node.level().now());
-    let started = speculative::start(
-        entity,
-        &record,
-        &mut task,
-        taker,
-        event_time(node, entity)?,
-        &limits,
-    );
-    expire(
-        node,
-        entity,
-        run,
-        &task,
-        Duration::from_nanos(
-            task.timeout_ns
-                .max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS)
-                .unsigned_abs(),
-        ),
-    );
+    let now = event_time(node, entity)?;
+    let started = speculative::start(entity, &record, &mut task, taker, now, &limits);
+
+    let timeout_ns = task
+        .timeout_ns
+        .max(mainstay_base::limits::ATTEMPT_TIME_MIN_NS);
+    let timeout = Duration::from_nanos(timeout_ns.unsigned_abs());
+    spawn_timeout(node, entity, run, &task, timeout);
     updates.replace_task(entity, run, task);
     node.state().dispatch.started_speculative(id);
     Ok(Some(started))
@@ -339,13 +339,11 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
     run: RunId,
     identity: &str,
 ) -> Result<Option<WorkflowTaskStarted>, Error> {
+    // The lock ends with this block, since the start takes it again.
     let scheduled = {
         let _settling = node.state().updates.settling(run);
-        let Some(record) = node
-            .shard(node.route(entity))?
-            .run(entity, run)
-            .map_err(unreadable)?
-        else {
+        let shard = node.shard(node.route(entity))?;
+        let Some(record) = shard.run(entity, run).map_err(unreadable)? else {
             return Ok(None);
         };
         node.state()
@@ -355,6 +353,7 @@ pub(crate) fn start_speculative_inline<R: Runtime>(
     let Some(task) = scheduled else {
         return Ok(None);
     };
+
     let taker = Taker {
         identity,
         request_id: INLINE_REQUEST_ID,

@@ -42,6 +42,7 @@ use crate::unreadable;
 const FAILING_FROM_ATTEMPT: i32 = 3;
 /// What an update takes beside its request, with its speculative task.
 const OVERHEAD_BYTES: usize = 2 << 10;
+/// The end of the type URL of a message that rejects an update.
 const REJECTION: &str = "/temporal.api.update.v1.Rejection";
 
 /// An update that a caller waits for.
@@ -79,6 +80,7 @@ impl Progress {
     }
 }
 
+/// Answers UpdateWorkflowExecution at the leader of the workflow's shard: admits the update, and waits for the requested stage.
 pub(crate) async fn update_workflow<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -93,6 +95,8 @@ pub(crate) async fn update_workflow<R: Runtime>(
     };
     let group = node.route(&entity);
     let (run, _) = history::read_run(node, group, &entity, &execution.run_id)?;
+
+    // A caller may require that the run belongs to a certain chain.
     let first = &request.first_execution_run_id;
     if !first.is_empty()
         && *first != history::read_details(node, group, &entity, run)?.first_execution_run_id
@@ -100,14 +104,16 @@ pub(crate) async fn update_workflow<R: Runtime>(
         forget_run(node, &entity, run).await?;
         return Err(Error::not_found("workflow execution not found"));
     }
-    let followed = admit_update(node, entity, run, request.request.unwrap_or_default()).await?;
+
+    let awaited = admit_update(node, entity, run, request.request.unwrap_or_default()).await?;
     let stage = request
         .wait_policy
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
-    let progress = await_update(node, &followed, stage, deadline, wait_limit.is_callers).await?;
-    Ok(update_response(&namespace, &followed, progress))
+    let progress = await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await?;
+    Ok(update_response(&namespace, &awaited, progress))
 }
 
+/// Answers PollWorkflowExecutionUpdate: waits for a stage of an update that was sent earlier.
 pub(crate) async fn await_known_update<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -122,17 +128,19 @@ pub(crate) async fn await_known_update<R: Runtime>(
         workflow_id: execution.workflow_id,
     };
     let (run, _) = history::read_run(node, node.route(&entity), &entity, &execution.run_id)?;
-    let followed = follow_update(node, entity, run, &reference.update_id)?;
+
+    let awaited = follow_update(node, entity, run, &reference.update_id)?;
     let missing = || Error::not_found(format!("update \"{}\" not found", reference.update_id));
-    let followed = followed.ok_or_else(missing)?;
+    let awaited = awaited.ok_or_else(missing)?;
+
     let stage = request
         .wait_policy
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
-    let progress = await_update(node, &followed, stage, deadline, wait_limit.is_callers).await?;
+    let progress = await_update(node, &awaited, stage, deadline, wait_limit.is_callers).await?;
     Ok(api::PollWorkflowExecutionUpdateResponse {
         outcome: progress.outcome,
         stage: progress.stage as i32,
-        update_ref: Some(reference_to(&followed)),
+        update_ref: Some(reference_to(&awaited)),
     })
 }
 
@@ -144,37 +152,41 @@ pub(crate) fn follow_update<R: Runtime>(
     run: RunId,
     id: &str,
 ) -> Result<Option<AwaitedUpdate>, Error> {
-    let mut update = node.state().updates.find(&entity, run, id);
+    let updates = &node.state().updates;
+    let mut update = updates.find(&entity, run, id);
+
     if update.is_none() {
-        let Some(known) = update_record(node, &entity, run, id)? else {
+        let Some(row) = update_record(node, &entity, run, id)? else {
             return Ok(None);
         };
         let record = history::read_record(node, node.route(&entity), &entity, run)?;
-        if known.accepted_event_id == 0 && record.close_ns == 0 {
+
+        // An update with a row that is not accepted was brought back by a reset. A stand-in in memory learns of its rejection.
+        let is_undecided = row.accepted_event_id == 0 && record.close_ns == 0;
+        if is_undecided {
             let Some(sent_ns) = brought_with(&record) else {
                 return Ok(None);
             };
-            let meta = Some(Meta {
+            let meta = Meta {
                 update_id: id.to_string(),
                 ..Meta::default()
-            });
-            let followed = Update::new(
-                Request {
-                    meta,
-                    ..Request::default()
-                },
-                None,
-            );
-            node.state().updates.follow(
+            };
+            let request = Request {
+                meta: Some(meta),
+                ..Request::default()
+            };
+            let stand_in = Update::new(request, None);
+            updates.follow(
                 node.route(&entity),
                 &entity,
                 run,
-                Arc::clone(&followed),
+                Arc::clone(&stand_in),
                 sent_ns,
             );
-            update = Some(followed);
+            update = Some(stand_in);
         }
     }
+
     Ok(Some(AwaitedUpdate {
         entity,
         run,
@@ -191,36 +203,37 @@ pub(crate) async fn admit_update<R: Runtime>(
     request: Request,
 ) -> Result<AwaitedUpdate, Error> {
     let admitted = find_or_admit(node, &entity, run, request);
-    if admitted.is_err() {
-        if check_open(&history::read_record(
-            node,
-            node.route(&entity),
-            &entity,
-            run,
-        )?)
-        .is_err()
-        {
-            forget_run(node, &entity, run).await?;
-        } else {
-            // There were too many updates. The other updates keep their task: otherwise a client that tries again and
-            // again would keep all of them from their worker.
-            node.state().watchers.refused(&entity, run);
-        }
+    if admitted.is_ok() {
+        return admitted;
+    }
+
+    let takes_updates = {
+        let record = history::read_record(node, node.route(&entity), &entity, run)?;
+        check_open(&record).is_ok()
+    };
+    if takes_updates {
+        // There were too many updates. The other updates keep their task: otherwise a client that tries again and
+        // again would keep all of them from their worker.
+        node.state().watchers.refused(&entity, run);
+    } else {
+        forget_run(node, &entity, run).await?;
     }
     admitted
 }
 
-/// An update was refused before it reached the log. This changes the run as other refusals do.
+/// Changes a run as other refusals do, after an update was refused before it reached the log. Temporal drops the run from its cache then.
 async fn forget_run<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
     run: RunId,
 ) -> Result<(), Error> {
     propose::drop_memory(node, entity, run);
+
     let record = history::read_record(node, node.route(entity), entity, run)?;
     if record.close_ns != 0 || !mainstay_engine::remembers(&record) {
         return Ok(());
     }
+
     let command = Command {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
@@ -234,6 +247,7 @@ async fn forget_run<R: Runtime>(
         .map(drop)
 }
 
+/// The update with the request's id. If there is none, it is admitted, and the run gets a workflow task for it.
 fn find_or_admit<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -243,15 +257,12 @@ fn find_or_admit<R: Runtime>(
     let updates = &node.state().updates;
     let update = {
         let _settling = updates.settling(run);
-        if let Some(known) = follow_update(
-            node,
-            entity.clone(),
-            run,
-            request.meta.as_ref().map_or("", |meta| &meta.update_id),
-        )? {
+        let id = request.meta.as_ref().map_or("", |meta| &meta.update_id);
+        if let Some(earlier) = follow_update(node, entity.clone(), run, id)? {
             sometimes!("update: repeated request joins the first");
-            return Ok(known);
+            return Ok(earlier);
         }
+
         let group = node.route(entity);
         let record = history::read_record(node, group, entity, run)?;
         check_open(&record)?;
@@ -259,6 +270,7 @@ fn find_or_admit<R: Runtime>(
         let update = counted(node, &entity.namespace_id, request)?;
         updates.admit(group, entity, run, &record, update)?
     };
+
     speculative_tasks::settle(node, entity, run)?;
     Ok(AwaitedUpdate {
         entity: entity.clone(),
@@ -268,7 +280,8 @@ fn find_or_admit<R: Runtime>(
     })
 }
 
-/// An update within its namespace's share of memory. It outlives its call, so the share of requests does not bound it.
+/// Creates an update that counts against its namespace's share of memory, if need be after evicting abandoned ones. It outlives its
+/// call, so the share of requests does not bound it.
 pub(crate) fn counted<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -279,10 +292,11 @@ pub(crate) fn counted<R: Runtime>(
             .updates
             .try_reserve(namespace_id, request.encoded_len() + OVERHEAD_BYTES)
     };
-    let evict = |of| {
-        node.state().updates.evict_abandoned(of);
+    let evict = |scope| {
+        node.state().updates.evict_abandoned(scope);
         reserve()
     };
+
     let Some(memory) = reserve()
         .or_else(|| evict(Some(namespace_id)))
         .or_else(|| evict(None))
@@ -306,6 +320,7 @@ pub(crate) fn follow_started(entity: EntityKey, run: RunId, update: Arc<Update>)
     }
 }
 
+/// The row of an update. It has one from its acceptance on, or if a reset brought it back.
 fn update_record<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -320,17 +335,17 @@ fn update_record<R: Runtime>(
 /// Whether the history contains an update's outcome.
 pub(crate) fn has_outcome<R: Runtime>(
     node: &Node<R>,
-    followed: &AwaitedUpdate,
+    awaited: &AwaitedUpdate,
 ) -> Result<bool, Error> {
-    let known = update_record(node, &followed.entity, followed.run, &followed.id)?;
-    Ok(known.is_some_and(|known| known.completed_event_id != 0))
+    let row = update_record(node, &awaited.entity, awaited.run, &awaited.id)?;
+    Ok(row.is_some_and(|row| row.completed_event_id != 0))
 }
 
 /// Waits until an update reaches a stage, or until the time is up. Returns its progress. An unspecified stage is
-/// reached at once.
+/// reached at once. `is_callers` says that the deadline is the caller's own, so that reaching it is an error.
 pub(crate) async fn await_update<R: Runtime>(
     node: &Node<R>,
-    followed: &AwaitedUpdate,
+    awaited: &AwaitedUpdate,
     stage: Stage,
     deadline: R::Instant,
     is_callers: bool,
@@ -338,11 +353,13 @@ pub(crate) async fn await_update<R: Runtime>(
     let wait = node
         .state()
         .watchers
-        .register(followed.entity.clone(), followed.run);
+        .register(awaited.entity.clone(), awaited.run);
     let mut refusals = wait.refusals();
+
     loop {
         let changed = wait.changed();
-        let progress = update_progress(node, followed)?;
+        let progress = update_progress(node, awaited)?;
+
         // Callers that wait for the outcome of an accepted update are answered early when another call about the run is
         // refused. Temporal does so, because it then drops the run from its cache.
         let before = std::mem::replace(&mut refusals, wait.refusals());
@@ -350,38 +367,41 @@ pub(crate) async fn await_update<R: Runtime>(
         if progress.stage as i32 >= stage as i32 || interrupted {
             return Ok(progress);
         }
-        if node.within(deadline, changed).await.is_some() {
+
+        let has_changed = node.within(deadline, changed).await.is_some();
+        if has_changed {
             continue;
         }
-        return match () {
-            () if node.is_stopped() => Err(Error::Unavailable("server is shutting down".into())),
-            () if is_callers => Err(Error::DeadlineExceeded("context deadline exceeded".into())),
-            () => Ok(progress),
-        };
+        if node.is_stopped() {
+            return Err(Error::Unavailable("server is shutting down".into()));
+        }
+        if is_callers {
+            return Err(Error::DeadlineExceeded("context deadline exceeded".into()));
+        }
+        return Ok(progress);
     }
 }
 
-fn update_progress<R: Runtime>(
-    node: &Node<R>,
-    followed: &AwaitedUpdate,
-) -> Result<Progress, Error> {
-    let shard = node.shard(node.route(&followed.entity))?;
+/// How far an update has come now. It is an error if the update was aborted.
+fn update_progress<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> Result<Progress, Error> {
+    let shard = node.shard(node.route(&awaited.entity))?;
     // Read the run before the update's row. If the run is still open here, a missing row means that the update is not
     // accepted yet.
     let record = shard
-        .run(&followed.entity, followed.run)
+        .run(&awaited.entity, awaited.run)
         .map_err(unreadable)?;
-    let known =
-        update_record(node, &followed.entity, followed.run, &followed.id)?.unwrap_or_default();
-    if known.completed_event_id != 0 {
-        let outcome = outcome(node, followed, &known)?;
+    let row = update_record(node, &awaited.entity, awaited.run, &awaited.id)?.unwrap_or_default();
+
+    if row.completed_event_id != 0 {
+        let outcome = outcome(node, awaited, &row)?;
         return Ok(Progress {
             stage: Stage::Completed,
             outcome,
         });
     }
+
     let closed = record.as_ref().is_none_or(|record| record.close_ns != 0);
-    if known.accepted_event_id != 0 {
+    if row.accepted_event_id != 0 {
         sometimes!(closed, "update: run closed after it was accepted");
         return Ok(if closed {
             Progress::failed(mainstay_engine::closed_before_completion())
@@ -389,56 +409,61 @@ fn update_progress<R: Runtime>(
             Progress::at(Stage::Accepted)
         });
     }
-    match followed.update.as_ref().and_then(|update| update.fate()) {
+
+    // Until its acceptance, only the leader's memory knows of the update.
+    match awaited.update.as_ref().and_then(|update| update.fate()) {
         Some(Fate::Rejected(failure)) => Ok(Progress::failed(failure)),
         Some(Fate::Aborted(error)) => Err(error),
         // The call that closed the run decides the update in a moment.
-        None if closed && is_under_way(node, followed) => Ok(Progress::at(Stage::Admitted)),
+        None if closed && is_under_way(node, awaited) => Ok(Progress::at(Stage::Admitted)),
         None if closed => Err(speculative_tasks::aborted_by_close(
             node,
-            &followed.entity,
-            followed.run,
+            &awaited.entity,
+            awaited.run,
             record.as_ref(),
         )?),
         None => Ok(Progress::at(Stage::Admitted)),
     }
 }
 
-fn is_under_way<R: Runtime>(node: &Node<R>, followed: &AwaitedUpdate) -> bool {
+/// Whether the leader's memory still has the update as undecided.
+fn is_under_way<R: Runtime>(node: &Node<R>, awaited: &AwaitedUpdate) -> bool {
     node.state()
         .updates
-        .find(&followed.entity, followed.run, &followed.id)
+        .find(&awaited.entity, awaited.run, &awaited.id)
         .is_some()
 }
 
+/// Reads the outcome of a completed update from the event that its row names.
 fn outcome<R: Runtime>(
     node: &Node<R>,
-    followed: &AwaitedUpdate,
-    known: &UpdateRecord,
+    awaited: &AwaitedUpdate,
+    row: &UpdateRecord,
 ) -> Result<Option<Outcome>, Error> {
-    let (batch, event) = (known.completed_batch_event_id, known.completed_event_id);
     let mut encoded = None;
-    let visit = &mut |(first, batch): (i64, mainstay_api::RawHistory)| {
-        let at = usize::try_from(event - first).unwrap_or(usize::MAX);
-        encoded = batch.events.into_iter().nth(at);
+    let take_event = &mut |(first, batch): (i64, mainstay_api::RawHistory)| {
+        let position = usize::try_from(row.completed_event_id - first).unwrap_or(usize::MAX);
+        encoded = batch.events.into_iter().nth(position);
         false
     };
-    let shard = node.shard(node.route(&followed.entity))?;
+    let shard = node.shard(node.route(&awaited.entity))?;
+    let batch = row.completed_batch_event_id;
     shard
         .history(
-            &followed.entity,
-            followed.run,
+            &awaited.entity,
+            awaited.run,
             batch,
             batch + 1,
             false,
-            visit,
+            take_event,
         )
         .map_err(unreadable)?;
-    let event = encoded
-        .and_then(|encoded| HistoryEvent::decode(encoded).ok())
-        .and_then(|event| event.attributes);
-    match event {
-        Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => Ok(a.outcome),
+
+    let event = encoded.and_then(|encoded| HistoryEvent::decode(encoded).ok());
+    match event.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed)) => {
+            Ok(completed.outcome)
+        }
         _ => Err(Error::Internal(
             "the event of an update is not where its row says".into(),
         )),
@@ -447,28 +472,32 @@ fn outcome<R: Runtime>(
 
 pub(crate) fn update_response(
     namespace: &Namespace,
-    followed: &AwaitedUpdate,
+    awaited: &AwaitedUpdate,
     progress: Progress,
 ) -> api::UpdateWorkflowExecutionResponse {
     let link = match progress.stage {
-        Stage::Accepted | Stage::Completed => Some(link_to(namespace, followed, &progress)),
+        Stage::Accepted | Stage::Completed => Some(link_to(namespace, awaited, &progress)),
         _ => None,
     };
     api::UpdateWorkflowExecutionResponse {
-        update_ref: Some(reference_to(followed)),
+        update_ref: Some(reference_to(awaited)),
         outcome: progress.outcome,
         stage: progress.stage as i32,
         link,
     }
 }
 
-/// What a completion says about updates.
+/// What a worker's completion of a workflow task says about updates.
 pub(crate) struct Answers {
+    /// The start time of the task, which identifies the updates that were sent with it.
     started_ns: i64,
+    /// The rejected updates, by id.
     rejections: Vec<(String, Failure)>,
     /// Updates that the worker accepted or completed.
     others: BTreeSet<String>,
+    /// Whether the worker forces a new task and goes on working, so that it may still answer the remaining updates.
     pub(crate) heartbeat: bool,
+    /// Whether the worker wants the run's next task in the response.
     pub(crate) wants_next: bool,
     pub(crate) identity: String,
 }
@@ -478,36 +507,74 @@ impl Answers {
         token: &TaskToken,
         request: &api::RespondWorkflowTaskCompletedRequest,
     ) -> Self {
-        let rejection = |message: &ProtocolMessage| {
-            let body = message
-                .body
-                .as_ref()
-                .filter(|body| body.type_url.ends_with(REJECTION))?;
-            let rejection = Rejection::decode(body.value.as_slice()).ok()?;
-            Some((
-                message.protocol_instance_id.clone(),
-                rejection.failure.unwrap_or_default(),
-            ))
-        };
-        let is_other = |message: &&ProtocolMessage| rejection(message).is_none();
-        let others = request
-            .messages
-            .iter()
-            .filter(is_other)
-            .map(|m| m.protocol_instance_id.clone())
-            .collect();
+        let mut rejections = Vec::new();
+        let mut others = BTreeSet::new();
+        for message in &request.messages {
+            let update_id = message.protocol_instance_id.clone();
+            if let Some(failure) = rejection_in(message) {
+                rejections.push((update_id, failure));
+            } else {
+                others.insert(update_id);
+            }
+        }
+
         Self {
-            others,
             started_ns: token.started_ns,
-            rejections: request.messages.iter().filter_map(rejection).collect(),
+            rejections,
+            others,
             heartbeat: request.force_create_new_workflow_task,
             wants_next: request.return_new_workflow_task,
             identity: request.identity.clone(),
         }
     }
+
+    /// The failure with which the worker has rejected an update, if it has.
+    fn rejection_of(&self, id: &str) -> Option<Failure> {
+        let (_, failure) = self
+            .rejections
+            .iter()
+            .find(|(rejected, _)| rejected == id)?;
+        Some(failure.clone())
+    }
+
+    /// The fate of an update after the completion was applied. None if the update goes on waiting.
+    fn fate_after_completion(
+        &self,
+        id: &str,
+        is_run_open: bool,
+        must_be_resent: bool,
+    ) -> Option<Fate> {
+        if let Some(failure) = self.rejection_of(id) {
+            return Some(Fate::Rejected(failure));
+        }
+
+        let was_ignored = is_run_open && !self.heartbeat && !must_be_resent;
+        was_ignored.then(|| Fate::Rejected(unprocessed()))
+    }
+
+    /// The fate of an update after the completion has closed the run. A rejection still counts, but an acceptance came too late to be
+    /// written. None if the worker has not answered it.
+    fn fate_after_close(&self, id: &str) -> Option<Fate> {
+        if let Some(failure) = self.rejection_of(id) {
+            return Some(Fate::Rejected(failure));
+        }
+
+        let was_accepted = self.others.contains(id);
+        was_accepted.then(|| Fate::Aborted(aborted_by_closing()))
+    }
 }
 
-/// Decides the updates that a task carried, after its completion was applied or refused.
+/// The failure in a worker's message, if that rejects an update.
+fn rejection_in(message: &ProtocolMessage) -> Option<Failure> {
+    let body = message.body.as_ref()?;
+    if !body.type_url.ends_with(REJECTION) {
+        return None;
+    }
+    let rejection = Rejection::decode(body.value.as_slice()).ok()?;
+    Some(rejection.failure.unwrap_or_default())
+}
+
+/// Decides the updates that a task carried, after its completion was applied, or `refused` with an error.
 pub(crate) fn end_updates<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -515,93 +582,80 @@ pub(crate) fn end_updates<R: Runtime>(
     answers: &Answers,
     refused: Option<&Error>,
 ) -> Result<(), Error> {
-    let record = node
-        .shard(node.route(entity))?
-        .run(entity, run)
-        .map_err(unreadable)?;
-    let open = record.as_ref().is_some_and(|record| record.close_ns == 0);
-    let fate = |id: &str, again: bool| match refused {
+    let updates = &node.state().updates;
+    let shard = node.shard(node.route(entity))?;
+    let record = shard.run(entity, run).map_err(unreadable)?;
+    let is_open = record.as_ref().is_some_and(|record| record.close_ns == 0);
+
+    // A refusal that changed nothing leaves the task with its worker, and so its updates. A completion with a bad
+    // command ends them.
+    let is_task_still_running = |record: &RunRecord| {
+        let pending = record
+            .workflow_task
+            .clone()
+            .or_else(|| updates.task(entity, run));
+        pending.is_some_and(|task| task.started_ns == answers.started_ns)
+    };
+    let has_bad_command = matches!(refused, Some(Error::InvalidArgument(_)));
+    if refused.is_some() && !has_bad_command && record.as_ref().is_some_and(is_task_still_running) {
+        return Ok(());
+    }
+
+    let has_closed_run = refused.is_none() && !is_open;
+    if has_closed_run {
+        updates.end_said(entity, run, answers.started_ns, |id| {
+            answers.fate_after_close(id)
+        });
+    }
+
+    // Settling forgets the accepted updates, so only the others are left to decide.
+    speculative_tasks::settle(node, entity, run)?;
+    let fate = |id: &str, must_be_resent: bool| match refused {
+        Some(error) => fate_after_refusal(error, is_open),
+        None => answers.fate_after_completion(id, is_open, must_be_resent),
+    };
+    updates.end_sent(entity, run, answers.started_ns, fate);
+    node.state().watchers.wake(entity.clone(), run);
+    Ok(())
+}
+
+/// The fate of the updates of a task whose completion was refused. None if they go on waiting.
+fn fate_after_refusal(error: &Error, is_run_open: bool) -> Option<Fate> {
+    match error {
         // The task was over before its worker answered. That need not be the worker's fault, so the next task carries
         // the updates again.
-        Some(error) if mainstay_engine::is_task_gone(error) => {
+        _ if mainstay_engine::is_task_gone(error) => {
             sometimes!("update: carried again by the next workflow task");
             None
         }
         // No task has failed: the worker sends its answer again, or the task times out.
-        Some(Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. }) => None,
+        Error::Discarded | Error::DiscardPending | Error::ResourceExhausted { .. } => None,
         // The next leader may even have applied it.
-        Some(
-            Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_),
-        ) => None,
-        Some(_) => {
+        Error::Moved | Error::Unavailable(_) | Error::DeadlineExceeded(_) | Error::Aborted(_) => {
+            None
+        }
+        _ => {
             let text = "Unable to perform workflow execution update due to unexpected workflow task failure.";
-            open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
+            is_run_open.then(|| Fate::Aborted(Error::WorkflowNotReady(text.into())))
         }
-        None => {
-            let rejected = answers
-                .rejections
-                .iter()
-                .find(|(rejected, _)| rejected == id);
-            let failure = rejected.map(|(_, failure)| failure.clone());
-            failure
-                .or_else(|| (open && !answers.heartbeat && !again).then(unprocessed))
-                .map(Fate::Rejected)
-        }
-    };
-    let goes_on = |record: &RunRecord| {
-        let pending = record
-            .workflow_task
-            .clone()
-            .or_else(|| node.state().updates.task(entity, run));
-        pending.is_some_and(|task| task.started_ns == answers.started_ns)
-    };
-    // A refusal that changed nothing leaves the task with its worker, and so its updates. A completion with a bad
-    // command ends them.
-    let bad_command = matches!(refused, Some(Error::InvalidArgument(_)));
-    if refused.is_none() || bad_command || !record.as_ref().is_some_and(goes_on) {
-        if refused.is_none() && !open {
-            // The completion closed the run. The worker's answers still count, except acceptances, which came too late
-            // to be written.
-            let said = |id: &str| {
-                let late = || Fate::Aborted(aborted_by_closing());
-                let rejected = answers
-                    .rejections
-                    .iter()
-                    .find(|(rejected, _)| rejected == id);
-                let failure = rejected.map(|(_, failure)| Fate::Rejected(failure.clone()));
-                failure.or_else(|| answers.others.contains(id).then(late))
-            };
-            node.state()
-                .updates
-                .end_said(entity, run, answers.started_ns, said);
-        }
-        speculative_tasks::settle(node, entity, run)?;
-        node.state()
-            .updates
-            .end_sent(entity, run, answers.started_ns, fate);
-        node.state().watchers.wake(entity.clone(), run);
     }
-    Ok(())
 }
 
+/// Fails unless the run takes new updates: it must be running, not about to close, and its workflow task must not keep failing.
 fn check_open(record: &RunRecord) -> Result<(), Error> {
     match record.status() {
         Status::Running => {}
         Status::Paused => return Err(Error::FailedPrecondition("Workflow is paused.".into())),
         _ => return Err(Error::not_found("workflow execution already completed")),
     }
-    let started = record
-        .workflow_task
-        .as_ref()
-        .is_some_and(|task| task.started_event_id != 0);
-    if record.close_attempted && started {
+    let Some(task) = &record.workflow_task else {
+        return Ok(());
+    };
+
+    if record.close_attempted && task.started_event_id != 0 {
         return Err(mainstay_engine::closing());
     }
-    if record
-        .workflow_task
-        .as_ref()
-        .is_some_and(|task| task.attempt >= FAILING_FROM_ATTEMPT)
-    {
+    if task.attempt >= FAILING_FROM_ATTEMPT {
         let text =
             "Unable to perform workflow execution update due to Workflow Task in failed state.";
         return Err(Error::WorkflowNotReady(text.into()));
@@ -609,8 +663,8 @@ fn check_open(record: &RunRecord) -> Result<(), Error> {
     Ok(())
 }
 
-/// When the task started that brought a worker the updates that a reset brought back. 0 if the next task does, None if
-/// a worker has ignored them.
+/// The start time of the task whose history has shown a worker the updates that a reset brought back. It is 0 if the next task will,
+/// and None if a worker has ignored them.
 fn brought_with(record: &RunRecord) -> Option<i64> {
     if record.brought_back() == BroughtBack::Waiting {
         return Some(0);
@@ -622,25 +676,27 @@ fn brought_with(record: &RunRecord) -> Option<i64> {
         .map(|task| task.started_ns)
 }
 
-fn reference_to(followed: &AwaitedUpdate) -> UpdateRef {
+fn reference_to(awaited: &AwaitedUpdate) -> UpdateRef {
     UpdateRef {
         workflow_execution: Some(WorkflowExecution {
-            workflow_id: followed.entity.workflow_id.clone(),
-            run_id: followed.run.to_string(),
+            workflow_id: awaited.entity.workflow_id.clone(),
+            run_id: awaited.run.to_string(),
         }),
-        update_id: followed.id.clone(),
+        update_id: awaited.id.clone(),
     }
 }
 
-fn link_to(namespace: &Namespace, followed: &AwaitedUpdate, progress: &Progress) -> Link {
-    let (namespace, workflow_id) = (namespace.name.clone(), followed.entity.workflow_id.clone());
-    let run_id = followed.run.to_string();
+fn link_to(namespace: &Namespace, awaited: &AwaitedUpdate, progress: &Progress) -> Link {
+    let namespace = namespace.name.clone();
+    let workflow_id = awaited.entity.workflow_id.clone();
+    let run_id = awaited.run.to_string();
     let failed = matches!(
         progress.outcome,
         Some(Outcome {
             value: Some(outcome::Value::Failure(_))
         })
     );
+
     // Temporal links to the run if the update failed, also if only its handler did.
     let variant = if failed {
         link::Variant::Workflow(link::Workflow {
@@ -651,7 +707,7 @@ fn link_to(namespace: &Namespace, followed: &AwaitedUpdate, progress: &Progress)
         })
     } else {
         let reference = link::workflow_event::RequestIdReference {
-            request_id: followed
+            request_id: awaited
                 .update
                 .as_ref()
                 .map(|update| update.request.request_id.clone())
@@ -685,7 +741,7 @@ fn server_failure(message: &str, kind: &str) -> Failure {
     }
 }
 
-/// For an update that a worker got and did not answer.
+/// The rejection of an update that a worker got and did not answer.
 fn unprocessed() -> Failure {
     let text = "Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update is not \
                 supported by the worker.";

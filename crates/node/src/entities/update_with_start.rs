@@ -72,10 +72,11 @@ pub(crate) async fn start_and_update_here<R: Runtime>(
             | MultiError::UpdateOfStarted(Error::Moved)
             | MultiError::Whole(Error::Moved),
         ) => Err(Error::Moved),
-        done => Ok(done),
+        result => Ok(result),
     }
 }
 
+/// Starts or updates the workflow, and tries once more if the run that was to be updated closes first.
 async fn start_and_update<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -84,12 +85,11 @@ async fn start_and_update<R: Runtime>(
     wait_limit: WaitLimit,
 ) -> Result<UpdatedWithStart, MultiError> {
     let deadline = R::Instant::now() + wait_limit.timeout;
-    let call = (start.clone(), update.clone());
     let first = start_or_update(
         node,
         &namespace,
-        call.0,
-        call.1,
+        start.clone(),
+        update.clone(),
         deadline,
         wait_limit.is_callers,
     )
@@ -97,6 +97,7 @@ async fn start_and_update<R: Runtime>(
     if !is_aborted_by_closing(&first) {
         return first;
     }
+
     // The run that was to be updated has closed. Now a new one can start, so the caller need not try again.
     let second = start_or_update(
         node,
@@ -107,6 +108,8 @@ async fn start_and_update<R: Runtime>(
         wait_limit.is_callers,
     )
     .await;
+
+    // If that happens again, the caller gets `Aborted` in place of `NotFound`.
     match second {
         Err(MultiError::Update(Error::NotFound(text)))
             if text == aborted_by_closing().to_string() =>
@@ -117,6 +120,7 @@ async fn start_and_update<R: Runtime>(
     }
 }
 
+/// One try: brings the update to the current run or to a new one, and waits for the requested stage.
 async fn start_or_update<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -133,20 +137,17 @@ async fn start_or_update<R: Runtime>(
         .wait_policy
         .map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let request = update.request.unwrap_or_default();
-    let (followed, started) = match target(node, &entity, &start, &request)
-        .map_err(MultiError::Whole)?
-    {
-        Target::Known(followed, record) => {
-            let progress = update::await_update(node, &followed, stage, deadline, is_callers).await;
-            let mut updated = update::update_response(
-                namespace,
-                &followed,
-                progress.map_err(MultiError::Update)?,
-            );
+
+    let target = target(node, &entity, &start, &request).map_err(MultiError::Whole)?;
+    let (awaited, started) = match target {
+        Target::Known(awaited, record) => {
+            let progress = update::await_update(node, &awaited, stage, deadline, is_callers).await;
+            let mut updated =
+                update::update_response(namespace, &awaited, progress.map_err(MultiError::Update)?);
             updated.link = None;
-            let run_id = record.run_id.clone();
+
             let started = api::StartWorkflowExecutionResponse {
-                run_id,
+                run_id: record.run_id.clone(),
                 status: record.status,
                 ..Default::default()
             };
@@ -155,7 +156,8 @@ async fn start_or_update<R: Runtime>(
         Target::Update(run) => update_existing(node, namespace, &entity, run, request).await?,
         Target::Start => start_with(node, namespace, &entity, start, request).await?,
     };
-    let progress = update::await_update(node, &followed, stage, deadline, is_callers).await;
+
+    let progress = update::await_update(node, &awaited, stage, deadline, is_callers).await;
     let progress = progress.map_err(|error| match error {
         Error::DeadlineExceeded(_) => MultiError::Whole(error),
         error if started.started => MultiError::UpdateOfStarted(error),
@@ -163,10 +165,11 @@ async fn start_or_update<R: Runtime>(
     })?;
     Ok((
         started,
-        update::update_response(namespace, &followed, progress),
+        update::update_response(namespace, &awaited, progress),
     ))
 }
 
+/// Decides from the workflow's runs whether the update is already done, goes to the current run, or needs a start.
 fn target<R: Runtime>(
     node: &Node<R>,
     entity: &EntityKey,
@@ -182,48 +185,54 @@ fn target<R: Runtime>(
         .parse()
         .map_err(|_| Error::invalid("Invalid RunId."))?;
     let record = history::read_record(node, node.route(entity), entity, run)?;
+
     let id = update
         .meta
         .as_ref()
         .map_or("", |meta| meta.update_id.as_str());
-    if let Some(followed) = update::follow_update(node, entity.clone(), run, id)? {
-        if update::has_outcome(node, &followed)? {
-            return Ok(Target::Known(followed, Box::new(record)));
+    if let Some(awaited) = update::follow_update(node, entity.clone(), run, id)? {
+        if update::has_outcome(node, &awaited)? {
+            return Ok(Target::Known(awaited, Box::new(record)));
         }
         // An update that a closed run left unfinished goes to the next run.
         if record.close_ns == 0 {
             return Ok(Target::Update(run));
         }
     }
+
     // An earlier call may have started a run and lost its answer, and other runs may have followed since.
     let earlier = shard
         .run_of_start(entity, &start.request_id)
         .map_err(unreadable)?
         .filter(|earlier| *earlier != run);
     if let Some(earlier) = earlier
-        && let Some(followed) = update::follow_update(node, entity.clone(), earlier, id)?
-        && update::has_outcome(node, &followed)?
+        && let Some(awaited) = update::follow_update(node, entity.clone(), earlier, id)?
+        && update::has_outcome(node, &awaited)?
     {
         let record = history::read_record(node, node.route(entity), entity, earlier)?;
-        return Ok(Target::Known(followed, Box::new(record)));
+        return Ok(Target::Known(awaited, Box::new(record)));
     }
+
+    // An open run gets the update if it knows this start's request id, or if the caller asks for the existing run.
     let row = Row {
         table: Table::RequestId,
         run: Some(run),
         id: start.request_id.clone().into_bytes(),
     };
-    let repeated = shard
+    let is_repeated_start = shard
         .record::<RequestIdRecord>(entity, &row)
         .map_err(unreadable)?
         .is_some();
-    let used = repeated || start.workflow_id_conflict_policy() == Conflict::UseExisting;
-    Ok(if record.close_ns == 0 && used {
+    let uses_existing =
+        is_repeated_start || start.workflow_id_conflict_policy() == Conflict::UseExisting;
+    Ok(if record.close_ns == 0 && uses_existing {
         Target::Update(run)
     } else {
         Target::Start
     })
 }
 
+/// Admits the update to a run that exists. Returns it with the start's part of the response.
 async fn update_existing<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -231,14 +240,15 @@ async fn update_existing<R: Runtime>(
     run: RunId,
     request: Request,
 ) -> Result<(AwaitedUpdate, api::StartWorkflowExecutionResponse), MultiError> {
-    let followed = update::admit_update(node, entity.clone(), run, request)
+    let awaited = update::admit_update(node, entity.clone(), run, request)
         .await
         .map_err(MultiError::Update)?;
     let record =
         history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
-    Ok((followed, existing(namespace, entity, run, record.status)))
+    Ok((awaited, existing(namespace, entity, run, record.status)))
 }
 
+/// Proposes the start with the update kept aside for it. If the start creates no run, the update goes to the run that it names.
 async fn start_with<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -249,6 +259,7 @@ async fn start_with<R: Runtime>(
     let update =
         update::counted(node, &entity.namespace_id, request.clone()).map_err(MultiError::Whole)?;
     let request_id = start.request_id.clone();
+
     let updates = &node.state().updates;
     updates.expect_start(entity, &start.request_id, Arc::clone(&update));
     let expected = UpdateGuard {
@@ -268,6 +279,7 @@ async fn start_with<R: Runtime>(
         .map_err(MultiError::Start)?;
     let is_admitted = expected.is_admitted();
     drop(expected);
+
     let Some(reply::Reply::StartWorkflow(started)) = reply.reply else {
         return Err(MultiError::Whole(Error::Internal(
             "unexpected response to a start".into(),
@@ -280,16 +292,17 @@ async fn start_with<R: Runtime>(
     if is_admitted {
         return Ok((update::follow_started(entity.clone(), run, update), started));
     }
+
     // The start used the existing run, or another call created one meanwhile.
     let record =
         history::read_record(node, node.route(entity), entity, run).map_err(MultiError::Whole)?;
     if record.close_ns != 0 {
-        let is_repeated = || {
+        let run_of_start = || {
             node.shard(node.route(entity))?
                 .run_of_start(entity, &request_id)
                 .map_err(unreadable)
         };
-        return Err(if is_repeated().map_err(MultiError::Whole)? == Some(run) {
+        return Err(if run_of_start().map_err(MultiError::Whole)? == Some(run) {
             // A retry would find the same run again.
             MultiError::Update(Error::not_found("workflow execution already completed"))
         } else {
@@ -298,13 +311,14 @@ async fn start_with<R: Runtime>(
             ))
         });
     }
-    let (followed, existing) = update_existing(node, namespace, entity, run, request).await?;
-    Ok((followed, if started.started { started } else { existing }))
+
+    let (awaited, existing) = update_existing(node, namespace, entity, run, request).await?;
+    Ok((awaited, if started.started { started } else { existing }))
 }
 
 /// Whether the run closed before it accepted the update.
-fn is_aborted_by_closing(done: &Result<UpdatedWithStart, MultiError>) -> bool {
-    matches!(done, Err(MultiError::Update(error)) if *error == aborted_by_closing())
+fn is_aborted_by_closing(result: &Result<UpdatedWithStart, MultiError>) -> bool {
+    matches!(result, Err(MultiError::Update(error)) if *error == aborted_by_closing())
 }
 
 /// The start's answer if it used the existing run.

@@ -12,26 +12,26 @@ const GOAL: Knob<Duration> = Knob::near("leader batch size: goal", Duration::fro
 #[derive(Debug)]
 pub(crate) struct BatchSize {
     size: usize,
-    least: usize,
-    most: usize,
+    min: usize,
+    max: usize,
 }
 
 impl BatchSize {
     /// Begins with the smallest size.
-    pub(crate) fn new(least: usize, most: usize) -> Self {
+    pub(crate) fn new(min: usize, max: usize) -> Self {
         Self {
-            size: least,
-            least,
-            most,
+            size: min,
+            min,
+            max,
         }
     }
 
     /// Begins with the largest size.
-    pub(crate) fn from_most(least: usize, most: usize) -> Self {
+    pub(crate) fn from_most(min: usize, max: usize) -> Self {
         Self {
-            size: most,
-            least,
-            most,
+            size: max,
+            min,
+            max,
         }
     }
 
@@ -42,9 +42,9 @@ impl BatchSize {
     /// Adapts the size to how long an entry of the full size took.
     pub(crate) fn took(&mut self, time: Duration) {
         if time > GOAL.get() {
-            self.size = (self.size / 2).max(self.least);
+            self.size = (self.size / 2).max(self.min);
         } else if time < GOAL.get() / 4 {
-            self.size = (self.size * 2).min(self.most);
+            self.size = (self.size * 2).min(self.max);
         }
     }
 }

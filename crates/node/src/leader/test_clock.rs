@@ -39,11 +39,11 @@ pub struct TestClock {
 
 #[derive(Default)]
 struct State {
-    /// Those of clients. SDKs unlock once for each result that is awaited, so it may be negative.
+    /// The locks that clients hold. SDKs unlock once for each result that is awaited, so it may be negative.
     locks: i32,
-    /// Sleeps that cancel one lock each. As in Temporal's test server a running activity counts as a lock, so it can sleep in skipped time.
+    /// How many sleeps cancel one lock each. As in Temporal's test server a running activity counts as a lock, so it can sleep in skipped time.
     unlocking_sleeps: u32,
-    /// By when they end.
+    /// The sleeps, by the time at which they end.
     sleepers: BTreeMap<i64, Vec<Sleeper>>,
 }
 
@@ -78,7 +78,7 @@ impl TestClock {
         (self.now)()
     }
 
-    /// Time runs with the wall clock until there were as many unlocks.
+    /// Adds a lock. Time runs with the wall clock until there were as many unlocks.
     pub fn lock(&self) {
         let mut state = lock(&self.state);
         state.locks = state.locks.saturating_add(1);
@@ -91,7 +91,7 @@ impl TestClock {
         self.changed.notify_one();
     }
 
-    /// The answer resolves at this time. `unlocked`: one lock is taken away until then, also if nobody waits for the answer.
+    /// Returns a receiver that resolves at `end`. With `unlocked`, one lock is taken away until then, even if the receiver is dropped.
     ///
     /// # Errors
     /// If the time is too far away.
@@ -103,6 +103,7 @@ impl TestClock {
         if end.as_nanos() >= SKIPS_UNTIL_NS {
             return Err(Error::invalid("a sleep must end before the year 2200"));
         }
+
         let (done, ended) = oneshot::channel();
         let mut state = lock(&self.state);
         state.unlocking_sleeps += u32::from(unlocked);
@@ -117,12 +118,10 @@ impl TestClock {
 }
 
 impl State {
-    /// Ends the sleeps up to a time. Answers when the next one ends.
+    /// Ends the sleeps up to a time. Returns when the next one ends.
     fn wake(&mut self, until_ns: i64) -> Option<i64> {
-        while let Some(due) = self
-            .sleepers
-            .first_entry()
-            .filter(|due| *due.key() <= until_ns)
+        while let Some(due) = self.sleepers.first_entry()
+            && *due.key() <= until_ns
         {
             for sleeper in due.remove() {
                 self.unlocking_sleeps -= u32::from(sleeper.unlocked);
@@ -136,13 +135,13 @@ impl State {
 /// What the rows of all shards say.
 #[derive(Default)]
 struct Rows {
-    /// Their log positions.
+    /// The log position of each shard when the rows were read.
     applied: Vec<Option<Bytes>>,
-    /// Other than activities that run.
+    /// Whether a task or a message waits, or a workflow task runs. Running activities are counted apart.
     has_work: bool,
     running_activities: u32,
     next_timer_ns: Option<i64>,
-    /// Whether that is the timeout of a run.
+    /// Whether the next timer is the timeout of a run.
     next_ends_run: bool,
     /// One thing that keeps time from skipping, until it is logged.
     holder: Option<String>,
@@ -160,56 +159,77 @@ async fn run<R: Runtime>(node: Node<R>, clock: Arc<TestClock>) {
     }
 }
 
-/// Answers how long to wait for the next step.
+/// Ends the sleeps that are due, and skips to the next timer or sleep if it may. Returns how long to wait for the next step.
 fn step<R: Runtime>(node: &Node<R>, clock: &TestClock, rows: &mut Rows) -> Result<Duration, Error> {
     if rows.applied != applied(node)? {
         *rows = read(node)?;
     }
+
+    // The positions are compared again last, since a command that has just ended may have changed the rows.
     let state = node.state();
-    let is_quiet = !rows.has_work
+    let is_node_idle = !rows.has_work
         && state.in_flight.load(Ordering::Acquire) == 0
         && state.queries.is_empty()
         && state.updates.is_empty()
         && rows.applied == applied(node)?;
+
+    // A sleep ends only when the timers that are due within it have fired.
     let now_ns = node.now().as_nanos();
     let mut control = lock(&clock.state);
-    // What fires within a sleep has fired when it ends.
-    let next_sleep_ns = control.wake(
-        rows.next_timer_ns
-            .map_or(now_ns, |due_ns| now_ns.min(due_ns - 1)),
-    );
+    let fired_until_ns = rows
+        .next_timer_ns
+        .map_or(now_ns, |due_ns| now_ns.min(due_ns - 1));
+    let next_sleep_ns = control.wake(fired_until_ns);
+
     let locks = control.locks.max(0).unsigned_abs();
-    if locks > control.unlocking_sleeps {
+    let is_locked = locks > control.unlocking_sleeps;
+    if is_locked {
         rows.unlocked_ns = None;
         let left = next_sleep_ns.map_or(SLEEP_MAX, |end_ns| {
             span(end_ns.saturating_sub(now_ns)).unwrap_or_default()
         });
         return Ok(left.clamp(LOOK_EVERY, SLEEP_MAX));
     }
-    let is_quiet = is_quiet && rows.running_activities <= control.unlocking_sleeps - locks;
-    let is_stuck = now_ns - *rows.unlocked_ns.get_or_insert(now_ns) >= STUCK_AFTER_NS;
-    if let Some(holder) = rows.holder.take_if(|_| is_stuck && !is_quiet) {
-        tracing::warn!(component = "clock", "time does not skip while {holder}");
+
+    // Each running activity counts as a lock too.
+    let is_quiet = is_node_idle && rows.running_activities <= control.unlocking_sleeps - locks;
+    let unlocked_ns = *rows.unlocked_ns.get_or_insert(now_ns);
+    let is_stuck = now_ns - unlocked_ns >= STUCK_AFTER_NS;
+    if !is_quiet {
+        if is_stuck && let Some(holder) = rows.holder.take() {
+            tracing::warn!(component = "clock", "time does not skip while {holder}");
+        }
+        return Ok(LOOK_EVERY);
     }
-    let is_distant =
-        |ns: &i64| rows.next_ends_run && next_sleep_ns.is_none() && ns - now_ns > DISTANT_NS;
-    let next_ns = next_sleep_ns
-        .into_iter()
-        .chain(rows.next_timer_ns)
-        .min()
-        .filter(|ns| is_stuck || !is_distant(ns));
-    let Some(next_ns) = next_ns.filter(|ns| is_quiet && *ns > now_ns && *ns < SKIPS_UNTIL_NS)
-    else {
+
+    let Some(next_ns) = next_sleep_ns.into_iter().chain(rows.next_timer_ns).min() else {
         return Ok(LOOK_EVERY);
     };
+    let is_distant_timeout =
+        rows.next_ends_run && next_sleep_ns.is_none() && next_ns - now_ns > DISTANT_NS;
+    let is_in_reach = now_ns < next_ns && next_ns < SKIPS_UNTIL_NS;
+    if !is_in_reach || (is_distant_timeout && !is_stuck) {
+        return Ok(LOOK_EVERY);
+    }
+
     rows.unlocked_ns = None;
-    state.dispatch.clock_stepped(node.0.clock.skip_to(next_ns));
-    (1..node.group_count())
-        .filter_map(|group| state.group(group))
-        .for_each(|it| it.next_timer.earlier.notify_one());
+    skip_to(node, next_ns);
     Ok(Duration::ZERO)
 }
 
+/// Steps the node's clock forward, and wakes the timer tasks of all shards.
+fn skip_to<R: Runtime>(node: &Node<R>, time_ns: i64) {
+    let skipped_ns = node.0.clock.skip_to(time_ns);
+    node.state().dispatch.clock_stepped(skipped_ns);
+
+    for group in 1..node.group_count() {
+        if let Some(group) = node.state().group(group) {
+            group.next_timer.earlier.notify_one();
+        }
+    }
+}
+
+/// The log position of each shard.
 fn applied<R: Runtime>(node: &Node<R>) -> Result<Vec<Option<Bytes>>, Error> {
     (1..node.group_count())
         .map(|group| node.shard(group)?.applied().map_err(unreadable))
@@ -227,6 +247,7 @@ fn read<R: Runtime>(node: &Node<R>) -> Result<Rows, Error> {
     Ok(rows)
 }
 
+/// Adds what one shard's tasks, messages and timers say to `rows`. Each scan ends as soon as work is found.
 fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
     shard.tasks(&mut |row| {
         if !is_claim(&row) {
@@ -238,12 +259,15 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
         }
         !rows.has_work
     })?;
+
     shard.messages(&mut |_| {
         rows.has_work = true;
         false
     })?;
+
     let isolated = shard.isolated_entities()?;
     shard.timers_from(i64::MIN, &mut |row: TimerRow| {
+        // Time does not skip to a deletion, nor to a timer of an entity that is set aside.
         let deletes = matches!(
             row.kind(),
             Kind::Retention | Kind::Batch | Kind::StandaloneRetention
@@ -251,10 +275,13 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
         if deletes || isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
+
         if rows.next_timer_ns.is_none_or(|ns| row.due_ns < ns) {
-            (rows.next_timer_ns, rows.next_ends_run) =
-                (Some(row.due_ns), row.kind() == Kind::RunTimeout);
+            rows.next_timer_ns = Some(row.due_ns);
+            rows.next_ends_run = row.kind() == Kind::RunTimeout;
         }
+
+        // A task that a worker has is found by the timer of its timeout.
         let is_running = shard
             .read(|store| is_timer_of_running_task(store, &row))
             .unwrap_or(true);

@@ -6,7 +6,7 @@
 //!
 //! Timers that delete go by the retention clock. While that is behind the log's time they are passed over, and a second cursor
 //! follows it through the index. While the disk is full, a third cursor fires only deletions and callbacks: no task is handed out then, so
-//! time-outs and schedules wait.
+//! timeouts and schedules wait.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,9 +29,10 @@ use crate::routing::{admission, full_disks, propose};
 
 /// How many runs one entry fires timers for: at least and at most.
 const RUNS: Knob<[usize; 2]> = Knob::new("timers: runs of a batch", [32, 256], &[[1, 4], [2, 2]]);
-/// A batch takes a round trip. The smallest still fires 300 timers of one instant within two seconds over a slow link.
+/// How many timers one entry fires at most. An entry takes a round trip, and the smallest setting still fires 300 timers of one instant
+/// within two seconds over a slow link.
 const ROWS_MAX: Knob<usize> = Knob::new("timers: rows of a batch", 1_024, &[16, 64]);
-/// Bounds one read of the index when it passes over timers.
+/// How many timers one read of the index passes over before it ends.
 const DEFERRED_MAX: usize = 4_096;
 const RETRY_AFTER: Knob<Duration> =
     Knob::near("leader timers: retry after", Duration::from_millis(50));
@@ -49,31 +50,37 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let [least, most] = RUNS.get();
     let mut batch_size = BatchSize::from_most(least, most);
     let mut has_failed = false;
+
     while !node.is_stopped() {
         let Some(state) = node.state().group(group) else {
             return;
         };
         let timer = &state.next_timer;
-        // Reset before the index is read: from here on applying entries reports every added timer.
+
+        // Both marks are reset before the index is read: from here on applying entries reports every added timer.
         timer.armed_ns.store(i64::MAX, Ordering::Release);
         let added_ns = timer.lowest_ns.swap(i64::MAX, Ordering::AcqRel);
         cursors.low_water_ns = cursors.low_water_ns.min(added_ns);
         cursors.while_full_ns = cursors.while_full_ns.min(added_ns);
+
         let stepped = step(&node, group, &mut cursors, &mut batch_size).await;
-        let is_repeated = std::mem::replace(&mut has_failed, stepped.is_err());
+        let had_failed_before = std::mem::replace(&mut has_failed, stepped.is_err());
         let wait = match stepped {
             Ok(Step::Fired) => continue,
             Ok(Step::Idle(next_ns)) => {
                 timer.armed_ns.store(next_ns, Ordering::Release);
                 until(&node, next_ns)
             }
-            Err(_) if is_repeated => RETRY_AFTER.get(),
+            Err(_) if had_failed_before => RETRY_AFTER.get(),
             Err(error) => {
                 tracing::warn!(component = "timers", "shard-id" = group, %error, "timers did not fire, and will be retried");
                 RETRY_AFTER.get()
             }
         };
-        if timer.lowest_ns.load(Ordering::Acquire) < timer.armed_ns.load(Ordering::Acquire) {
+
+        let was_earlier_timer_added =
+            timer.lowest_ns.load(Ordering::Acquire) < timer.armed_ns.load(Ordering::Acquire);
+        if was_earlier_timer_added {
             continue;
         }
         node.sleep_or_wake(wait, timer.earlier.notified()).await;
@@ -88,6 +95,7 @@ enum Step {
 
 /// Where the index is read from.
 struct Cursors {
+    /// Every timer before this has fired or was passed over.
     low_water_ns: i64,
     /// No deletion before this was passed over.
     deferred_ns: i64,
@@ -106,6 +114,7 @@ struct DueTimers {
     deferred_ns: i64,
 }
 
+/// Fires one batch of due timers, if there are any and this node may fire them.
 async fn step<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -115,73 +124,106 @@ async fn step<R: Runtime>(
     if !node.state().leads(group) || node.is_held() {
         return Ok(Step::Idle(i64::MAX));
     }
-    let now_ns = node
-        .now()
-        .as_nanos()
-        .max(node.shard(group)?.now().map_err(crate::unreadable)?);
+
+    // The shard's time may be ahead of this node's clock.
+    let node_ns = node.now().as_nanos();
+    let now_ns = node_ns.max(node.shard(group)?.now().map_err(crate::unreadable)?);
     mark::tell(|| Fact::Clock { ns: now_ns });
-    let retention_ns = node.retention_time().as_nanos();
-    let retention_ns = if now_ns.saturating_sub(retention_ns) > AHEAD_MAX_NS {
-        retention_ns
+
+    // The retention clock counts only if it is far behind.
+    let retention_clock_ns = node.retention_time().as_nanos();
+    let is_retention_behind = now_ns.saturating_sub(retention_clock_ns) > AHEAD_MAX_NS;
+    let retention_ns = if is_retention_behind {
+        retention_clock_ns
     } else {
         now_ns
     };
-    if !full_disks::has_room(node, || group) || node.0.disk.expects_result() {
-        let waits = |row: &TimerRow| !deletes(row) && row.kind() != Kind::Callback;
-        let due = read(
+
+    let is_disk_full = !full_disks::has_room(node, || group) || node.0.disk.expects_result();
+    let due = if is_disk_full {
+        read_while_full(node, group, cursors, retention_ns, batch_size.size())?
+    } else {
+        read_with_room(
             node,
             group,
-            cursors.while_full_ns,
+            cursors,
+            now_ns,
             retention_ns,
-            &waits,
             batch_size.size(),
-        )?;
-        sometimes!(
-            due.deferred_ns != i64::MAX,
-            "timers: due timer waits for room on the disk"
-        );
-        cursors.while_full_ns = due.next_ns;
-        if due.rows.is_empty() {
-            return Ok(Step::Idle(
-                (node.now() + admission::nanos(full_disks::RETRY_AFTER.get())).as_nanos(),
-            ));
-        }
-        return fire(node, group, due, batch_size)
-            .await
-            .map(|()| Step::Fired);
+        )?
+    };
+
+    if !due.rows.is_empty() {
+        fire(node, group, due, batch_size).await?;
+        return Ok(Step::Fired);
     }
-    let waits = |row: &TimerRow| row.due_ns > retention_ns && deletes(row);
-    let mut due = read(
+    if is_disk_full {
+        let next_look = node.now() + admission::nanos(full_disks::RETRY_AFTER.get());
+        return Ok(Step::Idle(next_look.as_nanos()));
+    }
+    Ok(Step::Idle(cursors.low_water_ns))
+}
+
+/// Reads the due timers that may fire on a full disk: deletions and callbacks.
+fn read_while_full<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    cursors: &mut Cursors,
+    retention_ns: i64,
+    runs_max: usize,
+) -> Result<DueTimers, Error> {
+    let waits = |row: &TimerRow| !deletes(row) && row.kind() != Kind::Callback;
+    let due = read(
         node,
         group,
-        cursors.low_water_ns,
-        now_ns,
+        cursors.while_full_ns,
+        retention_ns,
         &waits,
-        batch_size.size(),
+        runs_max,
     )?;
+    sometimes!(
+        due.deferred_ns != i64::MAX,
+        "timers: due timer waits for room on the disk"
+    );
+
+    cursors.while_full_ns = due.next_ns;
+    Ok(due)
+}
+
+/// Reads the timers that are due now. If there are none, it reads the deletions that were passed over and that the retention clock
+/// has reached since.
+fn read_with_room<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+    cursors: &mut Cursors,
+    now_ns: i64,
+    retention_ns: i64,
+    runs_max: usize,
+) -> Result<DueTimers, Error> {
+    let waits = |row: &TimerRow| row.due_ns > retention_ns && deletes(row);
+
+    let due = read(node, group, cursors.low_water_ns, now_ns, &waits, runs_max)?;
     cursors.low_water_ns = due.next_ns;
     cursors.deferred_ns = cursors.deferred_ns.min(due.deferred_ns);
-    if due.rows.is_empty() && cursors.deferred_ns <= retention_ns {
-        due = read(
-            node,
-            group,
-            cursors.deferred_ns,
-            retention_ns,
-            &waits,
-            batch_size.size(),
-        )?;
-        cursors.deferred_ns = if due.next_ns < cursors.low_water_ns {
-            due.next_ns
-        } else {
-            i64::MAX
-        };
+    if !due.rows.is_empty() || cursors.deferred_ns > retention_ns {
+        return Ok(due);
     }
-    if due.rows.is_empty() {
-        return Ok(Step::Idle(cursors.low_water_ns));
-    }
-    fire(node, group, due, batch_size)
-        .await
-        .map(|()| Step::Fired)
+
+    let deletions = read(
+        node,
+        group,
+        cursors.deferred_ns,
+        retention_ns,
+        &waits,
+        runs_max,
+    )?;
+    let has_caught_up = deletions.next_ns >= cursors.low_water_ns;
+    cursors.deferred_ns = if has_caught_up {
+        i64::MAX
+    } else {
+        deletions.next_ns
+    };
+    Ok(deletions)
 }
 
 fn deletes(row: &TimerRow) -> bool {
@@ -191,7 +233,7 @@ fn deletes(row: &TimerRow) -> bool {
     )
 }
 
-/// `waits`: whether a timer that is due is passed over.
+/// Reads one batch of the timers that are due between `from_ns` and `now_ns`. `waits` says which of them to pass over.
 fn read<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -200,15 +242,20 @@ fn read<R: Runtime>(
     waits: &dyn Fn(&TimerRow) -> bool,
     runs_max: usize,
 ) -> Result<DueTimers, Error> {
-    let (shard, serving) = (node.shard(group)?, node.state().serving(group));
+    let shard = node.shard(group)?;
+    let serving = node.state().serving(group);
     let isolated = shard.isolated_entities().map_err(crate::unreadable)?;
+
     let mut due = DueTimers {
         rows: Vec::new(),
         runs: 0,
         next_ns: i64::MAX,
         deferred_ns: i64::MAX,
     };
-    let (mut deferred, mut first_ns, mut failure) = (0, i64::MAX, None);
+    let mut deferred = 0;
+    let mut first_ns = i64::MAX;
+    let mut failure = None;
+
     let visit = &mut |row: TimerRow| {
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
@@ -217,7 +264,8 @@ fn read<R: Runtime>(
         if row.due_ns <= now_ns && isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
-        // The next read must begin further on than this one.
+
+        // A read ends only beyond its first timer's time, since the next one must begin further on than this one.
         first_ns = first_ns.min(row.due_ns);
         let has_read_enough = deferred >= DEFERRED_MAX && row.due_ns > first_ns;
         if row.due_ns > now_ns || due.rows.len() >= ROWS_MAX.get() || has_read_enough {
@@ -228,9 +276,11 @@ fn read<R: Runtime>(
             due.next_ns = row.due_ns;
             return false;
         }
-        // The whole index is read again when archival is disabled.
+
+        // A run that must be archived first is deleted by the archival. The whole index is read again when archival is disabled.
         if let Some(archiving) = archiving_namespace(node.state(), shard, &row).transpose() {
-            (deferred, failure) = (deferred + 1, archiving.err());
+            deferred += 1;
+            failure = archiving.err();
             return failure.is_none();
         }
         if waits(&row) {
@@ -238,6 +288,7 @@ fn read<R: Runtime>(
             deferred += 1;
             return true;
         }
+
         let same_run = due
             .rows
             .last()
@@ -253,12 +304,16 @@ fn read<R: Runtime>(
     shard
         .timers_from(from_ns, visit)
         .map_err(crate::unreadable)?;
-    failure.map_or(Ok(()), Err)?;
-    // The proposal may fail.
+    if let Some(error) = failure {
+        return Err(error);
+    }
+
+    // The proposal may fail, so the next read begins at these timers again.
     due.next_ns = due.rows.first().map_or(due.next_ns, |row| row.due_ns);
     Ok(due)
 }
 
+/// Proposes to fire a batch of timers, and records the outcome in the metrics and in the batch size.
 async fn fire<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -273,6 +328,7 @@ async fn fire<R: Runtime>(
         rows.is_sorted_by_key(|row| row.due_ns),
         "the engine takes the first timer for the oldest"
     );
+
     let due: Vec<_> = rows
         .iter()
         .map(|row| (timer_operation(row.kind()), row.due_ns))
@@ -284,15 +340,21 @@ async fn fire<R: Runtime>(
         })),
         ..Command::default()
     };
-    let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
+
+    let begun = R::Instant::now();
+    let tasks = &node.state().meter.tasks;
     if let Err(error) = propose::propose(node, group, command).await {
         sometimes!("timers: proposal failed");
-        due.iter()
-            .for_each(|(operation, _)| tasks.failed(operation));
+        for (operation, _) in &due {
+            tasks.failed(operation);
+        }
         return Err(error);
     }
-    let (took, now_ns) = (R::Instant::now() - begun, node.now().as_nanos());
-    if runs > batch_size.size() {
+
+    let took = R::Instant::now() - begun;
+    let now_ns = node.now().as_nanos();
+    let was_full_batch = runs > batch_size.size();
+    if was_full_batch {
         batch_size.took(took);
     }
     for (operation, due_ns) in due {
@@ -301,6 +363,7 @@ async fn fire<R: Runtime>(
     Ok(())
 }
 
+/// How long to sleep until the node's clock shows `next_ns`, up to [`SLEEP_MAX`].
 fn until<R: Runtime>(node: &Node<R>, next_ns: i64) -> Duration {
     let nanos = next_ns.saturating_sub(node.now().as_nanos()).max(0);
     Duration::from_nanos(nanos.unsigned_abs()).min(SLEEP_MAX.get())

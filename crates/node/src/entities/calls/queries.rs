@@ -47,7 +47,7 @@ impl LeaderCall for peer::Query {
     }
 }
 
-/// An answer, and the token of the task that asked for it.
+/// A worker's answer to a query, and the token of the task that carried the query.
 #[derive(Clone)]
 pub(crate) struct AnswerQuery {
     pub(crate) token: TaskToken,
@@ -55,14 +55,14 @@ pub(crate) struct AnswerQuery {
 }
 
 impl From<peer::AnswerQuery> for AnswerQuery {
-    fn from(asked: peer::AnswerQuery) -> Self {
+    fn from(answer: peer::AnswerQuery) -> Self {
         let token = TaskToken {
-            query_id: asked.query_id,
+            query_id: answer.query_id,
             ..TaskToken::default()
         };
         Self {
             token,
-            request: asked.request.unwrap_or_default(),
+            request: answer.request.unwrap_or_default(),
         }
     }
 }

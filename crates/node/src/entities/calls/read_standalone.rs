@@ -43,33 +43,42 @@ impl LeaderCall for ReadActivity {
                 record.transitions > self.after_transitions
             }
         };
+
         let awaited = await_record(
             node,
             attempt,
             entity,
             &self.run_id,
             standalone_activity::read,
-            |it| &it.run_id,
+            |record| &record.run_id,
             is_awaited,
         );
         let Some(mut record) = awaited.await? else {
             return Ok(ActivityRead::default());
         };
-        if let Some(activity) = record.activity.as_mut().filter(|_| !self.with_input) {
+        if !self.with_input
+            && let Some(activity) = &mut record.activity
+        {
             activity.input = None;
         }
-        let calls = &node.state().nexus.calls;
-        let blocked = record.callbacks.iter().filter(|it| {
-            calls.is_blocked(
-                &Destination::new(
-                    &self.namespace_id,
-                    outbound::destination(it.callback.as_ref()),
-                ),
-                node.now(),
-            )
-        });
+
+        // Only the leader's memory says which callbacks wait behind an open circuit breaker.
+        let mut blocked_callbacks = Vec::new();
+        for callback in &record.callbacks {
+            let name = outbound::destination(callback.callback.as_ref());
+            let destination = Destination::new(&self.namespace_id, name);
+            if node
+                .state()
+                .nexus
+                .calls
+                .is_blocked(&destination, node.now())
+            {
+                blocked_callbacks.push(callback.id);
+            }
+        }
+
         Ok(ActivityRead {
-            blocked_callbacks: blocked.map(|it| it.id).collect(),
+            blocked_callbacks,
             record: Some(record),
         })
     }
@@ -101,26 +110,31 @@ impl LeaderCall for ReadNexusOperation {
             &self.operation_id,
         );
         let is_awaited = |record: &StandaloneOperationRecord| {
+            // A closed operation ends every wait.
+            if record.close_ns != 0 {
+                return true;
+            }
             let has_started = record
                 .operation
                 .as_ref()
                 .is_some_and(|operation| operation.started_ns != 0);
-            let has_changed = record.transitions > self.after_transitions;
-            record.close_ns != 0
-                || (!self.awaits_close && (has_started || !self.awaits_start) && has_changed)
+            let has_reached_stage = !self.awaits_close && (has_started || !self.awaits_start);
+            has_reached_stage && record.transitions > self.after_transitions
         };
+
         let awaited = await_record(
             node,
             attempt,
             entity,
             &self.run_id,
             standalone::read,
-            |it| &it.run_id,
+            |record| &record.run_id,
             is_awaited,
         );
         let Some(record) = awaited.await? else {
             return Ok(NexusOperationRead::default());
         };
+
         let endpoint = record
             .operation
             .as_ref()
@@ -137,7 +151,8 @@ impl LeaderCall for ReadNexusOperation {
     }
 }
 
-/// Waits until the record of a run is as awaited. An empty `run_id` means the run that is current now, also if another follows it.
+/// Waits until `is_awaited` holds for the record of a run, and returns the record. None if the attempt's time is up first. An empty
+/// `run_id` means the run that is current now, also if another follows it.
 async fn await_record<R: Runtime, T>(
     node: &Node<R>,
     attempt: Attempt,
@@ -152,10 +167,12 @@ async fn await_record<R: Runtime, T>(
             .read(|store| read(store, &entity, run_id))
             .map_err(unreadable)?
     };
+
     let run_id = match read(run_id)? {
         record if is_awaited(&record) => return Ok(Some(record)),
         record => run_of(&record).to_owned(),
     };
+
     let wait = node
         .state()
         .watchers

@@ -98,24 +98,25 @@ impl LeaderCall for AwaitFastForward {
                 })
                 .map_err(unreadable)?
         };
-        let (mut run, mut progress) = read(&execution.run_id)?;
-        let goes_on = |progress: &Self::Response| {
+        let is_pending = |progress: &Self::Response| {
             progress.fast_forward_polling_result() == Polled::PollTimeout
         };
-        // Once for each run of the chain.
-        while goes_on(&progress) {
-            let latest = wait_for_run(
-                node,
-                node.state().watchers.register(entity.clone(), run),
-                deadline,
-                || {
-                    let latest;
-                    (latest, progress) = read(&run.to_string())?;
-                    Ok((latest != run || !goes_on(&progress)).then_some(latest))
-                },
-            );
-            let Some(latest) = latest.await? else { break };
-            run = latest;
+
+        // A read returns the latest run of the chain. Each iteration waits on one run, until it has a successor or there is a result.
+        let (mut run, mut progress) = read(&execution.run_id)?;
+        while is_pending(&progress) {
+            let wait = node.state().watchers.register(entity.clone(), run);
+            let read_again = || {
+                let (latest_run, latest_progress) = read(&run.to_string())?;
+                progress = latest_progress;
+                let has_news = latest_run != run || !is_pending(&progress);
+                Ok(has_news.then_some(latest_run))
+            };
+
+            let Some(latest_run) = wait_for_run(node, wait, deadline, read_again).await? else {
+                break;
+            };
+            run = latest_run;
         }
         Ok(progress)
     }

@@ -17,7 +17,7 @@ use crate::routing::reads;
 use crate::state::slots::Place;
 
 /// How long a description waits for actions that are being started.
-const STARTED_WITHIN: Knob<Duration> = Knob::near(
+const ACTION_START_TIMEOUT: Knob<Duration> = Knob::near(
     "entities calls schedules: started within",
     Duration::from_millis(500),
 );
@@ -26,7 +26,7 @@ const STARTED_PAUSE: Knob<Duration> = Knob::near(
     Duration::from_millis(5),
 );
 
-/// Names a schedule.
+/// Describes the schedule that it names.
 #[derive(Clone)]
 pub(crate) struct DescribeSchedule(pub(crate) peer::Named);
 
@@ -47,13 +47,15 @@ impl LeaderCall for DescribeSchedule {
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let namespace = reads::named_namespace(node, &self.0.namespace_id).await?;
+
         // A client that has just triggered the schedule wants to see the result.
-        let deadline = R::Instant::now() + STARTED_WITHIN.get();
+        let deadline = R::Instant::now() + ACTION_START_TIMEOUT.get();
         while R::Instant::now() < deadline
             && shown::read_schedule(node, &namespace, &self.0.id, schedule::is_starting)?
         {
             R::sleep(STARTED_PAUSE.get()).await;
         }
+
         let now = node.now();
         shown::read_schedule(node, &namespace, &self.0.id, |store, entity| {
             schedule::describe(store, entity, now)
@@ -80,10 +82,8 @@ impl LeaderCall for peer::ScheduleTimes {
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<Self::Response, Error> {
         let named = self.schedule.unwrap_or_default();
         let namespace = reads::named_namespace(node, &named.namespace_id).await?;
-        let (from, to) = (
-            Timestamp::from_nanos(self.from_ns),
-            Timestamp::from_nanos(self.to_ns),
-        );
+        let from = Timestamp::from_nanos(self.from_ns);
+        let to = Timestamp::from_nanos(self.to_ns);
         let times = shown::read_schedule(node, &namespace, &named.id, |store, entity| {
             schedule::matching_times(store, entity, from, to)
         })?;

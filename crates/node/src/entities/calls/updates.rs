@@ -116,10 +116,8 @@ impl LeaderCall for peer::UpdateWithStart {
             timeout: attempt.time_left,
             is_callers: self.is_callers,
         };
-        let (start, update) = (
-            self.start.unwrap_or_default(),
-            self.update.unwrap_or_default(),
-        );
+        let start = self.start.unwrap_or_default();
+        let update = self.update.unwrap_or_default();
         update_with_start::start_and_update_here(node, namespace, start, update, wait_limit)
             .await
             .map(MultiAnswer)
