@@ -40,6 +40,7 @@ const ROWS: Knob<[usize; 2]> = Knob::new(
     [4, 256],
     &[[1, 1], [2, 4]],
 );
+/// How many passes in a row must find nothing before a namespace's record is deleted.
 const EMPTY_PASSES: u32 = 2;
 const SPACES: [ListSpace; 6] = [
     ListSpace::Activities,
@@ -53,8 +54,9 @@ const SPACES: [ListSpace; 6] = [
 /// The result of one pass over a namespace.
 #[derive(Default)]
 struct Pass {
+    /// How many rows the replicas here have shown.
     found: usize,
-    /// By this node. The leaders of other shards delete their own rows.
+    /// How many of them this node has deleted. The leaders of other shards delete their own rows.
     removed: usize,
 }
 
@@ -62,55 +64,58 @@ struct Pass {
 #[derive(Default)]
 struct Progress {
     empty_passes: u32,
+    /// Whether the positions were cleared before. Only the first time is the next pass made without a pause.
     has_started_over: bool,
     /// Up to which row this node has deleted each list of each group.
     positions: BTreeMap<(u32, ListSpace), ListPosition>,
 }
 
-/// Runs until the node stops.
+/// Makes passes over the deleted namespaces, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let mut all: BTreeMap<String, Progress> = BTreeMap::new();
-    let [least, most] = ROWS.get();
-    let mut batch_size = BatchSize::new(least, most);
+    let mut progress_by_id: BTreeMap<String, Progress> = BTreeMap::new();
+    let [min_rows, max_rows] = ROWS.get();
+    let mut batch_size = BatchSize::new(min_rows, max_rows);
+
     while node.until_released().await {
-        let mut more = false;
-        let known = node.state().registry.all();
-        let deleted = known
-            .into_iter()
-            .filter(|namespace| namespace.state() == NamespaceState::Deleted);
-        for namespace in deleted {
-            let id = namespace.id.clone();
-            let progress = all.entry(id.clone()).or_default();
-            match reclaim(&node, &id, progress, &mut batch_size).await {
+        let mut has_more_work = false;
+        for namespace in node.state().registry.all() {
+            if namespace.state() != NamespaceState::Deleted {
+                continue;
+            }
+
+            let progress = progress_by_id.entry(namespace.id.clone()).or_default();
+            match reclaim(&node, &namespace.id, progress, &mut batch_size).await {
                 // A row may have come behind a position meanwhile, as of a run that a schedule has started.
                 Ok(Pass { removed: 0, .. }) if !progress.positions.is_empty() => {
                     progress.positions.clear();
-                    // Runs that wait for their callbacks are found again and again.
-                    more |= !std::mem::replace(&mut progress.has_started_over, true);
+                    // Runs that wait for their callbacks are found again and again, so later restarts wait for the next look.
+                    has_more_work |= !progress.has_started_over;
+                    progress.has_started_over = true;
                 }
                 Ok(Pass { found: 0, .. }) => {
                     progress.empty_passes += 1;
                     if progress.empty_passes >= EMPTY_PASSES
                         && forget_namespace(&node, &namespace).await.is_ok()
                     {
-                        all.remove(&id);
+                        progress_by_id.remove(&namespace.id);
                     }
                 }
                 Ok(Pass { removed, .. }) => {
                     progress.empty_passes = 0;
-                    more |= removed > 0;
+                    has_more_work |= removed > 0;
                 }
                 // The next pass finds again what could not be deleted now.
                 Err(_) => *progress = Progress::default(),
             }
         }
-        if !more {
+
+        if !has_more_work {
             node.sleep(LOOK_EVERY.get()).await;
         }
     }
 }
 
-/// Deletes some of the rows of a deleted namespace.
+/// Makes one pass over a deleted namespace: it deletes one batch of each list in each shard that this node leads.
 async fn reclaim<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -119,52 +124,72 @@ async fn reclaim<R: Runtime>(
 ) -> Result<Pass, Error> {
     let mut pass = Pass::default();
     let shown = node.shown();
+
     for group in shown.groups() {
         for space in SPACES {
-            let leads = node.state().leads(group);
             // A node that does not lead the shard deletes nothing. It reads from the start, to see whether any row is
             // left.
-            let position = progress.positions.get(&(group, space)).filter(|_| leads);
+            let leads = node.state().leads(group);
+            let position = if leads {
+                progress.positions.get(&(group, space))
+            } else {
+                None
+            };
+
             let mut rows: Vec<VisibilityRecord> = Vec::new();
             let visit = &mut |row: VisibilityRecord| {
-                rows.extend(Some(row).filter(|row| shown.has(group, row)));
+                if shown.has(group, &row) {
+                    rows.push(row);
+                }
                 rows.len() < batch_size.size()
             };
             node.shard(group)?
                 .list(namespace_id, space, position, visit)
                 .map_err(unreadable)?;
             pass.found += rows.len();
-            let Some(last) = rows.last().filter(|_| leads).map(ListPosition::of) else {
-                continue;
-            };
-            sometimes!(
-                rows.len() >= batch_size.size(),
-                "namespace deletion: batch is full"
-            );
-            pass.removed += rows.len();
-            // All but runs are removed one by one.
-            let is_whole = rows.len() >= batch_size.size()
-                && matches!(space, ListSpace::Open | ListSpace::Closed);
-            for command in removals(namespace_id, space, rows) {
-                let began = R::Instant::now();
-                let entity = EntityKey::of(&command);
-                let place = if entity.workflow_id.is_empty() {
-                    Place::Group(group)
-                } else {
-                    Place::of(&entity)
-                };
-                propose::propose(node, place, command).await?;
-                let took = R::Instant::now() - began;
-                if is_whole {
-                    batch_size.took(took);
-                }
-                // Leaves half of the time to others.
-                node.sleep(took).await;
+
+            if leads && let Some(last) = rows.last().map(ListPosition::of) {
+                pass.removed += rows.len();
+                delete_rows(node, namespace_id, group, space, rows, batch_size).await?;
+                progress.positions.insert((group, space), last);
             }
-            progress.positions.insert((group, space), last);
         }
     }
     Ok(pass)
+}
+
+/// Deletes the entities of a batch of rows, which are from one list of one shard.
+async fn delete_rows<R: Runtime>(
+    node: &Node<R>,
+    namespace_id: &str,
+    group: u32,
+    space: ListSpace,
+    rows: Vec<VisibilityRecord>,
+    batch_size: &mut BatchSize,
+) -> Result<(), Error> {
+    let is_full = rows.len() >= batch_size.size();
+    sometimes!(is_full, "namespace deletion: batch is full");
+    // All but runs are removed one by one, so only a batch of runs says how long an entry of the full size takes.
+    let is_full_entry = is_full && matches!(space, ListSpace::Open | ListSpace::Closed);
+
+    for command in removals(namespace_id, space, rows) {
+        let began = R::Instant::now();
+        let entity = EntityKey::of(&command);
+        let place = if entity.workflow_id.is_empty() {
+            Place::Group(group)
+        } else {
+            Place::of(&entity)
+        };
+        propose::propose(node, place, command).await?;
+
+        let took = R::Instant::now() - began;
+        if is_full_entry {
+            batch_size.took(took);
+        }
+        // An equally long pause leaves half of the shard's time to other work.
+        node.sleep(took).await;
+    }
+    Ok(())
 }
 
 /// Deletes the record of an empty namespace, in every shard and then in the metadata group.
@@ -179,37 +204,34 @@ async fn forget_namespace<R: Runtime>(node: &Node<R>, namespace: &Namespace) -> 
     }
 
     // This node may lack replicas of some shards, so it asks all shards.
-    let operations =
-        (node.level().now() >= features::NEXUS).then_some((ListKind::NexusOperations, ""));
-    let activities = (node.level().now() >= features::STANDALONE_ACTIVITIES)
-        .then_some((ListKind::Activities, ""));
-    for (lists, filter) in [
+    let mut lists = vec![
         (ListKind::Workflows, ""),
         (ListKind::Schedules, ""),
         (ListKind::Batches, EVERY_JOB),
-    ]
-    .into_iter()
-    .chain(operations)
-    .chain(activities)
-    {
-        let left = gather::gather_rows(
-            node,
-            ListRequest::new(namespace, lists, filter).page(1, Vec::new()),
-        )
-        .await?;
+    ];
+    if node.level().now() >= features::NEXUS {
+        lists.push((ListKind::NexusOperations, ""));
+    }
+    if node.level().now() >= features::STANDALONE_ACTIVITIES {
+        lists.push((ListKind::Activities, ""));
+    }
+    for (kind, filter) in lists {
+        let first_row = ListRequest::new(namespace, kind, filter).page(1, Vec::new());
+        let left = gather::gather_rows(node, first_row).await?;
         if !left.rows.is_empty() || !left.token.is_empty() {
             return Err(Error::FailedPrecondition(
                 "something is left in another shard".into(),
             ));
         }
     }
+
     let remove = || Command {
         op: Some(Op::RemoveNamespace(RemoveNamespace {
             namespace_id: namespace.id.clone(),
         })),
         ..Command::default()
     };
-    // Wherever they are led: once the metadata group has forgotten the namespace, nobody comes back to it.
+    // The shards come first, wherever they are led: once the metadata group has forgotten the namespace, no node comes back to it.
     for group in 1..node.group_count() {
         propose::propose(node, group, remove()).await?;
     }

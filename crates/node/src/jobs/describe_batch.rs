@@ -14,7 +14,7 @@ use crate::routing::leader_calls::{Attempt, LeaderCall};
 use crate::routing::reads;
 use crate::state::slots::Place;
 
-/// Names a batch job.
+/// Describes the batch job that it names.
 #[derive(Clone)]
 pub(crate) struct DescribeBatch(pub(crate) peer::Named);
 

@@ -2,7 +2,7 @@
 //! that is pinned to it. The leader of the metadata group does this.
 //!
 //! A call that pins a workflow tells the version's deployment afterwards, and a crash can come between the two. A reset
-//! brings a pinned workflow back, and tells nobody. So versions that count as unused are counted again at each interval,
+//! brings a pinned workflow back, and tells no deployment. So versions that count as unused are counted again at each interval,
 //! and by each new leader.
 
 use std::slice;
@@ -24,7 +24,7 @@ use crate::routing::propose;
 use crate::routing::version_facts::PinnedVersion;
 use crate::{groups, lists};
 
-/// The longest rest between two looks, and the shortest.
+/// The shortest rest between two looks, and the longest.
 const REST: Knob<[Duration; 2]> = Knob::new(
     "jobs drainage: rest",
     [Duration::from_millis(100), Duration::from_secs(10)],
@@ -103,6 +103,7 @@ async fn recount_unused<R: Runtime>(node: &Node<R>) -> bool {
     are_all_counted
 }
 
+/// Has the drained or inactive versions of one deployment drain again if they have pinned workflows.
 async fn recount_deployment<R: Runtime>(
     node: &Node<R>,
     deployment: &DeploymentRecord,
@@ -165,6 +166,7 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
+/// Counts the workflows that are pinned to a draining version, and records in its deployment whether there are none.
 async fn look<R: Runtime>(
     node: &Node<R>,
     deployment: &DeploymentRecord,
@@ -193,7 +195,7 @@ async fn look<R: Runtime>(
     };
     propose::propose(node, METADATA_GROUP, command).await?;
 
-    // A workflow that was pinned since the count has seen the version still draining, and has told nobody.
+    // A workflow that was pinned since the count has seen the version still draining, and so has not told the deployment.
     if found_none {
         resume_if_pinned(node, namespace_id, named).await?;
     }
@@ -218,11 +220,8 @@ async fn count_pinned<R: Runtime>(
          (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')",
         names.join(", ")
     );
-    Ok(
-        lists::count_rows(node, EntityKind::Workflow, namespace, filter)
-            .await?
-            .count,
-    )
+    let counted = lists::count_rows(node, EntityKind::Workflow, namespace, filter).await?;
+    Ok(counted.count)
 }
 
 #[cfg(test)]

@@ -13,16 +13,20 @@ use crate::routing::propose;
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("jobs namespace holds: look every", Duration::from_secs(5));
 
-/// Runs until the node stops.
+/// Brings the record of each migrated namespace into the shards that this node leads, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while node.until_released().await {
         let mut migrated = node.state().registry.all();
         // A deleted one would come back into shards that have forgotten it.
-        migrated.retain(|it| it.migration.is_some() && it.state() != NamespaceState::Deleted);
+        migrated.retain(|namespace| {
+            namespace.migration.is_some() && namespace.state() != NamespaceState::Deleted
+        });
+
         for namespace in migrated {
             for group in node.state().slots.placement().serving() {
                 if node.state().leads(group) {
-                    let _tried_again = propose::ensure_namespace(&node, group, &namespace.id).await;
+                    // A failure is retried at the next look.
+                    let _ignored = propose::ensure_namespace(&node, group, &namespace.id).await;
                 }
             }
         }

@@ -8,10 +8,11 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 use crate::resources::SCAN_BYTES;
 
-/// What a scan checks at each row.
+/// What a scan checks at each row. The future that waits for the scan holds the only strong reference.
 pub(crate) struct Cancellation(Weak<()>);
 
 impl Cancellation {
+    /// Fails if the scan's caller has gone.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.0.strong_count() == 0 {
             Err(Self::error())
@@ -37,9 +38,11 @@ pub(crate) async fn scan<R: Runtime, T: Send + 'static>(
         .scans
         .reserve(&namespace_id, SCAN_BYTES)
         .await;
+
     let caller = Arc::new(());
     let cancellation = Cancellation(Arc::downgrade(&caller));
     R::disk(move || {
+        // The memory stays reserved until the thread has ended, even if the caller has gone earlier.
         let _memory = memory;
         cancellation.check().and_then(|()| scan(&cancellation))
     })

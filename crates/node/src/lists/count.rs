@@ -38,12 +38,14 @@ impl Groups {
         if query.group_by().is_none() {
             return true;
         }
+
         let value = query.group_value(row);
         let key = (query.group_rank(row), value.data.to_vec());
         if self.by_value.len() >= GROUPS_MAX && !self.by_value.contains_key(&key) {
             self.overflowed = true;
             return false;
         }
+
         let group = || AggregationGroup {
             group_values: vec![value],
             count: 0,
@@ -80,9 +82,13 @@ pub(crate) fn count(
         }
         tally => {
             // A job needs the number of its targets once, whatever that costs. And a split must not make a count fail.
-            let is_needed =
+            let must_not_be_refused =
                 listed == ListKind::Targets || (listed == ListKind::Workflows && tally.is_some());
-            let max = if is_needed { usize::MAX } else { COUNTED_MAX };
+            let max = if must_not_be_refused {
+                usize::MAX
+            } else {
+                COUNTED_MAX
+            };
             visit_matching(lists, query, spaces, cancellation, max, &mut |row| {
                 groups.add(query, row)
             })?;
@@ -95,6 +101,7 @@ pub(crate) fn count(
     })
 }
 
+/// Counts without reading rows: from the counters of statuses, or from the index if the filter also names types.
 fn count_by_status(
     lists: &Moment<'_>,
     query: &Query,
@@ -112,6 +119,7 @@ fn count_by_status(
             *by_status.entry(status).or_default() += count as i64;
         }
     }
+
     for (status, count) in by_status.into_iter().filter(|(_, count)| *count > 0) {
         groups.count += count;
         if query.group_by().is_some() {
@@ -131,7 +139,7 @@ fn too_much(message: String) -> Error {
     Error::InvalidArgument(message)
 }
 
-/// Visits the rows that match, until `visit` returns false.
+/// Visits the rows that match, until `visit` returns false. It fails once it has looked at more than `max` rows.
 fn visit_matching(
     lists: &Moment<'_>,
     query: &Query,

@@ -43,13 +43,13 @@ struct Reach {
     elsewhere: Vec<u32>,
 }
 
-/// Reads a page of rows.
+/// Reads a page of rows from all shards.
 pub(crate) async fn gather_rows<R: Runtime>(
     node: &Node<R>,
-    ask: ListRequest,
+    list: ListRequest,
 ) -> Result<RowsRead, Error> {
     loop {
-        match gather_page(node, ask.clone()).await {
+        match gather_page(node, list.clone()).await {
             // This node has just lost a replica that it was reading.
             Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER.get()).await,
             gathered => return gathered,
@@ -57,36 +57,42 @@ pub(crate) async fn gather_rows<R: Runtime>(
     }
 }
 
-async fn gather_page<R: Runtime>(node: &Node<R>, mut ask: ListRequest) -> Result<RowsRead, Error> {
-    let query = ask.query(false)?;
+/// One try of [`gather_rows`].
+async fn gather_page<R: Runtime>(node: &Node<R>, mut list: ListRequest) -> Result<RowsRead, Error> {
+    let query = list.query(false)?;
     let Reach { here, elsewhere } = reach(node).await?;
-    if !elsewhere.is_empty() && query.order().is_some() && ask.token.is_empty() {
-        ask.as_of_ns = latest_time(node, &here, &elsewhere).await?;
+
+    // All nodes must sort as of the same time. Later pages have it in their token.
+    let is_first_ordered_page = query.order().is_some() && list.token.is_empty();
+    if is_first_ordered_page && !elsewhere.is_empty() {
+        list.as_of_ns = latest_time(node, &here, &elsewhere).await?;
     }
-    let mut asked = Vec::new();
+
+    let mut remote_reads = Vec::new();
     for group in elsewhere {
-        let (node, ask, placement) = (node.clone(), ask.clone(), Arc::clone(&here.placement));
-        asked.push(R::spawn_for_request(async move {
-            rows_of(&node, group, &ask, &placement).await
+        let node = node.clone();
+        let list = list.clone();
+        let placement = Arc::clone(&here.placement);
+        remote_reads.push(R::spawn_for_request(async move {
+            rows_of(&node, group, &list, &placement).await
         }));
     }
+
     let mut pages = Vec::new();
     if !here.groups.is_empty() {
-        pages.push(rows_at(node, ask.clone(), here).await?);
+        pages.push(rows_at(node, list.clone(), here).await?);
     }
-    for one in asked {
-        pages.push(one.await.unwrap_or_else(|_| Err(not_asked()))?);
+    for read in remote_reads {
+        pages.push(read.await.unwrap_or_else(|_| Err(not_asked()))?);
     }
+
     match <[RowsRead; 1]>::try_from(pages) {
         Ok([page]) => Ok(page),
         Err(pages) => {
             sometimes!("lists: pages of several nodes merged");
-            cut_to_size(
-                &query,
-                &ask,
-                node.now().as_nanos(),
-                merge(&query, &ask, pages)?,
-            )
+            let now_ns = node.now().as_nanos();
+            let merged = merge(&query, &list, pages)?;
+            cut_to_size(&query, &list, now_ns, merged)
         }
     }
 }
@@ -115,10 +121,10 @@ async fn latest_time<R: Runtime>(
     Ok(latest_ns)
 }
 
-/// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`].
+/// Ends a page before the row that takes it past [`LIST_PAGE_SIZE_MAX`], and gives it a token for that place. It keeps at least one row.
 fn cut_to_size(
     query: &Query,
-    ask: &ListRequest,
+    list: &ListRequest,
     now_ns: i64,
     mut page: RowsRead,
 ) -> Result<RowsRead, Error> {
@@ -131,6 +137,7 @@ fn cut_to_size(
     if count >= page.rows.len() {
         return Ok(page);
     }
+
     page.rows.truncate(count);
     let Some(last) = page.rows.last().and_then(|read| read.row.as_ref()) else {
         return Ok(page);
@@ -138,15 +145,13 @@ fn cut_to_size(
     let token = match query.order() {
         None => request::write_token(last),
         Some(order) => {
-            let known = ordered::read_token(&page.token)?.or(ordered::read_token(&ask.token)?);
-            let as_of_ns = known.map_or(
-                if ask.as_of_ns == 0 {
-                    now_ns
-                } else {
-                    ask.as_of_ns
-                },
-                |end| end.as_of_ns(),
-            );
+            // The next page must be sorted as of the same time as this one.
+            let position = ordered::read_token(&page.token)?.or(ordered::read_token(&list.token)?);
+            let as_of_ns = match position {
+                Some(position) => position.as_of_ns(),
+                None if list.as_of_ns != 0 => list.as_of_ns,
+                None => now_ns,
+            };
             ordered::write_token(&OrderedPosition::of(query, order, last, as_of_ns))
         }
     };
@@ -159,82 +164,88 @@ fn cut_to_size(
 /// Counts rows, by group if the filter asks for that.
 pub(crate) async fn gather_counts<R: Runtime>(
     node: &Node<R>,
-    ask: ListRequest,
+    list: ListRequest,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     loop {
-        match gather_count(node, ask.clone()).await {
+        match gather_count(node, list.clone()).await {
             Err(Error::Moved) if !node.is_stopped() => R::sleep(RETRY_AFTER.get()).await,
             gathered => return gathered,
         }
     }
 }
 
+/// One try of [`gather_counts`].
 async fn gather_count<R: Runtime>(
     node: &Node<R>,
-    ask: ListRequest,
+    list: ListRequest,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
-    let query = ask.query(true)?;
+    let query = list.query(true)?;
     let Reach { here, elsewhere } = reach(node).await?;
-    // No tasks, so that all parts end with the caller.
+
+    // These reads are not spawned, so that all of them end when the caller goes away.
     let remote = try_join_all(
         elsewhere
             .into_iter()
-            .map(|group| count_of(node, group, &ask, &here.placement)),
+            .map(|group| count_of(node, group, &list, &here.placement)),
     );
     let local = async {
         if here.groups.is_empty() {
             Ok(Default::default())
         } else {
-            count_at(node, ask.clone(), here.clone()).await
+            count_at(node, list.clone(), here.clone()).await
         }
     };
-    let (parts, mut all) = try_join(remote, local).await?;
+    let (parts, mut total) = try_join(remote, local).await?;
+
     for part in parts {
-        all.count += part.count;
-        all.groups.extend(part.groups);
+        total.count += part.count;
+        total.groups.extend(part.groups);
     }
+
+    // Groups with the same value are added up, and sorted as one node would have done.
     let mut groups: BTreeMap<(i32, Bytes), _> = BTreeMap::new();
-    for group in all.groups {
+    for group in total.groups {
         let value = group.group_values.first().cloned().unwrap_or_default();
         let key = (query.rank_of_group(&value), value.data);
         match groups.get_mut(&key) {
             None => drop(groups.insert(key, group)),
-            Some(known) => known.count += group.count,
+            Some(same) => same.count += group.count,
         }
     }
-    all.groups = groups.into_values().collect();
-    Ok(all)
+    total.groups = groups.into_values().collect();
+    Ok(total)
 }
 
 /// Reads a page of one shard at its leader.
 async fn rows_of<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    ask: &ListRequest,
+    list: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<RowsRead, Error> {
     leader_calls::at_leader(
         node,
         ReadRows {
             group,
-            asked: ask.to_wire(placement),
+            asked: list.to_wire(placement),
         },
         Duration::ZERO,
     )
     .await
 }
 
+/// Counts the rows of one shard at its leader.
 async fn count_of<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    ask: &ListRequest,
+    list: &ListRequest,
     placement: &Arc<Placement>,
 ) -> Result<CountWorkflowExecutionsResponse, Error> {
     leader_calls::at_leader(
         node,
         CountRows {
             group,
-            asked: ask.to_wire(placement),
+            asked: list.to_wire(placement),
         },
         Duration::ZERO,
     )
@@ -261,8 +272,8 @@ impl LeaderCall for ReadRows {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<RowsRead, Error> {
-        let (ask, part) = asked_of(node, attempt.group, self.asked).await?;
-        rows_at(node, ask, part).await
+        let (list, part) = decode_request(node, attempt.group, self.asked).await?;
+        rows_at(node, list, part).await
     }
 }
 
@@ -290,13 +301,13 @@ impl LeaderCall for CountRows {
         node: &Node<R>,
         attempt: Attempt,
     ) -> Result<CountWorkflowExecutionsResponse, Error> {
-        let (ask, part) = asked_of(node, attempt.group, self.asked).await?;
-        count_at(node, ask, part).await
+        let (list, part) = decode_request(node, attempt.group, self.asked).await?;
+        count_at(node, list, part).await
     }
 }
 
 /// Decodes what another node asks of a shard that this node leads.
-async fn asked_of<R: Runtime>(
+async fn decode_request<R: Runtime>(
     node: &Node<R>,
     group: u32,
     asked: peer::ReadRows,
@@ -312,6 +323,7 @@ async fn asked_of<R: Runtime>(
     };
     let splits = asked.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
+
     let peer::ReadRows {
         filter,
         token,
@@ -319,7 +331,7 @@ async fn asked_of<R: Runtime>(
         as_of_ns,
         ..
     } = asked;
-    let ask = ListRequest {
+    let list = ListRequest {
         namespace,
         lists,
         filter,
@@ -327,27 +339,26 @@ async fn asked_of<R: Runtime>(
         size: size as usize,
         as_of_ns,
     };
-    Ok((
-        ask,
-        Part {
-            groups: vec![group],
-            placement,
-        },
-    ))
+    let part = Part {
+        groups: vec![group],
+        placement,
+    };
+    Ok((list, part))
 }
 
 /// Reads a page of rows from replicas of this node.
 fn rows_at<R: Runtime>(
     node: &Node<R>,
-    ask: ListRequest,
+    list: ListRequest,
     part: Part,
 ) -> impl Future<Output = Result<RowsRead, Error>> + Send + use<R> {
-    let (node, begun) = (node.clone(), R::Instant::now());
-    let reading = node.clone();
+    let node = node.clone();
+    let begun = R::Instant::now();
+    let scanning_node = node.clone();
     async move {
-        let page = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
-            read_whole_replicas(&reading, &part, || {
-                read_page(&reading, &ask, &part, cancellation)
+        let page = cancellation::scan(&node, list.namespace.id.clone(), move |cancellation| {
+            read_whole_replicas(&scanning_node, &part, || {
+                read_page(&scanning_node, &list, &part, cancellation)
             })
         })
         .await;
@@ -360,50 +371,53 @@ fn rows_at<R: Runtime>(
     }
 }
 
-/// The same as [`rows_at`]. Blocks.
+/// The blocking part of [`rows_at`].
 fn read_page<R: Runtime>(
     node: &Node<R>,
-    ask: &ListRequest,
+    list: &ListRequest,
     part: &Part,
     cancellation: &Cancellation,
 ) -> Result<RowsRead, Error> {
-    let query = ask.query(false)?;
+    let query = list.query(false)?;
     let page = RowPage {
-        namespace_id: &ask.namespace.id,
+        namespace_id: &list.namespace.id,
         part,
-        as_of_ns: (ask.as_of_ns != 0).then_some(ask.as_of_ns),
+        as_of_ns: (list.as_of_ns != 0).then_some(list.as_of_ns),
         query: &query,
-        token: &ask.token,
-        size: ask.size,
+        token: &list.token,
+        size: list.size,
     };
     let (rows, token) = match query.order() {
         Some(order) => {
-            ordered::ordered_page(node, &page, order, ask.lists.spaces(&query), cancellation)?
+            ordered::ordered_page(node, &page, order, list.lists.spaces(&query), cancellation)?
         }
-        None => page::row_page(node, &page, ask.lists.spaces(&query), cancellation)?,
+        None => page::row_page(node, &page, list.lists.spaces(&query), cancellation)?,
     };
+
     let mut read = RowsRead {
         rows: Vec::with_capacity(rows.len()),
         token: token.into(),
     };
     for row in rows {
-        let shown = match ask.lists {
+        let shown = match list.lists {
             ListKind::Workflows
             | ListKind::Targets
             | ListKind::NexusOperations
             | ListKind::Activities => Some(Bytes::new()),
             ListKind::Schedules => {
-                shown::shown_schedule(node, &part.placement, &ask.namespace, &row)?
+                shown::shown_schedule(node, &part.placement, &list.namespace, &row)?
             }
-            ListKind::Batches => shown::shown_batch(node, &part.placement, &ask.namespace, &row),
+            ListKind::Batches => shown::shown_batch(node, &part.placement, &list.namespace, &row),
         };
-        // The schedule or job was deleted after its row was read.
-        read.rows.extend(shown.map(|shown| RowRead {
-            row: Some(row),
-            shown,
-        }));
+        // Nothing is shown of a schedule or job that was deleted after its row was read.
+        if let Some(shown) = shown {
+            read.rows.push(RowRead {
+                row: Some(row),
+                shown,
+            });
+        }
     }
-    cut_to_size(&query, ask, node.now().as_nanos(), read)
+    cut_to_size(&query, list, node.now().as_nanos(), read)
 }
 
 /// Reads from the replicas of a part, and refuses the result unless all of them were whole meanwhile.
@@ -419,30 +433,31 @@ fn read_whole_replicas<R: Runtime, T>(
     let replicas: Vec<UnchangedReplica> = replicas.collect::<Result<_, _>>()?;
 
     let result = read();
-    replicas
-        .into_iter()
-        .try_for_each(|replica| replica.ensure(node))?;
+    for replica in replicas {
+        replica.ensure(node)?;
+    }
     result
 }
 
 /// Counts rows in replicas of this node.
 fn count_at<R: Runtime>(
     node: &Node<R>,
-    ask: ListRequest,
+    list: ListRequest,
     part: Part,
 ) -> impl Future<Output = Result<CountWorkflowExecutionsResponse, Error>> + Send + use<R> {
-    let (node, begun) = (node.clone(), R::Instant::now());
-    let reading = node.clone();
+    let node = node.clone();
+    let begun = R::Instant::now();
+    let scanning_node = node.clone();
     async move {
-        let counted = cancellation::scan(&node, ask.namespace.id.clone(), move |cancellation| {
-            let query = ask.query(true)?;
-            read_whole_replicas(&reading, &part, || {
-                let lists = page::lists(&reading, &ask.namespace.id, &part)?;
+        let counted = cancellation::scan(&node, list.namespace.id.clone(), move |cancellation| {
+            let query = list.query(true)?;
+            read_whole_replicas(&scanning_node, &part, || {
+                let lists = page::lists(&scanning_node, &list.namespace.id, &part)?;
                 crate::lists::count::count(
                     &lists,
                     &query,
-                    ask.lists,
-                    ask.lists.spaces(&query),
+                    list.lists,
+                    list.lists.spaces(&query),
                     cancellation,
                 )
             })
@@ -471,30 +486,28 @@ async fn reach<R: Runtime>(node: &Node<R>) -> Result<Reach, Error> {
             elsewhere: Vec::new(),
         });
     }
-    let mut asked = Vec::new();
+
+    let mut checks = Vec::new();
     for group in groups {
         let node = node.clone();
-        asked.push((
-            group,
-            R::spawn_for_request(async move { reads::is_at_hand(&node, group).await }),
-        ));
+        let check = R::spawn_for_request(async move { reads::is_at_hand(&node, group).await });
+        checks.push((group, check));
     }
-    let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
-    for (group, one) in asked {
-        let at_hand = one.await.unwrap_or_else(|_| Err(not_asked()))?;
-        if at_hand {
-            here.push(group)
+
+    let mut here = Part {
+        groups: Vec::new(),
+        placement,
+    };
+    let mut elsewhere = Vec::new();
+    for (group, check) in checks {
+        let is_at_hand = check.await.unwrap_or_else(|_| Err(not_asked()))?;
+        if is_at_hand {
+            here.groups.push(group);
         } else {
-            elsewhere.push(group)
+            elsewhere.push(group);
         }
     }
-    Ok(Reach {
-        here: Part {
-            groups: here,
-            placement,
-        },
-        elsewhere,
-    })
+    Ok(Reach { here, elsewhere })
 }
 
 /// The shards that have a replica here. Enough to explain how a filter would be answered.
@@ -508,14 +521,15 @@ pub(crate) fn part_here<R: Runtime>(node: &Node<R>) -> Part {
     Part { groups, placement }
 }
 
+/// The error for a read whose task has ended without a result.
 fn not_asked() -> Error {
     Error::Unavailable("a shard was not asked".into())
 }
 
 /// Merges the first pages of several shards into one page.
-fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsRead, Error> {
+fn merge(query: &Query, list: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsRead, Error> {
     if let Some(order) = query.order() {
-        let (rows, token) = ordered::merge(query, order, ask, pages)?;
+        let (rows, token) = ordered::merge(query, order, list, pages)?;
         let rows = rows
             .into_iter()
             .map(|row| RowRead {
@@ -528,6 +542,7 @@ fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsR
             token: token.into(),
         });
     }
+
     // A shard's rows after the end of its page are not known. So the merged page ends at the first of these ends.
     let mut cut = None;
     let mut rows: BTreeMap<(ListSpace, Reverse<i64>, String), RowRead> = BTreeMap::new();
@@ -551,16 +566,15 @@ fn merge(query: &Query, ask: &ListRequest, pages: Vec<RowsRead>) -> Result<RowsR
         );
         rows.retain(|place, _| place <= end);
     }
-    let is_full = rows.len() >= ask.size;
-    let rows: Vec<RowRead> = rows.into_values().take(ask.size).collect();
-    let last = rows
-        .last()
-        .and_then(|read| read.row.as_ref())
-        .filter(|_| is_full);
+
+    // A full page ends at its last row. Another ends at the cut, or is the last one if there is none.
+    let is_full = rows.len() >= list.size;
+    let rows: Vec<RowRead> = rows.into_values().take(list.size).collect();
+    let last = rows.last().and_then(|read| read.row.as_ref());
     let token = match (last, cut) {
-        (Some(last), _) => request::write_token(last).into(),
-        (None, Some((_, token))) => token,
-        (None, None) => Bytes::new(),
+        (Some(last), _) if is_full => request::write_token(last).into(),
+        (_, Some((_, token))) => token,
+        (_, None) => Bytes::new(),
     };
     Ok(RowsRead { rows, token })
 }

@@ -27,6 +27,7 @@ pub(crate) struct Moment<'a> {
     groups: Vec<u32>,
     /// In the order of the groups.
     lists: Vec<Lists<'a>>,
+    /// Which shard shows a row that two of them have during a split.
     shown: RowOwnership,
     namespace_id: String,
 }
@@ -64,6 +65,8 @@ impl<'a> Moment<'a> {
         if !is_indexed {
             return Ok(Plan::scan(query.status()));
         }
+
+        // The planner's callback cannot fail, so an error is kept until the plan is made.
         let mut failed = None;
         let plan = query.plan(&mut |access, max| {
             self.count(access, spaces, max).unwrap_or_else(|error| {
@@ -103,19 +106,19 @@ impl<'a> Moment<'a> {
 
     /// How many workflow executions have each status.
     pub(crate) fn counts(&self) -> Result<BTreeMap<i32, i64>, Error> {
-        let mut all = BTreeMap::new();
+        let mut totals = BTreeMap::new();
         for (group, lists) in self.groups.iter().zip(&self.lists) {
             for (status, count) in lists
                 .counts(&self.namespace_id, self.shown.moved_from(*group))
                 .map_err(unreadable)?
             {
-                *all.entry(status).or_default() += count;
+                *totals.entry(status).or_default() += count;
             }
         }
-        Ok(all)
+        Ok(totals)
     }
 
-    /// Whether a row counts that one of the shards has. While a shard is split, another may have it too.
+    /// Whether the shard at position `number` is the one that shows a row. While a shard is split, another may have the row too.
     fn has(&self, number: usize, row: &VisibilityRecord) -> bool {
         self.groups
             .get(number)
@@ -154,6 +157,7 @@ impl<'a> Moment<'a> {
         spaces: &[ListSpace],
         position: Position,
     ) -> Rows<'b> {
+        // The lists before the one in which the page begins were read for earlier pages.
         let begun = position.as_ref().map(|(space, _)| *space);
         let wanted = |space: &ListSpace| {
             !space.is_excluded(plan) && begun.is_none_or(|begun| *space >= begun)
@@ -180,31 +184,30 @@ pub(crate) struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// The next row.
+    /// The next row. None at the end of the last list.
     pub(crate) fn next(&mut self) -> Result<Option<VisibilityRecord>, Error> {
         loop {
-            let near = self
-                .cursors
-                .iter()
-                .enumerate()
-                .filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
-            let nearest = near.min().map(|(_, number)| number);
-            match nearest.and_then(|number| self.cursors.get_mut(number)) {
-                Some(cursor) => {
-                    let row = cursor.take().map_err(unreadable)?;
-                    if let Some(row) =
-                        row.filter(|row| self.moment.has(nearest.unwrap_or_default(), row))
-                    {
-                        return Ok(Some(row));
-                    }
+            let Some(number) = self.first_cursor() else {
+                let has_another_list = self.begin_next()?;
+                if !has_another_list {
+                    return Ok(None);
                 }
-                None => {
-                    if !self.begin_next()? {
-                        return Ok(None);
-                    }
-                }
+                continue;
+            };
+
+            if let Some(row) = self.cursors[number].take().map_err(unreadable)?
+                && self.moment.has(number, &row)
+            {
+                return Ok(Some(row));
             }
         }
+    }
+
+    /// The position of the cursor whose next row comes first in list order. None if all are at their end.
+    fn first_cursor(&self) -> Option<usize> {
+        let cursors = self.cursors.iter().enumerate();
+        let heads = cursors.filter_map(|(number, cursor)| Some((cursor.peek()?, number)));
+        heads.min().map(|(_, number)| number)
     }
 
     /// Opens the next list. Returns whether there is one.
@@ -212,6 +215,8 @@ impl Rows<'_> {
         let Some(space) = self.spaces.pop_front() else {
             return Ok(false);
         };
+
+        // The page's position applies only to the list in which it lies.
         let at = self
             .position
             .take()

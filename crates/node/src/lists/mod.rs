@@ -1,4 +1,4 @@
-//! Lists and counts of workflow executions, schedules, batch jobs standalone activities and Nexus operations, over all shards.
+//! Lists and counts of workflow executions, schedules, batch jobs, standalone activities and Nexus operations, over all shards.
 //!
 //! `gather` asks every shard, here or at its leader. `page`, `ordered` and `count` read the shards that have a replica here, through
 //! `merged_rows`.
@@ -34,12 +34,15 @@ use crate::service::Namespace;
 #[must_use]
 pub fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
     let execution = |workflow_id: &str, run_id: &str| {
-        let both = WorkflowExecution {
+        if workflow_id.is_empty() {
+            return None;
+        }
+        Some(WorkflowExecution {
             workflow_id: workflow_id.to_string(),
             run_id: run_id.to_string(),
-        };
-        (!workflow_id.is_empty()).then_some(both)
+        })
     };
+
     WorkflowExecutionInfo {
         execution: execution(&row.workflow_id, &row.run_id),
         r#type: Some(WorkflowType {
@@ -65,6 +68,7 @@ pub fn info(row: VisibilityRecord) -> WorkflowExecutionInfo {
     }
 }
 
+/// Counts the entities of a kind that match a filter, over all shards. The count waits for a permit of the list limiter.
 pub(crate) async fn count_rows<R: Runtime>(
     node: &Node<R>,
     kind: EntityKind,
@@ -81,26 +85,23 @@ pub(crate) async fn explain_filter<R: Runtime>(
     namespace: Namespace,
     filter: String,
 ) -> Result<(String, String), Error> {
+    // The filter may be that of a count or of a list. If it is neither, the error is that of the count.
     let custom = &namespace.search_attributes;
     let query = Query::parse(&filter, custom)
         .or_else(|why| Query::parse_list(&filter, custom).map_err(|_| why));
     let query = query.map_err(Error::InvalidArgument)?;
+
     let node = node.clone();
     R::disk(move || {
         let plan = page::lists(&node, &namespace.id, &gather::part_here(&node))?
             .plan(&query, spaces_of(&query))?;
+
         let pages = format!("; a page looks at {} rows at most", LOOKED_AT_MAX.get());
         let list = match query.order() {
             Some(order) if plan.walk.is_some() => format!("{plan}; ordered by {order}{pages}"),
             Some(order) => format!("{plan}; sorted by {order}, at most {SORTED_MAX} rows"),
-            None => format!(
-                "{plan}{}",
-                if plan.access == Access::Scan {
-                    pages.as_str()
-                } else {
-                    ""
-                }
-            ),
+            None if plan.access == Access::Scan => format!("{plan}{pages}"),
+            None => plan.to_string(),
         };
         let count = match query.tally() {
             Some(tally) if tally.types.is_empty() => "counters by status".to_string(),

@@ -49,13 +49,14 @@ fn invalid_token() -> Error {
     Error::invalid("Invalid NextPageToken.")
 }
 
+/// The token of the page that begins after this position.
 pub(crate) fn write_token(end: &OrderedPosition) -> Vec<u8> {
     let mut token = vec![TOKEN_VERSION];
     token.extend(end.encode_to_vec());
     token
 }
 
-/// Where a page begins.
+/// The position after which a page begins. None for the empty token of the first page.
 pub(crate) fn read_token(token: &[u8]) -> Result<Option<OrderedPosition>, Error> {
     match token {
         [] => Ok(None),
@@ -70,13 +71,14 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<OrderedPosition>, Error>
 pub(crate) fn merge(
     query: &Query,
     order: &Order,
-    ask: &ListRequest,
+    list: &ListRequest,
     pages: Vec<RowsRead>,
 ) -> Result<(Vec<VisibilityRecord>, Vec<u8>), Error> {
-    let position = read_token(&ask.token)?;
+    let position = read_token(&list.token)?;
     let as_of_ns = position
         .as_ref()
-        .map_or(ask.as_of_ns, OrderedPosition::as_of_ns);
+        .map_or(list.as_of_ns, OrderedPosition::as_of_ns);
+
     // A shard's rows after the end of its page are not known. So the merged page ends at the first of these ends.
     let mut cut: Option<OrderedPosition> = None;
     let scan = query.ordered_scan();
@@ -89,23 +91,25 @@ pub(crate) fn merge(
             cut = Some(end);
         }
     }
+
     let mut best = Best::new(
         order,
         as_of_ns,
         position.as_ref().map_or(&[], OrderedPosition::key),
-        ask.size,
+        list.size,
     );
     let place = |row: &VisibilityRecord| OrderedPosition::of(query, order, row, as_of_ns);
-    let is_known = |row: &VisibilityRecord| {
+    let is_before_cut = |row: &VisibilityRecord| {
         cut.as_ref()
             .is_none_or(|cut| place(row).compare(cut, scan.as_ref()).is_le())
     };
-    pages
-        .into_iter()
-        .flat_map(request::rows)
-        .filter(is_known)
-        .for_each(|row| best.add(row));
+    for row in pages.into_iter().flat_map(request::rows) {
+        if is_before_cut(&row) {
+            best.add(row);
+        }
+    }
     sometimes!("lists: ordered pages of several nodes merged");
+
     let is_full = best.is_full();
     let rows = best.page();
     let end = match rows.last().map(place) {

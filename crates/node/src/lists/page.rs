@@ -32,31 +32,35 @@ pub(crate) fn row_page<R: Runtime>(
     let lists = lists(node, page.namespace_id, page.part)?;
     let plan = lists.plan(page.query, spaces)?;
     let mut rows = lists.rows(&plan, spaces, position);
-    let mut found: Vec<VisibilityRecord> = Vec::new();
-    let (mut looked_at, mut bytes) = (0, 0);
-    let mut end = Vec::new();
+
+    let mut matching: Vec<VisibilityRecord> = Vec::new();
+    let mut looked_at = 0;
+    let mut bytes = 0;
     while let Some(row) = rows.next()? {
         cancellation.check()?;
         looked_at += 1;
-        let matches = page.query.matches(&row);
-        bytes += if matches { row.encoded_len() } else { 0 };
-        let is_last = looked_at >= LOOKED_AT_MAX.get() || bytes > LIST_PAGE_SIZE_MAX.get();
-        if is_last {
+        let is_match = page.query.matches(&row);
+        if is_match {
+            bytes += row.encoded_len();
+        }
+
+        let is_at_scan_limit = looked_at >= LOOKED_AT_MAX.get() || bytes > LIST_PAGE_SIZE_MAX.get();
+        if is_at_scan_limit {
             sometimes!("lists: page ended at the scan limit");
-            end = write_token(&row);
         }
-        if matches {
-            found.push(row);
+        let fills_page = is_match && matching.len() + 1 >= size;
+        let next_page_token = (is_at_scan_limit || fills_page).then(|| write_token(&row));
+
+        if is_match {
+            matching.push(row);
         }
-        if is_last || found.len() >= size {
-            break;
+        if let Some(token) = next_page_token {
+            return Ok((matching, token));
         }
     }
-    let next_page_token = match found.last() {
-        Some(last) if found.len() >= size => write_token(last),
-        _ => end,
-    };
-    Ok((found, next_page_token))
+
+    // The list has ended, so there is no next page.
+    Ok((matching, Vec::new()))
 }
 
 /// The lists of some shards at this moment.

@@ -37,6 +37,7 @@ impl From<EntityKind> for ListKind {
 }
 
 impl ListKind {
+    /// The lists of the shards that a request of this kind searches, in the order in which they are shown.
     pub(crate) fn spaces(self, query: &Query) -> &'static [ListSpace] {
         match self {
             Self::Workflows => spaces_of(query),
@@ -75,6 +76,7 @@ impl ListRequest {
         }
     }
 
+    /// The same request, for a page of `size` rows that begins at `token`.
     pub(crate) fn page(self, size: usize, token: Vec<u8>) -> Self {
         Self {
             token,
@@ -83,8 +85,10 @@ impl ListRequest {
         }
     }
 
+    /// Parses the filter by the rules for this kind of list: as that of a count if `counts` is set, and otherwise as that of a list.
     pub(crate) fn query(&self, counts: bool) -> Result<Query, Error> {
-        let (filter, custom) = (&self.filter, &self.namespace.search_attributes);
+        let filter = &self.filter;
+        let custom = &self.namespace.search_attributes;
         let query = match self.lists {
             ListKind::Workflows if counts => Query::parse(filter, custom),
             ListKind::Workflows => Query::parse_list(filter, custom),
@@ -97,6 +101,7 @@ impl ListRequest {
         query.map_err(Error::InvalidArgument)
     }
 
+    /// The request as another node is sent it, with the table of slots that all shards must go by.
     pub(crate) fn to_wire(&self, placement: &Placement) -> ReadRows {
         let lists = match self.lists {
             ListKind::Workflows => read_rows::Lists::Workflows,
@@ -191,10 +196,12 @@ pub(crate) fn write_token(last: &VisibilityRecord) -> Vec<u8> {
     token
 }
 
+/// The list and the position after which a page begins. None for the empty token of the first page.
 pub(crate) fn read_token(token: &[u8]) -> Result<Option<(ListSpace, ListPosition)>, Error> {
     if token.is_empty() {
         return Ok(None);
     }
+
     let invalid = || Error::invalid("Invalid NextPageToken.");
     let (head, rest) = token.split_at_checked(2).ok_or_else(invalid)?;
     let (time, run_id) = rest.split_first_chunk::<8>().ok_or_else(invalid)?;
@@ -208,13 +215,11 @@ pub(crate) fn read_token(token: &[u8]) -> Result<Option<(ListSpace, ListPosition
         _ => return Err(invalid()),
     };
     let run_id = String::from_utf8(run_id.to_vec()).map_err(|_| invalid())?;
-    Ok(Some((
-        space,
-        ListPosition {
-            time_ns: i64::from_be_bytes(*time),
-            run_id,
-        },
-    )))
+    let position = ListPosition {
+        time_ns: i64::from_be_bytes(*time),
+        run_id,
+    };
+    Ok(Some((space, position)))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::node::Node;
 use crate::service::Namespace;
 use crate::unreadable;
 
+/// Runs `read` on a schedule's rows in the replica here.
 pub(crate) fn read_schedule<R: Runtime, T>(
     node: &Node<R>,
     namespace: &Namespace,
@@ -60,6 +61,7 @@ pub(crate) fn job_entity(namespace: &Namespace, job_id: &str) -> EntityKey {
     EntityKey::new(EntityKind::BatchJob, &namespace.id, job_id)
 }
 
+/// Reads a batch job from the replica here.
 pub(crate) fn read_job<R: Runtime>(node: &Node<R>, entity: &EntityKey) -> Result<Job, Error> {
     read_job_in(node.shard(node.route(entity))?, entity)
 }

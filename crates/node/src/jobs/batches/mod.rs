@@ -33,12 +33,12 @@ use crate::routing::limits;
 use crate::service::{EVERY_JOB, Namespace};
 use crate::{lock, unreadable};
 
-/// Jobs on one page.
-const JOBS_TOGETHER: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
+/// The size of the pages in which running jobs are counted.
+const JOBS_PAGE_SIZE: Knob<usize> = Knob::new("batch job: jobs on a page", 200, &[1]);
 
 /// Operations per second, if the job does not name a rate.
 const RATE_DEFAULT: f32 = 50.0;
-/// One in 31 years. The pause of a much lower rate would not fit a duration.
+/// The lowest rate: one operation in 31 years. The pause of a much lower rate would not fit a duration.
 const RATE_MIN: f32 = 1e-9;
 
 /// About how often a job reports its progress.
@@ -57,17 +57,19 @@ const TRIES_MAX: u32 = 50;
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let mut next_look = R::Instant::now();
     while node.until_released().await {
-        let (changed, now) = (node.state().batches.take_changed(), R::Instant::now());
+        let changed = node.state().batches.take_changed();
+        let now = R::Instant::now();
         let is_due = now >= next_look;
         if is_due {
             next_look = now + LOOK_EVERY.get();
         }
+
         // If a shard cannot be read now, the next look reads it.
-        for (namespace, job_id) in
-            running_jobs(&node, |group| is_due || changed.contains(&group)).unwrap_or_default()
-        {
+        let jobs = running_jobs(&node, |group| is_due || changed.contains(&group));
+        for (namespace, job_id) in jobs.unwrap_or_default() {
             let key = (namespace.id.clone(), job_id.clone());
-            if lock(&node.state().batches.working).insert(key.clone()) {
+            let has_no_task = lock(&node.state().batches.working).insert(key.clone());
+            if has_no_task {
                 let node = node.clone();
                 R::spawn_supervised("batch job", async move {
                     work(&node, &namespace, &job_id).await;
@@ -75,6 +77,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                 });
             }
         }
+
         node.within(next_look, node.state().batches.changed.notified())
             .await;
     }
@@ -83,11 +86,14 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 /// Works on a job until it is done, or until another node leads its shard.
 async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     let entity = job_entity(namespace, job_id);
+    // How often the next target was busy.
     let mut tries = 0;
+
     while node.until_released().await && node.state().leads(node.route(&entity)) {
         let Some(job) = shown::read_job(node, &entity).ok().filter(Job::is_running) else {
             return;
         };
+
         match step(node, namespace, &job, tries >= TRIES_MAX).await {
             Ok(report) => {
                 sometimes!(
@@ -116,29 +122,30 @@ async fn work<R: Runtime>(node: &Node<R>, namespace: &Namespace, job_id: &str) {
     }
 }
 
-/// Operates on the next few targets of a job, up to one that must be tried later. Returns an error if that is the first
-/// one, unless it was `given_up`.
+/// Operates on the next few targets of a job, and returns the report of its progress. It stops at a target that must be tried later, and
+/// returns that one's error if it is the first. With `give_up_if_busy`, a busy first target counts as failed instead.
 async fn step<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
     job: &Job,
-    mut given_up: bool,
+    mut give_up_if_busy: bool,
 ) -> Result<AdvanceBatch, Error> {
-    let asked = job.request.max_operations_per_second;
-    let rate = if asked > 0.0 {
-        asked.max(RATE_MIN)
+    let requested_rate = job.request.max_operations_per_second;
+    let rate = if requested_rate > 0.0 {
+        requested_rate.max(RATE_MIN)
     } else {
         RATE_DEFAULT
     };
     let size = (rate / REPORTS_PER_SECOND).clamp(1.0, TARGETS_MAX.get()) as usize;
+
     let mut report = AdvanceBatch {
         run_id: job.record.run_id.clone(),
         from: job.record.position.clone(),
         to: job.record.position.clone(),
         ..AdvanceBatch::default()
     };
-    let found = match targets::targets(node, namespace, job, size).await {
-        Ok(found) => found,
+    let page = match targets::targets(node, namespace, job, size).await {
+        Ok(page) => page,
         // The filter cannot be answered, now or later.
         Err(Error::InvalidArgument(_)) => {
             report.state = State::Failed as i32;
@@ -146,25 +153,28 @@ async fn step<R: Runtime>(
         }
         Err(error) => return Err(error),
     };
-    report.total = found.total;
-    if found.targets.is_empty() {
+    report.total = page.total;
+    if page.targets.is_empty() {
         report.state = State::Completed as i32;
     }
+
     let pause = Duration::from_secs_f32(rate.recip());
-    for target in found.targets {
+    for target in page.targets {
         let began = R::Instant::now();
         match operations::operate(node, namespace, job, &target.execution).await {
             Ok(()) => report.complete += 1,
-            Err(error) if cannot_be_done_now(&error) && !(given_up && is_busy(&error)) => {
+            Err(error) if cannot_be_done_now(&error) && !(give_up_if_busy && is_busy(&error)) => {
                 sometimes!("batch job: target postponed");
-                if report.to == report.from {
+                let has_progress = report.to != report.from;
+                if !has_progress {
                     return Err(error);
                 }
                 break;
             }
             Err(_) => report.failed += 1,
         }
-        given_up = false;
+
+        give_up_if_busy = false;
         report.to = Bytes::from(target.position);
         node.sleep_until(began + pause).await;
         if node.is_stopped() {
@@ -205,16 +215,18 @@ fn running_jobs<R: Runtime>(
     node: &Node<R>,
     is_chosen: impl Fn(u32) -> bool,
 ) -> Result<Vec<(Namespace, String)>, Error> {
-    let (mut found, shown) = (Vec::new(), node.shown());
+    let shown = node.shown();
+    let mut jobs = Vec::new();
+
     for namespace in node.state().registry.all() {
-        for group in shown
-            .groups()
-            .into_iter()
-            .filter(|group| is_chosen(*group) && node.state().leads(*group))
-        {
+        for group in shown.groups() {
+            if !is_chosen(group) || !node.state().leads(group) {
+                continue;
+            }
+
             let visit = &mut |row: VisibilityRecord| {
                 if row.close_ns == 0 && shown.has(group, &row) {
-                    found.push((namespace.clone(), row.workflow_id));
+                    jobs.push((namespace.clone(), row.workflow_id));
                 }
                 true
             };
@@ -223,10 +235,10 @@ fn running_jobs<R: Runtime>(
                 .map_err(unreadable)?;
         }
     }
-    Ok(found)
+    Ok(jobs)
 }
 
-/// One at a time: otherwise two calls could both find no running job.
+/// Starts a batch job, unless the namespace has too many that run. Starts take turns, or two calls could both find room for one more.
 pub(crate) async fn begin_batch<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
@@ -239,42 +251,39 @@ pub(crate) async fn begin_batch<R: Runtime>(
     .await
 }
 
+/// The part of [`begin_batch`] that runs in its turn.
 async fn begin_batch_now<R: Runtime>(
     node: &Node<R>,
     namespace: Namespace,
     request: StartBatchOperationRequest,
 ) -> Result<(), Error> {
     let mut running = 0;
-    let mut ask = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB)
-        .page(JOBS_TOGETHER.get(), Vec::new());
+    let mut list = ListRequest::new(&namespace, ListKind::Batches, EVERY_JOB)
+        .page(JOBS_PAGE_SIZE.get(), Vec::new());
     loop {
-        let read = gather::gather_rows(node, ask.clone()).await?;
-        ask.token = read.token.to_vec();
+        let read = gather::gather_rows(node, list.clone()).await?;
+        list.token = read.token.to_vec();
         running += request::rows(read).filter(|row| row.close_ns == 0).count();
-        if ask.token.is_empty() {
+        if list.token.is_empty() {
             break;
         }
     }
-    if running >= limits::of_namespace(node, &namespace.id, node.level().now()).batch_jobs as usize
-    {
+
+    let running_max = limits::of_namespace(node, &namespace.id, node.level().now()).batch_jobs;
+    if running >= running_max as usize {
         return Err(Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
             message: "Max concurrent batch operations is reached".into(),
         });
     }
-    let workflow_id = EntityKind::BatchJob.entity_id(&request.job_id);
-    let op = Some(Op::StartBatch(request));
-    command_entry::run(
-        node,
-        Command {
-            namespace_id: namespace.id.clone(),
-            workflow_id,
-            op,
-            ..Command::default()
-        },
-    )
-    .await
-    .map(drop)
+
+    let command = Command {
+        namespace_id: namespace.id.clone(),
+        workflow_id: EntityKind::BatchJob.entity_id(&request.job_id),
+        op: Some(Op::StartBatch(request)),
+        ..Command::default()
+    };
+    command_entry::run(node, command).await.map(drop)
 }
 
 pub(crate) fn batch_description<R: Runtime>(

@@ -26,6 +26,7 @@ use mainstay_base::{EntityKind, RunId, Timestamp};
 use mainstay_engine::batch::{Job, request_id, target_type};
 use mainstay_engine::{EntityKey, Error};
 use mainstay_runtime::Runtime;
+use mainstay_shard::Shard;
 use prost::Message;
 
 use crate::entities::history;
@@ -41,52 +42,54 @@ use crate::unreadable;
 fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> Result<Op, Error> {
     use mainstay_api::temporal::batch::v1 as batch;
     let nanos = |duration: Option<&prost_types::Duration>| {
-        duration.map_or(0, |d| {
-            d.seconds
+        duration.map_or(0, |duration| {
+            duration
+                .seconds
                 .saturating_mul(1_000_000_000)
-                .saturating_add(i64::from(d.nanos))
+                .saturating_add(i64::from(duration.nanos))
         })
     };
-    let (identity, which, what) = match operation {
-        Operation::UnpauseActivitiesOperation(o) => {
+
+    let (identity, which, action) = match operation {
+        Operation::UnpauseActivitiesOperation(batch_op) => {
             use batch::batch_operation_unpause_activities::Activity as A;
-            let which = o.activity.clone().map(|which| match which {
+            let which = batch_op.activity.clone().map(|which| match which {
                 A::Type(kind) => Which::Type(kind),
                 A::MatchAll(all) => Which::All(all),
             });
-            let what = Unpause {
-                reset_attempts: o.reset_attempts,
-                reset_heartbeat: o.reset_heartbeat,
-                jitter_ns: nanos(o.jitter.as_ref()),
+            let action = Unpause {
+                reset_attempts: batch_op.reset_attempts,
+                reset_heartbeat: batch_op.reset_heartbeat,
+                jitter_ns: nanos(batch_op.jitter.as_ref()),
             };
-            (&o.identity, which, Activities::Unpause(what))
+            (&batch_op.identity, which, Activities::Unpause(action))
         }
-        Operation::ResetActivitiesOperation(o) => {
+        Operation::ResetActivitiesOperation(batch_op) => {
             use batch::batch_operation_reset_activities::Activity as A;
-            let which = o.activity.clone().map(|which| match which {
+            let which = batch_op.activity.clone().map(|which| match which {
                 A::Type(kind) => Which::Type(kind),
                 A::MatchAll(all) => Which::All(all),
             });
-            let what = Reset {
-                reset_heartbeat: o.reset_heartbeat,
-                keep_paused: o.keep_paused,
-                jitter_ns: nanos(o.jitter.as_ref()),
-                restore_options: o.restore_original_options,
+            let action = Reset {
+                reset_heartbeat: batch_op.reset_heartbeat,
+                keep_paused: batch_op.keep_paused,
+                jitter_ns: nanos(batch_op.jitter.as_ref()),
+                restore_options: batch_op.restore_original_options,
             };
-            (&o.identity, which, Activities::Reset(what))
+            (&batch_op.identity, which, Activities::Reset(action))
         }
-        Operation::UpdateActivityOptionsOperation(o) => {
+        Operation::UpdateActivityOptionsOperation(batch_op) => {
             use batch::batch_operation_update_activity_options::Activity as A;
-            let which = o.activity.clone().map(|which| match which {
+            let which = batch_op.activity.clone().map(|which| match which {
                 A::Type(kind) => Which::Type(kind),
                 A::MatchAll(all) => Which::All(all),
             });
-            let what = UpdateOptions {
-                options: o.activity_options.clone(),
-                mask: o.update_mask.clone(),
-                restore_original: o.restore_original,
+            let action = UpdateOptions {
+                options: batch_op.activity_options.clone(),
+                mask: batch_op.update_mask.clone(),
+                restore_original: batch_op.restore_original,
             };
-            (&o.identity, which, Activities::UpdateOptions(what))
+            (&batch_op.identity, which, Activities::UpdateOptions(action))
         }
         _ => {
             return Err(Error::Unimplemented(
@@ -94,11 +97,12 @@ fn activities_command(operation: &Operation, execution: &WorkflowExecution) -> R
             ));
         }
     };
+
     Ok(Op::OperateActivities(OperateActivities {
         run_id: execution.run_id.clone(),
         identity: identity.clone(),
         which: which.or(Some(Which::All(true))),
-        operation: Some(what),
+        operation: Some(action),
         ..OperateActivities::default()
     }))
 }
@@ -119,6 +123,7 @@ pub(super) async fn operate<R: Runtime>(
     if !execution.run_id.is_empty() && execution.run_id.parse::<RunId>().is_err() {
         return Err(Error::invalid("Invalid RunId."));
     }
+
     let op = match &job.request.operation {
         Some(Operation::ResetOperation(reset)) => {
             reset_command(node, namespace, job, reset, execution).await?
@@ -135,12 +140,14 @@ pub(super) async fn operate<R: Runtime>(
         op: Some(op),
         ..Command::default()
     };
+
     match command_entry::run(node, command).await {
         Ok(_) | Err(Error::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
+/// The command that resets one target, at the point that the job's options select.
 #[allow(deprecated)]
 async fn reset_command<R: Runtime>(
     node: &Node<R>,
@@ -153,6 +160,8 @@ async fn reset_command<R: Runtime>(
     let request_id = request_id(&job.record, &execution.workflow_id, &execution.run_id);
     let FoundResetPoint { run_id, event_id } =
         find_reset_point(node, namespace, operation, execution).await?;
+
+    // The operation's own field is the older form of the one in its options.
     let reapply = if operation.options.is_some() {
         options.reset_reapply_type
     } else {
@@ -181,12 +190,12 @@ async fn find_reset_point<R: Runtime>(
     operation: &BatchOperationReset,
     execution: &WorkflowExecution,
 ) -> Result<FoundResetPoint, Error> {
-    let asked = peer::ResetPoint {
+    let request = peer::ResetPoint {
         namespace_id: namespace.id.clone(),
         execution: Some(execution.clone()),
         operation: Some(operation.clone()),
     };
-    leader_calls::at_leader(node, FindResetPoint(asked), Duration::ZERO).await
+    leader_calls::at_leader(node, FindResetPoint(request), Duration::ZERO).await
 }
 
 /// Asks where a batch job resets a workflow.
@@ -211,10 +220,8 @@ impl LeaderCall for FindResetPoint {
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, _: Attempt) -> Result<FoundResetPoint, Error> {
-        let (operation, execution) = (
-            self.0.operation.unwrap_or_default(),
-            self.0.execution.unwrap_or_default(),
-        );
+        let operation = self.0.operation.unwrap_or_default();
+        let execution = self.0.execution.unwrap_or_default();
         reset_point(node, &self.0.namespace_id, &operation, &execution)
     }
 }
@@ -248,6 +255,7 @@ fn reset_point<R: Runtime>(
         execution.run_id.clone()
     };
     let run: RunId = run_id.parse().map_err(|_| missing())?;
+
     let target = operation
         .options
         .as_ref()
@@ -268,7 +276,21 @@ fn reset_point<R: Runtime>(
         Some(Target::LastWorkflowTask(())) => false,
         None => operation.reset_type() == ResetType::FirstWorkflowTask,
     };
-    let (mut completed, mut scheduled) = (None, None);
+
+    let event_id = workflow_task_end(shard, &entity, run, is_first)?;
+    Ok(FoundResetPoint { run_id, event_id })
+}
+
+/// The id of the event that completed a run's first workflow task, or its last one. If none was completed, it is the id after the
+/// last one that was scheduled.
+fn workflow_task_end(
+    shard: &Shard,
+    entity: &EntityKey,
+    run: RunId,
+    is_first: bool,
+) -> Result<i64, Error> {
+    let mut completed = None;
+    let mut scheduled = None;
     let mut visit = |(first, batch): (i64, mainstay_api::RawHistory)| {
         for (encoded, id) in batch.events.iter().zip(first..) {
             let kind = HistoryEvent::decode(encoded.clone())
@@ -283,12 +305,12 @@ fn reset_point<R: Runtime>(
         !(is_first && completed.is_some())
     };
     shard
-        .history(&entity, run, 1, i64::MAX, false, &mut visit)
+        .history(entity, run, 1, i64::MAX, false, &mut visit)
         .map_err(unreadable)?;
-    let none =
+
+    let no_task =
         || Error::FailedPrecondition("unable to find any scheduled or completed task".into());
-    let event_id = completed.or(scheduled).ok_or_else(none)?;
-    Ok(FoundResetPoint { run_id, event_id })
+    completed.or(scheduled).ok_or_else(no_task)
 }
 
 /// The first workflow task that a build completed, which may be of an earlier run of the chain.
@@ -305,6 +327,7 @@ fn point_of_build(
         .into_iter()
         .find(|point| point.build_id == build_id)
         .ok_or_else(|| refused("does not exist"))?;
+
     if point
         .expire_time
         .is_some_and(|at| Timestamp::from_parts(at.seconds, at.nanos) < now)
@@ -326,19 +349,18 @@ fn command_for(
     job: &Job,
     execution: &WorkflowExecution,
 ) -> Result<Op, Error> {
-    let (name, target, run_id) = (
-        namespace.name.clone(),
-        Some(execution.clone()),
-        execution.run_id.clone(),
-    );
+    let name = namespace.name.clone();
+    let target = Some(execution.clone());
+    let run_id = execution.run_id.clone();
     let request_id = request_id(&job.record, &execution.workflow_id, &execution.run_id);
+
     Ok(match job.request.operation.as_ref() {
-        Some(Operation::TerminationOperation(o)) => {
+        Some(Operation::TerminationOperation(batch_op)) => {
             Op::Terminate(TerminateWorkflowExecutionRequest {
                 namespace: name,
                 workflow_execution: target,
                 reason: job.request.reason.clone(),
-                details: o.details.clone(),
+                details: batch_op.details.clone(),
                 identity: WORKER.into(),
                 ..TerminateWorkflowExecutionRequest::default()
             })
@@ -352,44 +374,46 @@ fn command_for(
                 ..RequestCancelWorkflowExecutionRequest::default()
             })
         }
-        Some(Operation::SignalOperation(o)) => Op::SignalWorkflow(SignalWorkflowExecutionRequest {
-            namespace: name,
-            workflow_execution: target,
-            signal_name: o.signal.clone(),
-            input: o.input.clone(),
-            header: o.header.clone(),
-            identity: o.identity.clone(),
-            request_id,
-            ..SignalWorkflowExecutionRequest::default()
-        }),
+        Some(Operation::SignalOperation(batch_op)) => {
+            Op::SignalWorkflow(SignalWorkflowExecutionRequest {
+                namespace: name,
+                workflow_execution: target,
+                signal_name: batch_op.signal.clone(),
+                input: batch_op.input.clone(),
+                header: batch_op.header.clone(),
+                identity: batch_op.identity.clone(),
+                request_id,
+                ..SignalWorkflowExecutionRequest::default()
+            })
+        }
         Some(Operation::DeletionOperation(_)) => Op::Delete(DeleteWorkflowExecutionRequest {
             namespace: name,
             workflow_execution: target,
         }),
-        Some(Operation::UpdateWorkflowOptionsOperation(o)) => {
+        Some(Operation::UpdateWorkflowOptionsOperation(batch_op)) => {
             Op::UpdateOptions(UpdateWorkflowExecutionOptionsRequest {
                 namespace: name,
                 workflow_execution: target,
-                workflow_execution_options: o.workflow_execution_options.clone(),
-                update_mask: o.update_mask.clone(),
-                identity: o.identity.clone(),
+                workflow_execution_options: batch_op.workflow_execution_options.clone(),
+                update_mask: batch_op.update_mask.clone(),
+                identity: batch_op.identity.clone(),
             })
         }
-        Some(Operation::CancelActivitiesOperation(o)) => {
+        Some(Operation::CancelActivitiesOperation(batch_op)) => {
             Op::CancelStandaloneActivity(RequestCancelActivityExecutionRequest {
                 run_id,
                 request_id,
-                identity: o.identity.clone(),
-                reason: o.reason.clone(),
+                identity: batch_op.identity.clone(),
+                reason: batch_op.reason.clone(),
                 ..Default::default()
             })
         }
-        Some(Operation::TerminateActivitiesOperation(o)) => {
+        Some(Operation::TerminateActivitiesOperation(batch_op)) => {
             Op::TerminateStandaloneActivity(TerminateActivityExecutionRequest {
                 run_id,
                 request_id,
-                identity: o.identity.clone(),
-                reason: o.reason.clone(),
+                identity: batch_op.identity.clone(),
+                reason: batch_op.reason.clone(),
                 ..Default::default()
             })
         }

@@ -29,27 +29,25 @@ pub(super) struct TargetPage {
     pub(super) total: i64,
 }
 
-/// The next targets of a job.
+/// Up to `size` targets after the job's recorded position. There are none only if the job is done.
 pub(super) async fn targets<R: Runtime>(
     node: &Node<R>,
     namespace: &Namespace,
     job: &Job,
     size: usize,
 ) -> Result<TargetPage, Error> {
-    let begins = job.record.position.is_empty();
+    let is_first_read = job.record.position.is_empty();
     if job.request.visibility_query.is_empty() {
-        return Ok(named(job, size, begins));
+        return Ok(named(job, size, is_first_read));
     }
+
     let are_activities = target_type(job.request.operation.as_ref()) == ExecutionType::Activity;
-    let ask = ListRequest::new(
-        namespace,
-        if are_activities {
-            ListKind::Activities
-        } else {
-            ListKind::Targets
-        },
-        filter(job),
-    );
+    let kind = if are_activities {
+        ListKind::Activities
+    } else {
+        ListKind::Targets
+    };
+    let list = ListRequest::new(namespace, kind, filter(job));
     let id_of = |entity_id: String| {
         if are_activities {
             EntityKind::Activity.id_of(&entity_id).into()
@@ -57,16 +55,18 @@ pub(super) async fn targets<R: Runtime>(
             entity_id
         }
     };
-    let total = if begins {
-        gather::gather_counts(node, ask.clone()).await?.count
+    let total = if is_first_read {
+        gather::gather_counts(node, list.clone()).await?.count
     } else {
         0
     };
+
+    // A page may have no targets though more follow, so pages are read until one has.
     let since = changed_since(job);
-    let mut ask = ask.page(size, job.record.position.to_vec());
+    let mut list = list.page(size, job.record.position.to_vec());
     loop {
-        let read = gather::gather_rows(node, ask.clone()).await?;
-        ask.token = read.token.to_vec();
+        let read = gather::gather_rows(node, list.clone()).await?;
+        list.token = read.token.to_vec();
         let rows = request::rows(read).filter(|row| row.close_ns < since && row.start_ns < since);
         let targets: Vec<Target> = rows
             .map(|row| Target {
@@ -77,14 +77,15 @@ pub(super) async fn targets<R: Runtime>(
                 },
             })
             .collect();
-        if !targets.is_empty() || ask.token.is_empty() {
+        if !targets.is_empty() || list.token.is_empty() {
             return Ok(TargetPage { targets, total });
         }
     }
 }
 
+/// The next targets of a job that names them in its request.
 #[allow(deprecated)]
-fn named(job: &Job, size: usize, begins: bool) -> TargetPage {
+fn named(job: &Job, size: usize, is_first_read: bool) -> TargetPage {
     let listed = job.request.executions.iter().cloned();
     let targets = job
         .request
@@ -95,8 +96,9 @@ fn named(job: &Job, size: usize, begins: bool) -> TargetPage {
             run_id: target.run_id.clone(),
         });
     let all: Vec<WorkflowExecution> = listed.chain(targets).collect();
+
     let done = <[u8; 8]>::try_from(job.record.position.as_ref()).map_or(0, u64::from_be_bytes);
-    let total = if begins { all.len() as i64 } else { 0 };
+    let total = if is_first_read { all.len() as i64 } else { 0 };
     let left = all
         .into_iter()
         .zip(1u64..)
@@ -111,8 +113,8 @@ fn named(job: &Job, size: usize, begins: bool) -> TargetPage {
     TargetPage { targets, total }
 }
 
-/// A reset closes its target, which moves the target to a later list, and starts a new run, which would match the
-/// filter again. So rows that closed or started after the job began are skipped.
+/// The time from which a row that has closed or started is skipped. Only a reset has one, the start of the job: it closes its target,
+/// which moves the target to a later list, and starts a new run, which would match the filter again.
 fn changed_since(job: &Job) -> i64 {
     match &job.request.operation {
         Some(Operation::ResetOperation(_)) => job.record.start_ns,
