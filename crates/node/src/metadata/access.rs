@@ -29,10 +29,10 @@ use crate::state::slots::Place;
 
 /// For so long after a renewal, a node trusts its copy of the keys.
 const LEASE: Duration = Duration::from_secs(10);
-/// How often a node renews its lease, and the timeout of a renewal.
+/// How often a node renews its lease.
 const RENEW_EVERY: Knob<Duration> =
     Knob::near("metadata access: renew every", Duration::from_secs(2));
-const RENEW_WITHIN: Knob<Duration> =
+const RENEW_TIMEOUT: Knob<Duration> =
     Knob::near("metadata access: renew within", Duration::from_secs(3));
 const RENEW_AGAIN_AFTER: Knob<Duration> = Knob::near(
     "metadata access: renew again after",
@@ -45,7 +45,7 @@ const USE_PAUSE: Knob<Duration> =
 const USE_PAUSE_FAILED: Knob<Duration> =
     Knob::near("metadata access: use pause failed", Duration::from_secs(5));
 
-/// Attempts to change a row that others change, too.
+/// How often a change of the settings is tried, if others change them at the same time.
 const CHANGE_TRIES: usize = 8;
 
 /// Whether the lease is valid: this node knows of every revocation that is more than a few seconds old.
@@ -60,7 +60,7 @@ pub(crate) fn is_renewal_overdue<R: Runtime>(node: &Node<R>) -> bool {
     let renewed_at = *lock(&node.0.access_lease.renewed_at);
     !node.is_single_node()
         && renewed_at.is_none_or(|renewed_at| {
-            renewed_at.elapsed() > RENEW_EVERY.get() + 2 * RENEW_WITHIN.get()
+            renewed_at.elapsed() > RENEW_EVERY.get() + 2 * RENEW_TIMEOUT.get()
         })
 }
 
@@ -69,20 +69,24 @@ pub(crate) async fn renew_lease<R: Runtime>(node: &Node<R>) -> Result<(), Error>
     if node.is_single_node() {
         return Ok(());
     }
-    let (lease, asked) = (&node.0.access_lease, R::Instant::now());
+
+    let lease = &node.0.access_lease;
+    let called_at = R::Instant::now();
     let unknown =
         || Error::Unavailable("this node does not know the latest API keys yet; try again".into());
     let renewing = async {
         let _one_at_a_time = lease.renewing.lock().await;
-        if lock(&lease.renewed_at).is_some_and(|renewed_at| renewed_at >= asked) {
+        // A renewal that began after this call serves it too.
+        if lock(&lease.renewed_at).is_some_and(|renewed_at| renewed_at >= called_at) {
             return Ok(());
         }
+
         let begun = R::Instant::now();
         reads::catch_up(node, METADATA_GROUP).await?;
         *lock(&lease.renewed_at) = Some(begun);
         Ok(())
     };
-    R::timeout(RENEW_WITHIN.get(), renewing)
+    R::timeout(RENEW_TIMEOUT.get(), renewing)
         .await
         .unwrap_or_else(|_| Err(unknown()))
 }
@@ -102,15 +106,11 @@ pub(crate) async fn keep_current<R: Runtime>(node: Node<R>) {
 /// Stores a row. Returns when this node has applied it, and the others that can be reached.
 pub(crate) async fn change_access<R: Runtime>(node: &Node<R>, put: PutAccess) -> Result<(), Error> {
     let command_id = propose::first_proposal(node, None).command_id;
-    leader_calls::at_leader(
-        node,
-        StoreAccess {
-            put: put.clone(),
-            command_id,
-        },
-        Duration::ZERO,
-    )
-    .await?;
+    let call = StoreAccess {
+        put: put.clone(),
+        command_id,
+    };
+    leader_calls::at_leader(node, call, Duration::ZERO).await?;
     await_access(node, &put, LEASE).await
 }
 
@@ -184,14 +184,9 @@ pub(crate) async fn refuse_node<R: Runtime>(
     fingerprint: [u8; 32],
 ) -> Result<(), Error> {
     let refuse = |settings: &mut AccessRecord| {
-        if !settings
-            .refused_nodes
-            .iter()
-            .any(|refused| **refused == fingerprint)
-        {
-            settings
-                .refused_nodes
-                .push(Bytes::copy_from_slice(&fingerprint));
+        let refused_nodes = &mut settings.refused_nodes;
+        if !refused_nodes.iter().any(|refused| **refused == fingerprint) {
+            refused_nodes.push(Bytes::copy_from_slice(&fingerprint));
         }
     };
     change_settings(node, refuse).await
@@ -202,7 +197,7 @@ pub(crate) async fn change_settings<R: Runtime>(
     node: &Node<R>,
     change: impl Fn(&mut AccessRecord),
 ) -> Result<(), Error> {
-    let mut tries = CHANGE_TRIES;
+    let mut tries_left = CHANGE_TRIES;
     loop {
         let before = node.state().access.now();
         let mut settings = before.settings.clone();
@@ -210,17 +205,14 @@ pub(crate) async fn change_settings<R: Runtime>(
         if settings == before.settings {
             return Ok(());
         }
-        tries -= 1;
-        match change_access(
-            node,
-            PutAccess {
-                row: Some(Row::Access(settings)),
-            },
-        )
-        .await
-        {
-            // This node may be behind, too.
-            Err(Error::Aborted(_)) if tries > 0 => renew_lease(node).await?,
+
+        tries_left -= 1;
+        let put = PutAccess {
+            row: Some(Row::Access(settings)),
+        };
+        match change_access(node, put).await {
+            // The settings were changed meanwhile, or this node's copy is behind.
+            Err(Error::Aborted(_)) if tries_left > 0 => renew_lease(node).await?,
             outcome => return outcome,
         }
     }
@@ -231,18 +223,16 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
         let more = node.state().access.used_more.notified();
         let Some(id) = node.state().access.next_used() else {
-            node.sleep_or_wake(
-                Knob::near(
-                    "metadata access: wait in note use",
-                    Duration::from_secs(3_600),
-                )
-                .get(),
-                more,
-            )
-            .await;
+            let idle_for = Knob::near(
+                "metadata access: wait in note use",
+                Duration::from_secs(3_600),
+            );
+            node.sleep_or_wake(idle_for.get(), more).await;
             continue;
         };
-        let (day, access) = (today(&node), node.state().access.now());
+
+        let day = today(&node);
+        let access = node.state().access.now();
         // Another node may have been faster.
         let Some(key) = access
             .keys
@@ -251,6 +241,7 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
         else {
             continue;
         };
+
         let used = KeyRecord {
             last_used_day: day,
             ..KeyRecord::clone(key)
@@ -260,12 +251,12 @@ pub(crate) async fn note_use<R: Runtime>(node: Node<R>) {
         });
         // If it fails, the next use of the key tries again.
         let is_noted = propose::propose(&node, METADATA_GROUP, put).await.is_ok();
-        node.sleep(if is_noted {
+        let pause = if is_noted {
             USE_PAUSE.get()
         } else {
             USE_PAUSE_FAILED.get()
-        })
-        .await;
+        };
+        node.sleep(pause).await;
     }
 }
 

@@ -1,5 +1,5 @@
-//! Changes of worker deployments. The metadata group decides about them; whoever asked hears of it when the living nodes know the result, so that
-//! tasks and polls go by it from then on.
+//! Changes of worker deployments. The metadata group decides about them. The caller gets its answer when the live nodes know the result, so
+//! that tasks and polls go by it from then on.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use mainstay_shard::METADATA_GROUP;
 use crate::node::Node;
 use crate::routing::{metadata, reads};
 
-/// A poll of a version that is one too many is held for so long before it is refused: its worker asks again at once.
+/// How long the poll of a version that is one too many is held before it is refused, since its worker polls again at once.
 const REFUSAL_DELAY: Knob<Duration> = Knob::near(
     "metadata deployments: refusal delay",
     Duration::from_secs(5),
@@ -33,13 +33,17 @@ pub(crate) async fn change<R: Runtime>(
 ) -> Result<DeploymentChanged, Error> {
     let settings = node.config().deployments.get();
     change.limits = settings.limits();
+
+    // A version is deleted, on request or to make room, only if no workers poll for it. The engine must be told which do.
     let known = node.state().deployments.get(namespace_id, &change.name);
     let is_full = known.is_some_and(|known| known.versions.len() >= settings.versions_max as usize);
     // Before the cluster knows deployments the change is refused, and other nodes do not know the question.
-    let is_known = node.level().now() >= features::OPERATION_CHANGE_DEPLOYMENT;
-    if is_known && (is_full || matches!(change.change, Some(Change::DeleteVersion(_)))) {
+    let has_feature = node.level().now() >= features::OPERATION_CHANGE_DEPLOYMENT;
+    let may_delete_version = is_full || matches!(change.change, Some(Change::DeleteVersion(_)));
+    if has_feature && may_delete_version {
         change.polled_build_ids = polled_builds(node, namespace_id, &change.name).await;
     }
+
     let op = Some(Op::ChangeDeployment(change));
     let command = Command {
         namespace_id: namespace_id.to_string(),
@@ -60,11 +64,11 @@ pub(crate) fn polled_builds_here<R: Runtime>(
     namespace_id: &str,
     deployment: &str,
 ) -> Vec<String> {
-    let kept = node.config().deployments.get().pollers_kept;
-    let mut builds = node
-        .state()
-        .version_polls
-        .lately(namespace_id, deployment, kept, node.now());
+    let retention = node.config().deployments.get().pollers_kept;
+    let mut builds =
+        node.state()
+            .version_polls
+            .lately(namespace_id, deployment, retention, node.now());
     builds.extend(
         node.state()
             .dispatch
@@ -73,7 +77,7 @@ pub(crate) fn polled_builds_here<R: Runtime>(
     builds
 }
 
-/// The same of all nodes.
+/// The builds of a deployment whose workers poll any node that answers, sorted.
 async fn polled_builds<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -81,11 +85,11 @@ async fn polled_builds<R: Runtime>(
 ) -> Vec<String> {
     let mut builds = polled_builds_here(node, namespace_id, deployment);
     if !node.is_single_node() {
-        let asked = Named {
+        let request = Named {
             namespace_id: namespace_id.to_string(),
             id: deployment.to_string(),
         };
-        let others: Vec<Names> = metadata::broadcast(node, call::Call::PolledBuilds(asked)).await;
+        let others: Vec<Names> = metadata::broadcast(node, call::Call::PolledBuilds(request)).await;
         builds.extend(others.into_iter().flat_map(|names| names.names));
     }
     builds.sort_unstable();
@@ -128,11 +132,13 @@ pub(crate) async fn register<R: Runtime>(
     node.state()
         .version_polls
         .polled(namespace_id, version, settings.pollers_kept, node.now());
+
     // Before the cluster knows deployments, every worker counts as one without a version.
     if is_known() || !settings.enabled || node.level().now() < features::OPERATION_CHANGE_DEPLOYMENT
     {
         return Ok(());
     }
+
     let change = ChangeDeployment {
         name: version.deployment.clone(),
         build_id: version.build.clone(),
@@ -142,15 +148,14 @@ pub(crate) async fn register<R: Runtime>(
         })),
         ..ChangeDeployment::default()
     };
-    let (registering, namespace_id, version, queue) = (
-        node.clone(),
-        namespace_id.to_string(),
-        version.clone(),
-        name.to_string(),
-    );
-    // It goes on if the poll ends meanwhile.
+    let registering = node.clone();
+    let namespace_id = namespace_id.to_string();
+    let version = version.clone();
+    let queue = name.to_string();
+
+    // The registration has a task of its own, so that it goes on if the poll ends meanwhile.
     let registered = R::spawn_for_request(async move {
-        // A worker begins with many polls at once.
+        // A worker begins with many polls at once, and only the first needs an entry.
         let _one_at_a_time = registering.state().deployments.registering.lock().await;
         if registering
             .state()
@@ -163,6 +168,7 @@ pub(crate) async fn register<R: Runtime>(
             .await
             .map(drop)
     });
+
     match registered.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ Error::ResourceExhausted { .. })) => {

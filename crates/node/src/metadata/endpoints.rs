@@ -25,7 +25,8 @@ pub(crate) async fn catch_up<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     Box::pin(reads::catch_up(node, METADATA_GROUP)).await
 }
 
-/// Returns when the nodes that can be reached know the change. None if the endpoint is deleted.
+/// Creates, updates or deletes a Nexus endpoint, and returns when the nodes that can be reached know the change. The result is the
+/// stored endpoint, or None after a deletion. For a creation, `id` is ignored.
 pub(crate) async fn change<R: Runtime>(
     node: &Node<R>,
     mut id: String,
@@ -39,6 +40,7 @@ pub(crate) async fn change<R: Runtime>(
             .flat_map(|half| half.to_le_bytes())
             .collect();
     }
+
     let change = ChangeNexusEndpoint {
         id,
         signing_key: signing_key.into(),
@@ -55,7 +57,7 @@ pub(crate) async fn change<R: Runtime>(
     })
 }
 
-/// None if no command schedules an operation.
+/// What the engine must know of the endpoints that a workflow task's commands call. None if no command schedules an operation.
 pub(crate) async fn facts<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
@@ -73,17 +75,19 @@ pub(crate) async fn facts<R: Runtime>(
     if names.is_empty() || node.level().now() < features::NEXUS {
         return Ok(None);
     }
+
+    // A missing or forbidden endpoint fails the workflow task, which must not rest on a stale copy.
     let mut endpoints = called(node, namespace_id, &names);
-    if endpoints
+    let allowed = endpoints
         .iter()
         .filter(|endpoint| endpoint.is_allowed)
-        .count()
-        < names.len()
-    {
+        .count();
+    if allowed < names.len() {
         sometimes!("nexus: leader caught up before it refused an endpoint");
         catch_up(node).await?;
         endpoints = called(node, namespace_id, &names);
     }
+
     Ok(Some(NexusFacts {
         endpoints,
         invalid_inputs,
@@ -116,24 +120,29 @@ pub(crate) fn audit_forbidden<R: Runtime>(node: &Node<R>, token: &TaskToken, fac
     }
 }
 
+/// The endpoints with these names, and whether the namespace may call each. Names that this node does not know are left out.
 fn called<R: Runtime>(
     node: &Node<R>,
     namespace_id: &str,
     names: &BTreeSet<&str>,
 ) -> Vec<CalledEndpoint> {
-    let all = node.state().nexus.endpoints();
-    let one = |name: &&str| {
-        let (id, is_allowed) = match *name {
-            system::ENDPOINT => (String::new(), true),
-            name => all
-                .by_name(name)
-                .map(|endpoint| (endpoint.id.clone(), allows(endpoint, namespace_id)))?,
-        };
-        Some(CalledEndpoint {
-            name: (*name).into(),
-            id,
-            is_allowed,
-        })
-    };
-    names.iter().filter_map(one).collect()
+    let endpoints = node.state().nexus.endpoints();
+
+    let mut called = Vec::new();
+    for &name in names {
+        if name == system::ENDPOINT {
+            called.push(CalledEndpoint {
+                name: name.into(),
+                id: String::new(),
+                is_allowed: true,
+            });
+        } else if let Some(endpoint) = endpoints.by_name(name) {
+            called.push(CalledEndpoint {
+                name: name.into(),
+                id: endpoint.id.clone(),
+                is_allowed: allows(endpoint, namespace_id),
+            });
+        }
+    }
+    called
 }

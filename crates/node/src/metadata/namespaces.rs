@@ -21,7 +21,7 @@ use crate::service::Namespace;
 use crate::state::slots::Place;
 
 /// How long a node waits for a revision that the leader has stored.
-const KNOWN_WITHIN: Knob<Duration> = Knob::near(
+const REVISION_TIMEOUT: Knob<Duration> = Knob::near(
     "metadata namespaces: known within",
     Duration::from_millis(500),
 );
@@ -40,6 +40,7 @@ pub(crate) async fn change_namespace<R: Runtime>(
     if node.is_single_node() {
         return store_namespace(node, record).await;
     }
+
     let stored = leader_calls::at_leader(node, StoreNamespace(record), Duration::ZERO).await?;
     // If this node is behind, its own callers see the change a little later.
     let _known = await_namespace(node, &stored).await;
@@ -98,6 +99,8 @@ async fn store_namespace<R: Runtime>(
     in_turn(node, async move { store_now(&cloned, record).await }).await
 }
 
+/// The part of [`store_namespace`] that runs in its turn. A record of revision 0 is a new namespace; any other must have the revision
+/// that is stored.
 async fn store_now<R: Runtime>(
     node: &Node<R>,
     mut record: NamespaceRecord,
@@ -109,11 +112,12 @@ async fn store_now<R: Runtime>(
         sometimes!("namespaces: leadership ended while a change waited for its turn");
         return Err(Error::Moved);
     }
+
     let registry = &node.state().registry;
     let current = registry.by_id(&record.id);
     if record.revision == 0 {
         if let Some(stored) = current {
-            // The answer to the first call was lost. Nobody else knows this id.
+            // The answer to the first call was lost. No other caller knows this id.
             return Ok(stored);
         }
         if registry.by_name(&record.name).is_some() {
@@ -144,19 +148,19 @@ async fn store_now<R: Runtime>(
         .ok_or_else(|| Error::Internal("a namespace was stored and is not there".into()))
 }
 
-/// Does not leave it to a shard's next command to bring this revision.
+/// Stores a revision of a namespace in all shards now, instead of leaving that to each shard's next command.
 pub(crate) async fn put_into_shards<R: Runtime>(
     node: &Node<R>,
     record: &NamespaceRecord,
 ) -> Result<(), Error> {
     let groups = node.state().slots.placement().serving();
-    let stored = join_all(
-        groups
-            .into_iter()
-            .map(|group| propose::propose(node, group, put(record))),
-    )
-    .await;
-    stored.into_iter().try_for_each(|stored| stored.map(drop))
+    let proposals = groups
+        .into_iter()
+        .map(|group| propose::propose(node, group, put(record)));
+    for result in join_all(proposals).await {
+        result?;
+    }
+    Ok(())
 }
 
 /// Returns when this node knows this revision of a namespace.
@@ -164,13 +168,13 @@ pub(crate) async fn await_namespace<R: Runtime>(
     node: &Node<R>,
     record: &NamespaceRecord,
 ) -> Result<(), Error> {
-    let deadline = R::Instant::now() + KNOWN_WITHIN.get();
-    while node
-        .state()
-        .registry
-        .by_id(&record.id)
-        .is_none_or(|known| known.revision < record.revision)
-    {
+    let deadline = R::Instant::now() + REVISION_TIMEOUT.get();
+    let is_known = || {
+        let known = node.state().registry.by_id(&record.id);
+        known.is_some_and(|known| known.revision >= record.revision)
+    };
+
+    while !is_known() {
         if R::Instant::now() >= deadline {
             return Err(Error::DeadlineExceeded(
                 "the namespace is not known yet".into(),

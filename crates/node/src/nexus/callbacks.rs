@@ -18,7 +18,7 @@ use mainstay_runtime::http_client::WithCredentials;
 use crate::nexus::{CALL_TIMEOUT, CallOwner, completions, limit_size, result_size_max, send};
 use crate::node::Node;
 
-/// A response says at most why it refuses.
+/// The largest response to a callback. It says at most why it refuses.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
 
 const NOT_THE_HANDLER: &str =
@@ -26,6 +26,7 @@ const NOT_THE_HANDLER: &str =
 const REDACTED_CALLBACK: &str = "this callback lacks its credentials: it came with an imported history that was exported \
     with the role read";
 
+/// Makes one attempt to deliver a completion to a callback.
 pub(super) async fn deliver<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -101,6 +102,7 @@ async fn own_operation<R: Runtime>(
     Ok(operation)
 }
 
+/// Sends a completion to the callback's URL, if the allowlist permits that.
 async fn deliver_over_http<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -108,7 +110,7 @@ async fn deliver_over_http<R: Runtime>(
     completion: &NexusCompletion,
     close_ns: i64,
 ) -> Outcome {
-    // The allowlist may have changed since the workflow began. It is retried, so that the result is not lost to a mistake in a setting.
+    // The allowlist may have changed since the workflow began. A refusal is retried, so that the result is not lost to a mistake in a setting.
     let allowed = node.state().nexus.endpoints().check_delivery(
         &target.url,
         &owner.namespace.id,
@@ -144,6 +146,7 @@ async fn deliver_over_http<R: Runtime>(
     }
 }
 
+/// Completes an operation of this cluster directly.
 async fn deliver_here<R: Runtime>(
     node: &Node<R>,
     operation: NexusOperationReference,

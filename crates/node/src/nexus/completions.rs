@@ -27,6 +27,7 @@ pub(crate) async fn verify_token<R: Runtime>(
     Ok(node.state().nexus.endpoints().key.verify(token))
 }
 
+/// Stores the outcome of an asynchronous operation in the entity that has started it. The caller must have verified the token.
 pub(crate) async fn complete<R: Runtime>(
     node: &Node<R>,
     operation: NexusOperationReference,
@@ -39,7 +40,9 @@ pub(crate) async fn complete<R: Runtime>(
     if size_of(outcome) > result_size_max(node, &operation.namespace_id) {
         return Err(Error::invalid("invalid result content"));
     }
-    let (namespace_id, workflow_id) = (operation.namespace_id.clone(), operation.entity_id.clone());
+
+    let namespace_id = operation.namespace_id.clone();
+    let workflow_id = operation.entity_id.clone();
     let op = Op::CompleteNexusOperation(CompleteNexusOperation {
         operation: Some(operation),
         completion: Some(completion),

@@ -24,7 +24,7 @@ use crate::resources::Resources;
 use crate::routing::limits;
 use crate::service::Namespace;
 
-/// The time for one call.
+/// The timeout of one call.
 const CALL_TIMEOUT: Knob<Duration> = Knob::near("nexus: call timeout", Duration::from_secs(10));
 /// The memory of a call besides its message: a connection, and a task.
 const CALL_OVERHEAD_BYTES: usize = 16 << 10;
@@ -58,6 +58,7 @@ fn result_size_max<R: Runtime>(node: &Node<R>, namespace_id: &str) -> usize {
         .unwrap_or(usize::MAX)
 }
 
+/// The encoded size of an outcome's result or failure. 0 if it has neither.
 fn size_of(outcome: Option<&Outcome>) -> usize {
     match outcome {
         Some(Outcome::Completed(payload)) => payload.encoded_len(),
@@ -68,7 +69,7 @@ fn size_of(outcome: Option<&Outcome>) -> usize {
     }
 }
 
-/// A result that is too large fails its operation, and a failure is truncated.
+/// Brings an outcome within `max` bytes: a failure is truncated, and a result is replaced by what `too_large` makes of its size.
 fn limit_size(outcome: &mut Option<Outcome>, max: usize, too_large: impl FnOnce(usize) -> Outcome) {
     let size = size_of(outcome.as_ref());
     match outcome {
@@ -92,6 +93,8 @@ async fn send<R: Runtime>(
     let Some(client) = &node.config().nexus.http_client else {
         return Err(HttpError::Transport("this node has no HTTP client".into()));
     };
+
+    // The client counts the response and its idle connections against the node's shares.
     let Resources {
         results,
         outbound_connections,
@@ -101,6 +104,7 @@ async fn send<R: Runtime>(
         responses: results.clone(),
         idle_connections: outbound_connections.capacity(),
     });
+
     let sent = R::timeout(timeout, client.send(request, body_size_max)).await;
     sent.unwrap_or_else(|_| Err(HttpError::Transport("request timed out".into())))
 }

@@ -80,7 +80,8 @@ pub(super) fn is_external<R: Runtime>(node: &Node<R>, record: &NexusOperationRec
         && endpoint_of(node, record).is_none_or(|endpoint| !endpoint.url.is_empty())
 }
 
-/// The inner error is the result of an attempt in which nobody is called.
+/// Finds the endpoint that an operation calls, and the timeout of the call. The inner error is the outcome of an attempt that makes
+/// no call: the endpoint is gone or forbidden, or the operation has no time left.
 async fn target_of<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -88,40 +89,37 @@ async fn target_of<R: Runtime>(
     record: &NexusOperationRecord,
 ) -> Result<Result<Target, Outcome>, Error> {
     let caller = owner.namespace;
-    let is_usable = |endpoint: &Endpoint| allows(endpoint, &caller.id);
-    let find = || endpoint_of(node, record);
-    let found = match find().filter(is_usable) {
-        Some(endpoint) => Some(endpoint),
-        None => endpoints::catch_up(node).await.map(|()| find())?,
-    };
-    let Some(endpoint) = found else {
+    let is_allowed = |endpoint: &Endpoint| allows(endpoint, &caller.id);
+
+    // A refusal is final, so it must not rest on a stale copy of the endpoints.
+    let mut endpoint = endpoint_of(node, record);
+    if !endpoint.as_ref().is_some_and(is_allowed) {
+        endpoints::catch_up(node).await?;
+        endpoint = endpoint_of(node, record);
+    }
+    let Some(endpoint) = endpoint else {
         return Ok(Err(Outcome::Failed(handler_error(
             NOT_FOUND,
             "endpoint not registered",
         ))));
     };
-    if !is_usable(&endpoint) {
+    if !is_allowed(&endpoint) {
         let text = rules::forbidden_caller(&caller.name, &endpoint.name);
         owner.audit_denial(node, method, &endpoint.name, &text);
         return Ok(Err(Outcome::Failed(handler_error(UNAUTHORIZED, text))));
     }
-    let Some((due_ns, kind)) = outbound::next_timeout(record) else {
-        return Ok(Ok(Target {
-            endpoint,
-            timeout: CALL_TIMEOUT.get(),
-        }));
+
+    let timeout = match outbound::next_timeout(record) {
+        None => CALL_TIMEOUT.get(),
+        Some((due_ns, kind)) => match span(due_ns.saturating_sub(node.now().as_nanos())) {
+            Some(left) if left >= CALL_TIMEOUT_MIN => left.min(CALL_TIMEOUT.get()),
+            _ => return Ok(Err(Outcome::TimedOut(kind as i32))),
+        },
     };
-    let left =
-        span(due_ns.saturating_sub(node.now().as_nanos())).filter(|left| *left >= CALL_TIMEOUT_MIN);
-    Ok(left
-        .map(|left| Target {
-            endpoint,
-            timeout: left.min(CALL_TIMEOUT.get()),
-        })
-        .ok_or(Outcome::TimedOut(kind as i32)))
+    Ok(Ok(Target { endpoint, timeout }))
 }
 
-/// `back`: the link to the caller.
+/// Makes one attempt to start an operation. `back` is the link to the caller.
 pub(super) async fn start<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -207,6 +205,7 @@ fn handler_of(endpoint: &Endpoint, callback_url: &str) -> Handler {
     }
 }
 
+/// The URL to which the handler is to send an asynchronous result. None if this node has none that others can reach.
 fn callback_url<R: Runtime>(
     node: &Node<R>,
     caller: &Namespace,
@@ -220,21 +219,22 @@ fn callback_url<R: Runtime>(
     settings.callback_url(caller, config.own_origin.as_deref())
 }
 
-/// How long the handler has once it has started the operation.
+/// How long the handler has once it has started the operation. None if the operation has no such timeout, or it has passed.
 fn time_for_operation(record: &NexusOperationRecord, now_ns: i64) -> Option<Duration> {
-    let rest = || {
-        record
+    // A timeout of 0 is not set.
+    let left_of_schedule_to_close = (record.schedule_to_close_ns != 0).then(|| {
+        let due_ns = record
             .scheduled_ns
-            .saturating_add(record.schedule_to_close_ns)
-            .saturating_sub(now_ns)
-    };
-    let limits = [
-        (record.schedule_to_close_ns != 0).then(rest),
-        Some(record.start_to_close_ns).filter(|ns| *ns != 0),
-    ];
+            .saturating_add(record.schedule_to_close_ns);
+        due_ns.saturating_sub(now_ns)
+    });
+    let start_to_close = (record.start_to_close_ns != 0).then_some(record.start_to_close_ns);
+
+    let limits = [left_of_schedule_to_close, start_to_close];
     limits.into_iter().flatten().min().and_then(span)
 }
 
+/// Makes one attempt to send an operation's cancellation to its handler.
 pub(super) async fn cancel<R: Runtime>(
     node: &Node<R>,
     owner: CallOwner<'_>,
@@ -269,6 +269,7 @@ pub(super) async fn cancel<R: Runtime>(
     Ok(call(node, owner.namespace, &target, header, variant).await)
 }
 
+/// Sends a request to an endpoint, which is a task queue of this cluster or another server, and returns the handler's response.
 async fn call<R: Runtime>(
     node: &Node<R>,
     caller: &Namespace,
@@ -276,10 +277,9 @@ async fn call<R: Runtime>(
     mut header: BTreeMap<String, String>,
     variant: request::Variant,
 ) -> NexusResult {
-    let (is_start, size_max) = (
-        matches!(variant, request::Variant::StartOperation(_)),
-        result_size_max(node, &caller.id),
-    );
+    let is_start = matches!(variant, request::Variant::StartOperation(_));
+    let size_max = result_size_max(node, &caller.id);
+
     header.insert(header::USER_AGENT.into(), header::SERVER_AGENT.into());
     header.insert(
         header::REQUEST_TIMEOUT.into(),
@@ -290,54 +290,69 @@ async fn call<R: Runtime>(
         variant: Some(variant),
         ..Request::default()
     };
+
     // The workflow gets Temporal's message, which names no limit.
     let too_large = || {
         tracing::warn!(component = "nexus", namespace = %caller.name, size_max, "a Nexus result is above limit.blobSize.error");
         final_call_error(HttpError::TooLarge.to_string())
     };
+
     let mut outcome = if endpoint.url.is_empty() {
-        if let Some(request::Variant::StartOperation(StartOperationRequest {
-            payload: Some(input),
-            ..
-        })) = &request.variant
-        {
-            let (size, max) = (
-                prost::Message::encoded_len(input),
-                result_size_max(node, &endpoint.namespace_id),
-            );
-            if size > max {
-                let text = format!(
-                    "input exceeds size limit: it has {size} bytes, and the limit of the handler's namespace is {max}"
-                );
-                return result(Outcome::Failed(handler_error(BAD_REQUEST, text)));
-            }
+        if let Some(refusal) = refusal_of_large_input(node, endpoint, &request) {
+            return result(refusal);
         }
-        // What a worker would see if the request had come over HTTP.
-        request.capabilities = Some(request::Capabilities {
-            temporal_failure_responses: is_start,
-        });
-        request
-            .header
-            .extend((!is_start).then(|| ("content-length".into(), "0".into())));
-        request.endpoint.clone_from(&endpoint.name);
+        prepare_for_worker(&mut request, endpoint, is_start);
         let queue = tasks::queue(&endpoint.namespace_id, &endpoint.task_queue);
-        worker::result_of(
-            tasks::dispatch(node, queue, request, *timeout).await,
-            is_start,
-        )
+        let reply = tasks::dispatch(node, queue, request, *timeout).await;
+        worker::result_of(reply, is_start)
     } else {
         sometimes!("nexus: external endpoint called");
-        let mut sent = match client::write_request(&endpoint.url, &request) {
-            Ok(sent) => sent,
+        let mut http_request = match client::write_request(&endpoint.url, &request) {
+            Ok(http_request) => http_request,
             Err(why) => return result(final_call_error(why)),
         };
-        sent.extensions_mut().insert(WithCredentials::Endpoint);
-        match send(node, sent, size_max, *timeout).await {
+        http_request
+            .extensions_mut()
+            .insert(WithCredentials::Endpoint);
+        match send(node, http_request, size_max, *timeout).await {
             Ok(response) => client::read_response(&response, is_start),
             Err(HttpError::Transport(why)) => return result(call_error(why)),
             Err(HttpError::TooLarge) => return result(too_large()),
         }
     };
+
     limit_size(&mut outcome.result, size_max, |_| too_large());
     outcome
+}
+
+/// The failure of a start whose input exceeds the limit of the handler's namespace. None for any other request.
+fn refusal_of_large_input<R: Runtime>(
+    node: &Node<R>,
+    endpoint: &Endpoint,
+    request: &Request,
+) -> Option<Outcome> {
+    let Some(request::Variant::StartOperation(start)) = &request.variant else {
+        return None;
+    };
+    let size = prost::Message::encoded_len(start.payload.as_ref()?);
+    let max = result_size_max(node, &endpoint.namespace_id);
+    if size <= max {
+        return None;
+    }
+
+    let text = format!(
+        "input exceeds size limit: it has {size} bytes, and the limit of the handler's namespace is {max}"
+    );
+    Some(Outcome::Failed(handler_error(BAD_REQUEST, text)))
+}
+
+/// Adds what a worker would see if the request had come over HTTP.
+fn prepare_for_worker(request: &mut Request, endpoint: &Endpoint, is_start: bool) {
+    request.capabilities = Some(request::Capabilities {
+        temporal_failure_responses: is_start,
+    });
+    if !is_start {
+        request.header.insert("content-length".into(), "0".into());
+    }
+    request.endpoint.clone_from(&endpoint.name);
 }

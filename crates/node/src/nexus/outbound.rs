@@ -26,15 +26,16 @@ use crate::routing::{full_disks, leader_calls, reads};
 use crate::state::nexus::call_queues::QueuedCall;
 use crate::unreadable;
 
+/// The first pause before a result is proposed again.
 const PROPOSE_AGAIN_FIRST: Knob<Duration> = Knob::near(
     "nexus outbound: propose again first",
     Duration::from_millis(50),
 );
-/// Also how long a call pauses that could not be made.
+/// The longest such pause. It is also how long a call pauses that could not be made.
 const PROPOSE_AGAIN_MAX: Knob<Duration> =
     Knob::near("nexus outbound: propose again max", Duration::from_secs(3));
 
-/// Runs until the node stops.
+/// Spawns a task for each queued call that may start, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     // What a restored cluster would send may have been sent, or be wrong by now.
     while node.until_released().await {
@@ -47,20 +48,24 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
+/// Makes one queued call while this node leads its shard, and queues it again after a pause if it has ended without a result.
 async fn carry_out<R: Runtime>(node: Node<R>, call: QueuedCall) {
     let attempted = leader_calls::led(&node, call.group, Box::pin(attempt(&node, &call)));
     let Select2::First(attempted) = select2(attempted, node.stopping()).await else {
         return;
     };
+
     let queues = &node.state().nexus.calls;
-    if queues.ended(&call) && attempted.is_err() {
+    let is_still_wanted = queues.ended(&call);
+    if is_still_wanted && attempted.is_err() {
         sometimes!("nexus: call put off without a result");
         node.sleep(PROPOSE_AGAIN_MAX.get()).await;
         queues.retry(call);
     }
 }
 
-/// An error if the row is to be looked at again.
+/// Reads a call's row, makes the call, and proposes its result. It returns an error if the row is to be looked at again, and succeeds
+/// without a call if the row, its entity or its namespace is gone.
 async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
     let Some(row) = node
         .shard(call.group)?
@@ -75,13 +80,14 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
     };
     let namespace = match reads::named_namespace(node, &call.row.namespace_id).await {
         Err(Error::NamespaceNotFound(_)) => return Ok(()),
-        found => found?,
+        namespace => namespace?,
     };
     if node.is_held() {
         return Err(Error::Unavailable(
             "the cluster was fenced, or lost its lease, while the call waited".into(),
         ));
     }
+
     let begun = R::Instant::now();
     let owner = CallOwner {
         namespace: &namespace,
@@ -95,6 +101,7 @@ async fn attempt<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Er
             mainstay_nexus::result(outcome).into()
         }
     };
+
     node.state().meter.nexus.called(
         &namespace.name,
         &call.row,
@@ -111,9 +118,11 @@ async fn read_in_turn<R: Runtime>(
     node: &Node<R>,
     call: &QueuedCall,
 ) -> Result<Option<(Call, [Reservation; 2])>, Error> {
+    // Callbacks are made on a full disk too, since deletions wait for them.
     while !call.is_callback() && !full_disks::has_room(node, || call.group) {
         R::sleep(full_disks::RETRY_AFTER.get()).await;
     }
+
     let read = || {
         ensure_served(node, call)?;
         node.shard(call.group)?
@@ -121,7 +130,8 @@ async fn read_in_turn<R: Runtime>(
             .map_err(unreadable)
     };
     let Some(due) = read()? else { return Ok(None) };
-    let (bytes, is_external) = match &due {
+
+    let (message_bytes, is_external) = match &due {
         Call::Start(record, _) | Call::Cancel(record) => {
             (record.encoded_len(), operations::is_external(node, record))
         }
@@ -129,31 +139,31 @@ async fn read_in_turn<R: Runtime>(
             (completion.encoded_len(), target.url != SYSTEM_CALLBACK)
         }
     };
-    let (bytes, connections) = (bytes + super::CALL_OVERHEAD_BYTES, usize::from(is_external));
+    let bytes = message_bytes + super::CALL_OVERHEAD_BYTES;
+    let connections = usize::from(is_external);
+
     let Resources {
         outbound_calls: memory,
-        outbound_connections: files,
+        outbound_connections: connection_quota,
         ..
     } = &node.config().resources;
     let tenant = format!("{}/{}", call.row.namespace_id, call.row.task_queue);
-    if let Some(both) = files
+    if let Some(both) = connection_quota
         .try_reserve(&tenant, connections)
         .zip(memory.try_reserve(&tenant, bytes))
     {
         return Ok(Some((due, both.into())));
     }
+
     drop(due);
     sometimes!("nexus: call waits for memory or a connection");
     let reservations = [
-        files.reserve(&tenant, connections).await,
+        connection_quota.reserve(&tenant, connections).await,
         memory.reserve(&tenant, bytes).await,
     ];
-    if node
-        .state()
-        .nexus
-        .calls
-        .is_blocked(&call.destination(), node.now())
-    {
+
+    let queues = &node.state().nexus.calls;
+    if queues.is_blocked(&call.destination(), node.now()) {
         return Err(Error::Unavailable(
             "the circuit breaker has opened meanwhile".into(),
         ));
@@ -161,24 +171,21 @@ async fn read_in_turn<R: Runtime>(
     Ok(read()?.map(|due| (due, reservations)))
 }
 
-/// Nobody is called for an entity whose result could not be stored.
-fn ensure_served<R: Runtime>(
-    node: &Node<R>,
-    QueuedCall { group, row, .. }: &QueuedCall,
-) -> Result<(), Error> {
-    let holds = node
-        .shard(*group)?
-        .isolated_entities()
+/// Fails if the call's entity is set aside, since its result could not be stored.
+fn ensure_served<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
+    let shard = node.shard(call.group)?;
+    let isolated = shard.isolated_entities().map_err(unreadable)?;
+    let is_set_aside = isolated
+        .has(&call.row.namespace_id, &call.row.workflow_id)
         .map_err(unreadable)?;
-    if holds
-        .has(&row.namespace_id, &row.workflow_id)
-        .map_err(unreadable)?
-    {
+
+    if is_set_aside {
         return Err(Error::Unavailable("the workflow is on hold".into()));
     }
     Ok(())
 }
 
+/// Tells the destination's circuit breaker how a call went, and logs a warning if that opens it.
 fn note_response<R: Runtime>(
     node: &Node<R>,
     call: &QueuedCall,
@@ -186,17 +193,15 @@ fn note_response<R: Runtime>(
     result: &NexusResult,
 ) {
     let failure = match &result.result {
-        // Nobody was called.
+        // No call was made.
         Some(Outcome::TimedOut(_)) => return,
         Some(Outcome::Retryable(failure)) => Some(failure),
         _ => None,
     };
-    if node
-        .state()
-        .nexus
-        .calls
-        .responded(&call.destination(), failure.is_none(), node.now())
-    {
+
+    let queues = &node.state().nexus.calls;
+    let has_breaker_opened = queues.responded(&call.destination(), failure.is_none(), node.now());
+    if has_breaker_opened {
         let message = failure.map_or("", |failure| {
             &failure.message[..failure.message.floor_char_boundary(200)]
         });
@@ -215,31 +220,25 @@ fn note_response<R: Runtime>(
     }
 }
 
-/// Retries the proposal and not the call, whose handler may not be idempotent.
+/// Proposes the result of a call until it is stored or no longer wanted. Only the proposal is retried and not the call, whose handler
+/// may not be idempotent.
 async fn propose_result<R: Runtime>(
     node: &Node<R>,
     call: &QueuedCall,
     mut ended: AttemptResult,
 ) -> Result<(), Error> {
-    let (row, mut backoff) = (
-        &call.row,
-        Backoff::new(PROPOSE_AGAIN_FIRST.get(), PROPOSE_AGAIN_MAX.get()),
-    );
+    let row = &call.row;
+    let mut backoff = Backoff::new(PROPOSE_AGAIN_FIRST.get(), PROPOSE_AGAIN_MAX.get());
+
     while node.state().nexus.calls.is_wanted(call) {
-        let (kind, run_id, id, attempt) = (
-            row.kind,
-            row.run_id.clone(),
-            row.scheduled_event_id,
-            row.attempt,
-        );
         let command = Command {
             namespace_id: row.namespace_id.clone(),
             workflow_id: row.workflow_id.clone(),
             op: Some(Op::EndNexusAttempt(EndNexusAttempt {
-                kind,
-                run_id,
-                id,
-                attempt,
+                kind: row.kind,
+                run_id: row.run_id.clone(),
+                id: row.scheduled_event_id,
+                attempt: row.attempt,
                 result: Some(ended.result.clone()),
                 token_source: ended.token_source.clone(),
             })),
@@ -253,6 +252,7 @@ async fn propose_result<R: Runtime>(
             }
             Err(_) => ensure_served(node, call)?,
         }
+
         sometimes!("nexus: result proposed again");
         R::sleep(backoff.advance()).await;
     }

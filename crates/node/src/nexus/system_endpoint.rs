@@ -14,7 +14,8 @@ use crate::node::Node;
 use crate::routing::command_entry;
 use crate::service::Namespace;
 
-/// Every attempt has the operation's request id, so the signal is delivered once.
+/// Carries out a signal-with-start in the caller's namespace. `back` is the link to the caller. Every attempt has the operation's
+/// request id, so the signal is delivered once.
 pub(super) async fn call<R: Runtime>(
     node: &Node<R>,
     caller: &Namespace,
@@ -32,12 +33,13 @@ pub(super) async fn call<R: Runtime>(
             Ok(request) => request,
             Err(why) => return result(outcome_of(Error::invalid(why))),
         };
-    (request.namespace, request.request_id, request.links) =
-        (caller.name.clone(), record.request_id, vec![back]);
-    let (namespace_id, workflow_id) = (caller.id.clone(), request.workflow_id.clone());
+    request.namespace.clone_from(&caller.name);
+    request.request_id = record.request_id;
+    request.links = vec![back];
+
     let command = Command {
-        namespace_id,
-        workflow_id,
+        namespace_id: caller.id.clone(),
+        workflow_id: request.workflow_id.clone(),
         op: Some(Op::SignalWithStart(request)),
         ..Command::default()
     };
@@ -46,7 +48,7 @@ pub(super) async fn call<R: Runtime>(
         .map(|reply| reply.reply)
     {
         Ok(Some(Reply::SignalWithStart(mut response))) => {
-            // As recorded.
+            // The recorded responses of Temporal lack this field.
             response.first_execution_run_id.clear();
             let result = Some(Outcome::Completed(system::payload_of(&response)));
             NexusResult {
@@ -61,7 +63,8 @@ pub(super) async fn call<R: Runtime>(
     }
 }
 
-/// The names of final errors are those of Temporal's error types.
+/// An error as the outcome of an attempt. Errors that cannot go away fail the operation, under the name of Temporal's error type. All
+/// others are retried.
 fn outcome_of(error: Error) -> Outcome {
     let name = match error {
         Error::AlreadyStarted { .. } => Some("WorkflowExecutionAlreadyStarted"),
@@ -71,6 +74,7 @@ fn outcome_of(error: Error) -> Outcome {
         Error::Unimplemented(_) => Some("Unimplemented"),
         _ => None,
     };
+
     let message = name.map_or_else(|| error.to_string(), |name| format!("{name}: {error}"));
     let failure_info = Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
         non_retryable: name.is_some(),

@@ -8,6 +8,7 @@ use mainstay_api::peer::handler_reply::Reply;
 use mainstay_api::peer::{
     AnswerNexusTask, HandlerReply, MaybeNexusRequest, QueryOffer, TakeNexusTask, call::Call,
 };
+use mainstay_api::record::MemberRecord;
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_api::temporal::nexus::v1::{Request, request::Variant};
 use mainstay_base::{Knob, RunId, features, sometimes};
@@ -25,7 +26,7 @@ use crate::service::Namespace;
 use crate::state::matching::queries::OfferedQuery;
 use crate::state::nexus::pending_tasks::PendingRequest;
 
-/// Of the caller's time, so much is kept for the way back.
+/// How much of the caller's timeout is kept back for the response's way to it.
 const RESPONSE_TIME: Knob<Duration> =
     Knob::near("nexus tasks: response time", Duration::from_secs(1));
 /// The Java SDK reads the timeout under this name.
@@ -71,16 +72,21 @@ pub(crate) async fn dispatch_inbound<R: Runtime>(
             "Nexus is available once all nodes of the cluster are upgraded".into(),
         ));
     }
-    let queue = queue(&namespace.id, task_queue);
-    let (tenant, bytes) = (
-        format!("{}/{task_queue}", namespace.id),
-        request.encoded_len() + super::CALL_OVERHEAD_BYTES,
-    );
-    let _reservation =
-        node.config().resources.nexus_requests.try_reserve(&tenant, bytes).ok_or_else(|| Error::ResourceExhausted {
+
+    let tenant = format!("{}/{task_queue}", namespace.id);
+    let bytes = request.encoded_len() + super::CALL_OVERHEAD_BYTES;
+    let quota = &node.config().resources.nexus_requests;
+    let Some(_reservation) = quota.try_reserve(&tenant, bytes) else {
+        let message = format!(
+            "too many Nexus requests wait for workers, in task queue {task_queue:?} or in others"
+        );
+        return Err(Error::ResourceExhausted {
             cause: ResourceExhaustedCause::ConcurrentLimit,
-            message: format!("too many Nexus requests wait for workers, in task queue {task_queue:?} or in others"),
-        })?;
+            message,
+        });
+    };
+
+    let queue = queue(&namespace.id, task_queue);
     Ok(dispatch(node, queue, request, timeout).await)
 }
 
@@ -96,10 +102,13 @@ pub(super) async fn dispatch<R: Runtime>(
             .header
             .retain(|name, _| !mainstay_base::wildcard::matches(pattern, name));
     }
+
     let wait = timeout - RESPONSE_TIME.get().min(timeout / 2);
-    let (since, until) = (node.now(), R::Instant::now() + wait);
+    let since = node.now();
+    let until = R::Instant::now() + wait;
     let (seconds, nanos) = since.to_parts();
     request.scheduled_time = Some(prost_types::Timestamp { seconds, nanos });
+
     let id = RunId::from_random(R::random()).to_string();
     let offer = QueryOffer {
         node: node.id(),
@@ -128,6 +137,8 @@ pub(super) async fn dispatch<R: Runtime>(
             deadline,
         },
     );
+
+    // Until a poller takes the task, it is offered again whenever its queue may have a new owner.
     while tasks.is_waiting(&id) {
         let dispatch = &node.state().dispatch;
         let reassigned = node
@@ -147,6 +158,7 @@ pub(super) async fn dispatch<R: Runtime>(
         }
         sometimes!("nexus: task outlived the assignment of its queue");
     }
+
     node.within(until, &mut task.reply).await?.ok()
 }
 
@@ -173,6 +185,8 @@ pub(crate) async fn take<R: Runtime>(
         .result()
         .ok()?
     };
+
+    // The token names the caller's node, since the worker may send its reply to any node.
     let token = TaskToken {
         kind: task_token::Kind::NexusTask as i32,
         namespace_id: offer.namespace_id.clone(),
@@ -184,28 +198,27 @@ pub(crate) async fn take<R: Runtime>(
 
 /// The request of a caller that waits here, with the time that is left of its timeouts.
 pub(crate) fn take_here<R: Runtime>(node: &Node<R>, id: &str) -> MaybeNexusRequest {
-    let request = node.state().nexus.tasks.take(id).map(
-        |PendingRequest {
-             mut request,
-             since,
-             deadline,
-         }| {
-            let [waited, left] = [node.now() - since, deadline - node.now()]
-                .map(|it| span(it.as_nanos()).unwrap_or_default());
-            for name in [header::REQUEST_TIMEOUT, OLDER_REQUEST_TIMEOUT] {
-                request
-                    .header
-                    .insert(name.into(), header::write_timeout(left));
-            }
-            if let Some(text) = request.header.get_mut(header::OPERATION_TIMEOUT)
-                && let Some(timeout) = header::read_timeout(text)
-            {
-                *text = header::write_timeout(timeout.saturating_sub(waited));
-            }
-            request
-        },
-    );
-    MaybeNexusRequest { request }
+    let Some(pending) = node.state().nexus.tasks.take(id) else {
+        return MaybeNexusRequest { request: None };
+    };
+    let mut request = pending.request;
+    let waited = span((node.now() - pending.since).as_nanos()).unwrap_or_default();
+    let left = span((pending.deadline - node.now()).as_nanos()).unwrap_or_default();
+
+    for name in [header::REQUEST_TIMEOUT, OLDER_REQUEST_TIMEOUT] {
+        request
+            .header
+            .insert(name.into(), header::write_timeout(left));
+    }
+    if let Some(text) = request.header.get_mut(header::OPERATION_TIMEOUT)
+        && let Some(timeout) = header::read_timeout(text)
+    {
+        *text = header::write_timeout(timeout.saturating_sub(waited));
+    }
+
+    MaybeNexusRequest {
+        request: Some(request),
+    }
 }
 
 fn expired() -> Error {
@@ -228,16 +241,19 @@ pub(crate) async fn answer<R: Runtime>(
     if caller == node.id() {
         return answer_here(node, answer);
     }
-    if !node
+
+    let is_live_caller = |member: &MemberRecord| member.node_id == caller && member.alive;
+    let is_caller_alive = node
         .state()
         .members
         .now()
         .members
         .iter()
-        .any(|member| member.node_id == caller && member.alive)
-    {
+        .any(is_live_caller);
+    if !is_caller_alive {
         return Err(expired());
     }
+
     let operation = ("RespondNexusTaskCompleted", Role::Matching);
     let answered = leader_calls::call_node(
         node,
@@ -256,6 +272,7 @@ pub(crate) async fn answer<R: Runtime>(
         .result()
 }
 
+/// Gives a worker's reply to a caller that waits at this node.
 pub(crate) fn answer_here<R: Runtime>(
     node: &Node<R>,
     answer: AnswerNexusTask,
@@ -264,12 +281,8 @@ pub(crate) fn answer_here<R: Runtime>(
         .reply
         .and_then(|reply| reply.reply)
         .ok_or_else(|| Error::invalid("the reply is empty"))?;
-    if node
-        .state()
-        .nexus
-        .tasks
-        .answer(&answer.id, &answer.namespace_id, reply)
-    {
+    let tasks = &node.state().nexus.tasks;
+    if tasks.answer(&answer.id, &answer.namespace_id, reply) {
         Ok(())
     } else {
         Err(expired())

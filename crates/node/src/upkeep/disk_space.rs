@@ -29,9 +29,11 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
     let mut was_full = false;
     while !node.is_stopped() {
         let is_full = full_disks::is_full(&node);
-        if std::mem::replace(&mut was_full, is_full) != is_full {
+        if is_full != was_full {
+            was_full = is_full;
             report(&node, is_full);
         }
+
         node.sleep_or_wake(SAMPLE_EVERY.get(), node.0.disk.changed.notified())
             .await;
         sample(&node).await;
@@ -40,16 +42,14 @@ pub(crate) async fn watch<R: Runtime>(node: Node<R>) {
 
 /// Reads how much the stores may still grow.
 pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
-    let (stores, budget) = (node.0.stores.clone(), node.config().budget);
+    let stores = node.0.stores.clone();
+    let budget = node.config().budget;
     match R::disk(move || usage(&stores)).await {
         Ok(mut usage) => {
-            usage.state.for_compaction += node.0.opening.log.disk_reserve().staged_bytes();
+            let reserve = node.0.opening.log.disk_reserve();
+            usage.state.for_compaction += reserve.staged_bytes();
             node.0.disk.sampled(&budget, usage);
-            node.0
-                .opening
-                .log
-                .disk_reserve()
-                .set(budget.room_for_replication(usage.both()));
+            reserve.set(budget.room_for_replication(usage.both()));
         }
         // For example when too many files are open for a moment. If the disk is gone for good, the next write fails.
         Err(error) => {
@@ -65,6 +65,7 @@ fn usage(stores: &Stores) -> Result<StoreUsage, StorageError> {
     })
 }
 
+/// Logs that the disk has become full or has room again. If it is full, the other nodes are told from now on.
 fn report<R: Runtime>(node: &Node<R>, is_full: bool) {
     if !is_full {
         return tracing::info!(
@@ -73,6 +74,7 @@ fn report<R: Runtime>(node: &Node<R>, is_full: bool) {
             "there is room on the disk again"
         );
     }
+
     let usage = node.0.disk.usage().both();
     let consequence = if node.is_single_node() {
         "is refused"
@@ -102,16 +104,17 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
         if node.is_stopped() || node.0.opening.log.barrier().await.is_err() {
             return;
         }
-        let (stores, live_log_bytes, is_full) = (
-            node.0.stores.clone(),
-            log_bytes(&node),
-            full_disks::is_full(&node),
-        );
+
+        let stores = node.0.stores.clone();
+        let live_log_bytes = log_bytes(&node);
+        let is_full = full_disks::is_full(&node);
         let begun = R::Instant::now();
         if let Err(error) = R::disk(move || compact(&stores, live_log_bytes, is_full)).await {
             R::fatal(&format!("the stores cannot be compacted: {error}"));
         }
         node.0.disk.changed.notify_one();
+
+        // The pause ends early if the disk becomes full or the node stops.
         let next = R::Instant::now() + begun.elapsed() * PAUSE_FACTOR;
         while R::Instant::now() < next
             && !full_disks::is_full(&node)
@@ -120,7 +123,8 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Leaves out a store whose compaction may not fit, since another program has taken the space that was kept for it.
+/// Compacts each store that has enough garbage, or both if the disk is full. It leaves out a store whose compaction may not fit, since
+/// another program has taken the space that was kept for it.
 fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), StorageError> {
     if let Ok(log) = stores.log.usage()
         && (is_full || log.used > 2 * live_log_bytes + GARBAGE_BYTES_MIN.get())
@@ -128,6 +132,7 @@ fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), St
     {
         stores.log.reclaim()?;
     }
+
     if let Ok(state) = stores.state.usage()
         && (is_full || is_worth_compacting(&stores.state.figures()))
         && state.for_compaction < state.available
@@ -141,5 +146,7 @@ fn compact(stores: &Stores, live_log_bytes: u64, is_full: bool) -> Result<(), St
 fn is_worth_compacting(state: &StoreFigures) -> bool {
     let frees_blobs =
         state.tombstones > 0 && state.blob_bytes > state.table_bytes.max(GARBAGE_BYTES_MIN.get());
-    frees_blobs || state.table_bytes > GARBAGE_BYTES_MIN.get() && 2 * state.tombstones > state.keys
+    let frees_tables =
+        state.table_bytes > GARBAGE_BYTES_MIN.get() && 2 * state.tombstones > state.keys;
+    frees_blobs || frees_tables
 }

@@ -19,7 +19,7 @@ const WRITE_BACK_EVERY: Knob<Duration> = Knob::new(
     &[Duration::ZERO, Duration::from_secs(20)],
 );
 const TICK: Knob<Duration> = Knob::near("upkeep flush: tick", Duration::from_secs(1));
-/// So that deletions free space soon.
+/// A full node flushes often, so that deletions free space soon.
 const FLUSH_EVERY_WHILE_FULL: Knob<Duration> = Knob::near(
     "upkeep flush: flush every while full",
     Duration::from_secs(3),
@@ -40,16 +40,17 @@ const PEER_BYTES: Knob<[u64; 2]> = Knob::new(
     &[[32 << 10, 64 << 10]],
 );
 
-/// Runs until the node stops.
+/// Writes back, flushes and purges whenever each is due, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (mut last_flush, mut last_write_back) = (R::Instant::now(), R::Instant::now());
-    let (mut log_bytes, mut may_have_garbage) = (0, true);
+    let mut last_flush = R::Instant::now();
+    let mut last_write_back = R::Instant::now();
+    let mut log_bytes = 0;
+    let mut may_have_garbage = true;
+
     loop {
+        let next_tick = R::Instant::now() + TICK.get();
         let is_wanted = node
-            .within(
-                R::Instant::now() + TICK.get(),
-                node.state().flush_wanted.notified(),
-            )
+            .within(next_tick, node.state().flush_wanted.notified())
             .await
             .is_some();
         if node.is_stopped() {
@@ -59,17 +60,19 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
         if full_disks::is_exhausted(&node) {
             continue;
         }
+
         if last_write_back.elapsed() >= WRITE_BACK_EVERY.get() {
             last_write_back = R::Instant::now();
             write_back(&node).await;
         }
+
         let is_full = full_disks::is_full(&node);
-        let every = if is_full {
+        let interval = if is_full {
             FLUSH_EVERY_WHILE_FULL.get()
         } else {
             node.config().flush_every
         };
-        if node.is_stopped() || !is_wanted && last_flush.elapsed() < every {
+        if node.is_stopped() || (!is_wanted && last_flush.elapsed() < interval) {
             continue;
         }
         let applied_bytes = flush(&node).await;
@@ -77,21 +80,28 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
             applied_bytes > 0,
             "flush: state flushed but log not yet purged"
         );
-        let gives_back = is_full || !is_wanted && applied_bytes < IDLE_BYTES.get();
-        purge(&node, gives_back).await;
-        let before = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
+
+        let is_idle = !is_wanted && applied_bytes < IDLE_BYTES.get();
+        let gives_space_back = is_full || is_idle;
+        purge(&node, gives_space_back).await;
+
+        // A compaction is requested only if something may have been deleted since the last request.
+        let earlier_log_bytes = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
         may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage()
             || applied_bytes > 0
-            || log_bytes < before;
-        if gives_back && std::mem::take(&mut may_have_garbage) {
+            || log_bytes < earlier_log_bytes;
+        if gives_space_back && may_have_garbage {
+            may_have_garbage = false;
             node.0.disk.reclaim_wanted.notify_one();
         }
         node.0.disk.changed.notify_one();
-        // Counted from the end of the flush. A slow disk would do nothing but flush otherwise.
+
+        // The interval counts from the end of the flush. A slow disk would do nothing but flush otherwise.
         last_flush = R::Instant::now();
     }
 }
 
+/// Writes the cache's dirty rows to the store. A failure ends the process.
 async fn write_back<R: Runtime>(node: &Node<R>) {
     let cache = Arc::clone(&node.0.write_back);
     if cache.is_dirty()
@@ -103,10 +113,8 @@ async fn write_back<R: Runtime>(node: &Node<R>) {
 
 /// Flushes if anything was applied since the last flush. Returns the bytes of those entries.
 async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
-    let (bytes, state) = (
-        node.state().unflushed_bytes.swap(0, Ordering::AcqRel),
-        Arc::clone(&node.0.stores.state),
-    );
+    let bytes = node.state().unflushed_bytes.swap(0, Ordering::AcqRel);
+    let state = Arc::clone(&node.0.stores.state);
     if bytes > 0
         && let Err(error) = R::disk(move || state.flush()).await
     {
@@ -116,13 +124,15 @@ async fn flush<R: Runtime>(node: &Node<R>) -> u64 {
 }
 
 /// Purges the logs behind the state. What they keep for peers takes at most a quarter of the space that the state leaves.
-async fn purge<R: Runtime>(node: &Node<R>, gives_back: bool) {
+async fn purge<R: Runtime>(node: &Node<R>, gives_space_back: bool) {
     keep_log(node);
-    let ([usual, little], [least, most]) = (KEPT_BYTES.get(), PEER_BYTES.get());
+
+    let [usual, little] = KEPT_BYTES.get();
+    let [peer_min, peer_max] = PEER_BYTES.get();
     let space = node.0.disk.room().max(0).unsigned_abs() + node.0.disk.usage().log.used;
-    let for_recovery = (space / 4 / u64::from(node.group_count())).max(least);
-    let for_peers = for_recovery.min(most);
-    let always = if gives_back {
+    let for_recovery = (space / 4 / u64::from(node.group_count())).max(peer_min);
+    let for_peers = for_recovery.min(peer_max);
+    let always = if gives_space_back {
         little
     } else {
         usual.min(for_peers)
@@ -137,6 +147,7 @@ async fn purge<R: Runtime>(node: &Node<R>, gives_back: bool) {
             space / 2
         },
     };
+
     for group in node.groups().cloned().collect::<Vec<_>>() {
         // A refused compaction is tried again after the next flush.
         let _compacted = group.compact(limits).await;
@@ -153,6 +164,7 @@ fn keep_log<R: Runtime>(node: &Node<R>) {
         .state()
         .log_retention
         .keep_after(node.now(), node.log_ends(), is_writer);
+
     for (number, group) in node.groups().enumerate() {
         group.pin_log_after(
             LogPin::Archive,

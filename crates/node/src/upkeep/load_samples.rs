@@ -10,40 +10,35 @@ use crate::node::Node;
 use crate::state::leader_plan::LEADER_COST;
 use crate::{groups, lock};
 
-/// Runs until the node stops.
+/// Takes a sample at the configured interval, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let mut last = (R::Instant::now(), R::cpu_time());
+    let mut sampled_at = R::Instant::now();
+    let mut cpu_time = R::cpu_time();
+
     while node.every(node.config().scaling.get().sample_every()).await {
-        let before = std::mem::replace(&mut last, (R::Instant::now(), R::cpu_time()));
-        let (span, reading) = (last.0 - before.0, node.clone());
-        let sample = move || {
-            Vec::from_iter(
-                (1..reading.group_count()).filter_map(|group| of_shard(&reading, group, span)),
-            )
+        let last_sampled_at = std::mem::replace(&mut sampled_at, R::Instant::now());
+        let last_cpu_time = std::mem::replace(&mut cpu_time, R::cpu_time());
+        let span = sampled_at - last_sampled_at;
+
+        let sampling_node = node.clone();
+        let sample_shards = move || -> Vec<ShardLoad> {
+            let groups = 1..sampling_node.group_count();
+            groups
+                .filter_map(|group| of_shard(&sampling_node, group, span))
+                .collect()
         };
-        let shards = R::disk(sample).await;
-        let simulated = |shard: &ShardLoad| {
-            shard.busy
-                * if node.state().leads(shard.group) {
-                    LEADER_COST
-                } else {
-                    1.0
-                }
-        };
-        let measured = last
-            .1
-            .zip(before.1)
-            .map(|(now, then)| now.saturating_sub(then).div_duration_f64(span));
+        let shards = R::disk(sample_shards).await;
+
         let scaling = node.config().scaling.get();
+        let busy_cores = match (cpu_time, last_cpu_time) {
+            (Some(now), Some(before)) => now.saturating_sub(before).div_duration_f64(span),
+            _ => estimated_busy_cores(&node, &shards),
+        };
+        let has_rejected = &node.state().meter.admission.has_rejected;
         *lock(&node.state().sampled_load) = Some(NodeLoad {
             cores: scaling.cores,
-            busy_cores: measured.unwrap_or_else(|| shards.iter().map(simulated).sum()),
-            is_shedding: node
-                .state()
-                .meter
-                .admission
-                .has_rejected
-                .swap(false, Ordering::Relaxed),
+            busy_cores,
+            is_shedding: has_rejected.swap(false, Ordering::Relaxed),
             disk_room_bytes: node.0.disk.room().max(0).unsigned_abs(),
             allows_splits: scaling.allows_splits,
             shards,
@@ -51,13 +46,28 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
-/// Blocks.
+/// How many cores the shards keep busy, for a runtime that does not measure CPU time, as in simulations.
+fn estimated_busy_cores<R: Runtime>(node: &Node<R>, shards: &[ShardLoad]) -> f64 {
+    let cores_of = |shard: &ShardLoad| {
+        let cost = if node.state().leads(shard.group) {
+            LEADER_COST
+        } else {
+            1.0
+        };
+        shard.busy * cost
+    };
+    shards.iter().map(cores_of).sum()
+}
+
+/// The load of one shard's replica over the last `span`, which resets its counters. None if it is not usable here. Blocks.
 fn of_shard<R: Runtime>(node: &Node<R>, group: u32, span: Duration) -> Option<ShardLoad> {
     let (entries, took) = std::mem::take(&mut *lock(&node.state().group(group)?.applied));
-    let shard = node
-        .shard(group)
-        .ok()
-        .filter(|_| groups::has_usable_replica(node, group))?;
+    let shard = node.shard(group).ok()?;
+    if !groups::has_usable_replica(node, group) {
+        return None;
+    }
+
+    // A split would move the slots from `middle` on.
     let placement = node.state().slots.placement();
     let slots = placement.slots_of(group);
     let middle = placement
@@ -66,6 +76,7 @@ fn of_shard<R: Runtime>(node: &Node<R>, group: u32, span: Duration) -> Option<Sh
     let bytes = [slots.start..middle, middle..slots.end].map(|slots| shard.estimate_bytes(slots));
     let moving_share =
         |[staying, moving]: [u64; 2]| moving as f64 / (staying + moving).max(1) as f64;
+
     Some(ShardLoad {
         group,
         bytes: bytes.iter().sum(),

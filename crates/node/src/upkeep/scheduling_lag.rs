@@ -23,25 +23,29 @@ const CHECK_EVERY: Knob<Duration> = Knob::near(
 /// The log is busy with so many syncs between two checks. Batches of proposals must not bring it below that.
 const BUSY_SYNCS: u64 = 8;
 
-/// Runs until the node stops.
+/// Probes whenever the lag is needed, and passes the result to the log and to admission control, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let log = &node.0.opening.log;
-    let (mut lag, mut syncs) = (Lag::default(), 0);
+    let mut lag = Lag::default();
+    let mut syncs = 0;
+
     while !node.is_stopped() {
         let next_check = R::Instant::now() + CHECK_EVERY.get();
-        let before = std::mem::replace(&mut syncs, log.figures().syncs);
-        let is_log_busy = syncs - before >= BUSY_SYNCS;
+        let earlier_syncs = std::mem::replace(&mut syncs, log.figures().syncs);
+        let is_log_busy = syncs - earlier_syncs >= BUSY_SYNCS;
         log.set_cpu_load(if is_log_busy {
             lag.cpu_load()
         } else {
             CpuLoad::Light
         });
+
         let are_workers_behind = node.state().dispatch.workers(node.now()) == Workers::AreBehind;
         if !are_workers_behind && !is_log_busy {
             lag = Lag::default();
             node.sleep_until(next_check).await;
             continue;
         }
+
         while R::Instant::now() < next_check && !node.is_stopped() {
             let due = R::Instant::now() + SLEEP.get();
             node.sleep_until(due).await;
