@@ -1,7 +1,8 @@
 //! Changes of a pending activity's options.
 //!
-//! The calls' older names mean any number of activities: what else is wrong with the options is found when the activities are. The newer
-//! names mean one, and say at once what is wrong.
+//! The API has older and newer calls for this. An older call may match any number of activities, so
+//! most problems with its options are found only when they are applied to one. A newer call names
+//! a single activity, and its options are checked here at once.
 
 use mainstay_api::log::operate_activities::UpdateOptions;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
@@ -10,7 +11,7 @@ use prost_types::FieldMask;
 use crate::status::{CallResult, invalid};
 use crate::validate::{priority, retry, task_queue, times};
 
-/// What the newer names can change.
+/// The paths that the update mask of a newer call may contain.
 const PATHS: [&str; 15] = [
     "task_queue.name",
     "schedule_to_close_timeout",
@@ -29,43 +30,46 @@ const PATHS: [&str; 15] = [
     "priority.fairness_weight",
 ];
 
-/// Checks what is asked for by an older name.
+/// Checks the update of an older call, which may match any number of activities.
 pub(crate) fn check(update: &UpdateOptions) -> CallResult<()> {
-    let Some((options, paths)) = change(update)? else {
+    let Some(Change { options, paths }) = change(update)? else {
         return Ok(());
     };
     warn_of_start_delay(options, update.mask.as_ref());
-    if paths
+
+    let changes_queue = paths
         .iter()
-        .any(|path| path == "task_queue.name" || path == "task_queue")
-    {
-        // Where there is none at all, it is the activity's that says so.
-        options.task_queue.clone().map_or(Ok(()), |queue| {
-            task_queue::normalise_target(&mut Some(queue))
-        })?;
+        .any(|path| path == "task_queue.name" || path == "task_queue");
+    // A queue that is missing altogether is reported when the update is applied to an activity.
+    if changes_queue && options.task_queue.is_some() {
+        task_queue::normalise_target(&mut options.task_queue.clone())?;
     }
     Ok(())
 }
 
-/// Checks what is asked for by a newer name.
+/// Checks the update of a newer call, which names one activity. The priority is always checked, the
+/// whole retry policy if the mask names any part of it, and other options if the mask names them.
 pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResult<()> {
-    let Some((options, paths)) = change(update)? else {
+    let Some(Change { options, paths }) = change(update)? else {
         return Ok(());
     };
     if !is_standalone {
         warn_of_start_delay(options, update.mask.as_ref());
     }
+
     if paths.is_empty() {
         return Err(invalid("UpdateMask must specify at least one path"));
     }
     if let Some(path) = paths.iter().find(|path| !PATHS.contains(&path.as_str())) {
         return Err(invalid(format!("unsupported update_mask path: \"{path}\"")));
     }
-    let named = |path: &str| paths.iter().any(|own| own == path);
-    if named("task_queue.name") {
+
+    let is_in_mask = |path: &str| paths.iter().any(|masked| masked == path);
+    if is_in_mask("task_queue.name") {
         task_queue::normalise_target(&mut options.task_queue.clone())?;
     }
-    for (path, name, value) in [
+
+    for (path, name, mut value) in [
         (
             "schedule_to_close_timeout",
             "ScheduleToCloseTimeout",
@@ -88,22 +92,23 @@ pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResu
         ),
         ("start_delay", "StartDelay", options.start_delay),
     ] {
-        let mut value = value.filter(|_| named(path));
-        times::normalise(&mut value)
-            .map_err(|wrong| invalid(format!("invalid {name}: {wrong}")))?;
+        if is_in_mask(path) {
+            times::normalise(&mut value)
+                .map_err(|problem| invalid(format!("invalid {name}: {problem}")))?;
+        }
     }
+
     if paths.iter().any(|path| path.starts_with("retry_policy")) {
         retry::check(options.retry_policy.clone().as_mut())?;
     }
-    // Elsewhere none means the default.
-    let coefficient = options
+
+    // `retry::check` accepts a coefficient of zero, which means the default. It does not mean that
+    // if the mask names the coefficient itself.
+    let is_coefficient_too_small = options
         .retry_policy
         .as_ref()
-        .map_or(0.0, |policy| policy.backoff_coefficient);
-    if named("retry_policy.backoff_coefficient")
-        && options.retry_policy.is_some()
-        && coefficient < 1.0
-    {
+        .is_some_and(|policy| policy.backoff_coefficient < 1.0);
+    if is_in_mask("retry_policy.backoff_coefficient") && is_coefficient_too_small {
         return Err(invalid(
             "BackoffCoefficient cannot be less than 1 on retry policy.",
         ));
@@ -111,40 +116,52 @@ pub(crate) fn check_one(update: &UpdateOptions, is_standalone: bool) -> CallResu
     Ok(())
 }
 
-/// The new options, and the paths that are to change; none if the original ones are to come back.
-fn change(update: &UpdateOptions) -> CallResult<Option<(&ActivityOptions, Vec<String>)>> {
-    priority::check(
-        update
-            .options
-            .as_ref()
-            .and_then(|options| options.priority.as_ref()),
-    )?;
+/// New options for an activity, and which of them to apply.
+struct Change<'a> {
+    options: &'a ActivityOptions,
+    /// The paths of the update mask, in snake case.
+    paths: Vec<String>,
+}
+
+/// Runs the checks that older and newer calls share. Returns the requested change, or `None` if the
+/// update restores the original options.
+fn change(update: &UpdateOptions) -> CallResult<Option<Change<'_>>> {
+    let new_priority = update
+        .options
+        .as_ref()
+        .and_then(|options| options.priority.as_ref());
+    priority::check(new_priority)?;
+
     let paths: Vec<String> = update
         .mask
         .iter()
         .flat_map(|mask| &mask.paths)
         .map(|path| snake(path))
         .collect();
-    // Clients send an empty mask with everything.
-    match (update.restore_original, paths.is_empty()) {
-        (true, true) => return Ok(None),
-        (true, false) => return Err(invalid("Both UpdateMask and RestoreOriginal are provided")),
-        (false, _) => {}
+
+    if update.restore_original {
+        // Clients always send a mask, so an empty one does not conflict with a restore.
+        if !paths.is_empty() {
+            return Err(invalid("Both UpdateMask and RestoreOriginal are provided"));
+        }
+        return Ok(None);
     }
+
     let Some(options) = &update.options else {
         return Err(invalid("ActivityOptions are not provided"));
     };
     if update.mask.is_none() {
         return Err(invalid("UpdateMask is not provided"));
     }
-    Ok(Some((options, paths)))
+    Ok(Some(Change { options, paths }))
 }
 
-/// Only standalone activities have a start delay. Temporal and release 0.1.1 accept one for the others too.
+/// Logs a warning if an update sets a start delay for a workflow's activity. Only standalone
+/// activities have one, but Temporal and release 0.1.1 accept it for the others too.
 pub(crate) fn warn_of_start_delay(options: &ActivityOptions, mask: Option<&FieldMask>) {
-    let is_named =
+    let is_in_mask =
         mask.is_some_and(|mask| mask.paths.iter().any(|path| snake(path) == "start_delay"));
-    if is_named && times::is_set(options.start_delay.as_ref()) {
+    if is_in_mask && times::is_set(options.start_delay.as_ref()) {
         tracing::warn!(
             component = "frontend",
             "start_delay is ignored for the activities of a workflow"
@@ -152,7 +169,7 @@ pub(crate) fn warn_of_start_delay(options: &ActivityOptions, mask: Option<&Field
     }
 }
 
-/// A path in the spelling of the proto files; that of JSON means the same.
+/// Converts a mask's path to the snake case of the proto files. JSON spells it in camel case.
 fn snake(path: &str) -> String {
     let mut snake = String::with_capacity(path.len());
     for letter in path.chars() {

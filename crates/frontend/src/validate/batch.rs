@@ -1,10 +1,10 @@
-//! What starts a batch job.
+//! Validation of StartBatchOperation.
 
 use mainstay_api::camel;
 use mainstay_api::temporal::activity::v1::ActivityOptions;
 use mainstay_api::temporal::batch::v1::{
-    BatchOperationReset, batch_operation_reset_activities, batch_operation_unpause_activities,
-    batch_operation_update_activity_options,
+    BatchOperationReset, BatchOperationUpdateActivityOptions, batch_operation_reset_activities,
+    batch_operation_unpause_activities, batch_operation_update_activity_options,
 };
 use mainstay_api::temporal::common::v1::Execution;
 use mainstay_api::temporal::enums::v1::{ExecutionType, ResetType};
@@ -19,7 +19,7 @@ use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{activity_options, standalone_activity, task_queue, workflow_options};
 
-/// Checks a request, but for its namespace.
+/// Checks a request to start a batch job. The caller checks the namespace.
 #[allow(deprecated)]
 pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallResult<()> {
     if request.job_id.is_empty() {
@@ -28,34 +28,35 @@ pub(crate) fn start(request: &StartBatchOperationRequest, blobs: Blobs) -> CallR
     if request.job_id.len() > ID_LENGTH_MAX {
         return Err(invalid("WorkflowId exceeds length limit."));
     }
-    let kinds = [
+
+    // A job selects its targets in exactly one of three ways.
+    let selectors = [
         !request.visibility_query.is_empty(),
         !request.executions.is_empty(),
         !request.target_executions.is_empty(),
     ];
-    let named = kinds.into_iter().filter(|given| *given).count();
-    let Some(operation) = request
-        .operation
-        .as_ref()
-        .filter(|_| named > 0 && !request.reason.is_empty())
-    else {
+    let selector_count = selectors.into_iter().filter(|is_set| *is_set).count();
+    let has_targets_and_reason = selector_count > 0 && !request.reason.is_empty();
+    let (Some(operation), true) = (&request.operation, has_targets_and_reason) else {
         return Err(invalid(
             "must provide required parameters: BatchType,Reason,Namespace, AND one of (Query OR Executions OR \
              TargetExecutions)",
         ));
     };
-    if named > 1 {
+    if selector_count > 1 {
         return Err(invalid(
             "visibility query, executions, and target executions are mutually exclusive",
         ));
     }
+
     Query::check_syntax_of_batch(&request.visibility_query)
-        .map_err(|wrong| invalid(format!("invalid visibility query: {wrong}")))?;
+        .map_err(|problem| invalid(format!("invalid visibility query: {problem}")))?;
     check_operation(operation, blobs)?;
     check_targets(&request.target_executions, operation)
 }
 
-/// A target without a type is taken for a workflow.
+/// Checks that every target has the type of execution that the operation acts on. A target
+/// without a type counts as a workflow.
 fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()> {
     let wanted = target_type(Some(operation));
     let fits = |kind| {
@@ -68,6 +69,7 @@ fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()>
     else {
         return Ok(());
     };
+
     let [kind, wanted] = [target.r#type(), wanted]
         .map(|kind| camel(kind.as_str_name().trim_start_matches("EXECUTION_TYPE_")));
     let operation = format!(
@@ -79,6 +81,7 @@ fn check_targets(targets: &[Execution], operation: &Operation) -> CallResult<()>
     )))
 }
 
+/// The operation's name as it appears in Temporal's Go type, which an error text quotes.
 fn name_of(operation: &Operation) -> &'static str {
     match operation {
         Operation::TerminationOperation(_) => "Termination",
@@ -96,6 +99,7 @@ fn name_of(operation: &Operation) -> &'static str {
     }
 }
 
+/// Checks the arguments of a batch job's operation.
 fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
     match operation {
         Operation::TerminationOperation(o) => blobs.check(o.details.as_ref()),
@@ -137,40 +141,51 @@ fn check_operation(operation: &Operation, blobs: Blobs) -> CallResult<()> {
                 Some(_) => Ok(()),
             }
         }
-        Operation::UpdateActivityOptionsOperation(o) => {
-            use batch_operation_update_activity_options::Activity;
-            let has_type = matches!(&o.activity, Some(Activity::Type(name)) if !name.is_empty());
-            // The CLI sends options without anything in them along with everything.
-            let options = o
-                .activity_options
-                .as_ref()
-                .filter(|options| **options != ActivityOptions::default());
-            if o.restore_original && options.is_some() {
-                return Err(invalid(
-                    "cannot set both activity options and restore original",
-                ));
-            }
-            let changes = o.activity_options.is_some()
-                && (has_type || o.activity == Some(Activity::MatchAll(true)));
-            if !changes && !o.restore_original {
-                let text =
-                    "Either activity type must be set, or restore original should be set to true";
-                return Err(invalid(text));
-            }
-            let Some(options) = options else {
-                return Ok(());
-            };
-            activity_options::warn_of_start_delay(options, o.update_mask.as_ref());
-            let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
-            task_queue::unreserved(queue)?;
-            task_queue::not_internal(queue)
-        }
+        Operation::UpdateActivityOptionsOperation(o) => check_activity_options_update(o),
         Operation::CancelActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::TerminateActivitiesOperation(o) => standalone_activity::change("", &o.identity),
         Operation::DeleteActivitiesOperation(_) => Ok(()),
     }
 }
 
+/// Checks an operation that either sets the options of activities or restores the original ones.
+fn check_activity_options_update(update: &BatchOperationUpdateActivityOptions) -> CallResult<()> {
+    use batch_operation_update_activity_options::Activity;
+
+    // The CLI always sends options, even if they are empty. Those do not conflict with a restore.
+    let new_options = update
+        .activity_options
+        .as_ref()
+        .filter(|options| **options != ActivityOptions::default());
+    if update.restore_original && new_options.is_some() {
+        return Err(invalid(
+            "cannot set both activity options and restore original",
+        ));
+    }
+
+    let selects_activities = match &update.activity {
+        Some(Activity::Type(name)) => !name.is_empty(),
+        Some(Activity::MatchAll(matches_all)) => *matches_all,
+        None => false,
+    };
+    let sets_options = update.activity_options.is_some() && selects_activities;
+    if !sets_options && !update.restore_original {
+        let text = "Either activity type must be set, or restore original should be set to true";
+        return Err(invalid(text));
+    }
+
+    let Some(options) = new_options else {
+        return Ok(());
+    };
+    activity_options::warn_of_start_delay(options, update.update_mask.as_ref());
+
+    let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
+    task_queue::unreserved(queue)?;
+    task_queue::not_internal(queue)
+}
+
+/// Checks that a reset names its target, in the options or by the deprecated reset type, and
+/// checks the operations that follow it.
 #[allow(deprecated)]
 fn reset(operation: &BatchOperationReset) -> CallResult<()> {
     match &operation.options {

@@ -12,7 +12,8 @@ use prost::Message;
 use crate::status::{CallResult, invalid};
 use crate::validate::{at_most, sizes};
 
-/// Checks callbacks and links. Header keys become lower case, and links that a callback has are taken out of the request's own.
+/// Checks the callbacks and links of a workflow's start. Header keys become lower case, and a link
+/// that a callback also has is removed from the request's links.
 pub(crate) fn normalise(
     request: &mut StartWorkflowExecutionRequest,
     namespace_id: &str,
@@ -20,29 +21,29 @@ pub(crate) fn normalise(
 ) -> CallResult<()> {
     let StartWorkflowExecutionRequest {
         completion_callbacks: callbacks,
-        links: own,
+        links: request_links,
         on_conflict_options,
         ..
     } = request;
-    if on_conflict_options
+
+    let attaches_callbacks_without_request_id = on_conflict_options
         .as_ref()
-        .is_some_and(|it| it.attach_completion_callbacks && !it.attach_request_id)
-    {
+        .is_some_and(|options| options.attach_completion_callbacks && !options.attach_request_id);
+    if attaches_callbacks_without_request_id {
         return Err(invalid(
             "attaching request ID is required for attaching completion callbacks",
         ));
     }
     normalise_all(callbacks, namespace_id, service)?;
-    let mut all: Vec<Link> = callbacks
-        .iter()
-        .flat_map(|callback| callback.links.clone())
-        .collect();
-    own.retain(|link| !all.contains(link));
-    all.extend(own.iter().cloned());
-    links(&all)
+
+    // The limit on links applies to those of the callbacks and of the request together.
+    let mut all_links = links_of(callbacks);
+    request_links.retain(|link| !all_links.contains(link));
+    all_links.extend(request_links.iter().cloned());
+    links(&all_links)
 }
 
-/// Checks the callbacks of any request, with their links.
+/// Checks the callbacks of any request, with their links. Header keys become lower case.
 pub(crate) fn normalise_all(
     callbacks: &mut [Callback],
     namespace_id: &str,
@@ -51,6 +52,7 @@ pub(crate) fn normalise_all(
     if callbacks.is_empty() {
         return Ok(());
     }
+
     if callbacks.len() > CALLBACKS_MAX {
         return Err(invalid(format!(
             "cannot attach more than {CALLBACKS_MAX} callbacks to an execution"
@@ -62,21 +64,28 @@ pub(crate) fn normalise_all(
         "bytes",
         CALLBACK_BYTES_MAX,
     )?;
-    callbacks
-        .iter_mut()
-        .try_for_each(|callback| normalise_one(callback, namespace_id, service))?;
+
+    for callback in callbacks.iter_mut() {
+        normalise_one(callback, namespace_id, service)?;
+    }
+
     if service.feature_level() < features::NEXUS {
         let text = "completion callbacks are available once all nodes of the cluster are upgraded";
         return Err(Error::FailedPrecondition(text.into()).into());
     }
-    links(
-        &callbacks
-            .iter()
-            .flat_map(|callback| callback.links.clone())
-            .collect::<Vec<_>>(),
-    )
+
+    links(&links_of(callbacks))
 }
 
+/// Copies of the links of all callbacks.
+fn links_of(callbacks: &[Callback]) -> Vec<Link> {
+    callbacks
+        .iter()
+        .flat_map(|callback| callback.links.clone())
+        .collect()
+}
+
+/// Checks a callback's kind, URL and header size, and makes its header keys lower case.
 fn normalise_one(
     callback: &mut Callback,
     namespace_id: &str,
@@ -88,21 +97,23 @@ fn normalise_one(
         )
         .into());
     };
+
     service
         .nexus_endpoints()
         .check_new_callback(&nexus.url, namespace_id, &service.nexus_settings())
         .map_err(invalid)?;
-    if nexus
+
+    let header_size: usize = nexus
         .header
         .iter()
         .map(|(key, value)| key.len() + value.len())
-        .sum::<usize>()
-        > NEXUS_HEADER_SIZE_MAX
-    {
+        .sum();
+    if header_size > NEXUS_HEADER_SIZE_MAX {
         return Err(invalid(format!(
             "invalid header: header size longer than max allowed size of {NEXUS_HEADER_SIZE_MAX}"
         )));
     }
+
     nexus.header = std::mem::take(&mut nexus.header)
         .into_iter()
         .map(|(key, value)| (key.to_ascii_lowercase(), value))
@@ -110,24 +121,24 @@ fn normalise_one(
     Ok(())
 }
 
-/// Links that must lead somewhere.
+/// Checks the number and sizes of links, and that links to events and batch jobs name their target.
 pub(crate) fn links(links: &[Link]) -> CallResult<()> {
     sizes::links(links)?;
-    links.iter().try_for_each(|link| {
-        match link
-            .variant
-            .as_ref()
-            .ok_or_else(|| invalid("unsupported link variant"))?
-        {
-            link::Variant::WorkflowEvent(event) => workflow_event(event),
-            link::Variant::BatchJob(job) if job.job_id.is_empty() => {
-                Err(invalid("batch job link must not have an empty job ID"))
+
+    for link in links {
+        match &link.variant {
+            None => return Err(invalid("unsupported link variant")),
+            Some(link::Variant::WorkflowEvent(event)) => workflow_event(event)?,
+            Some(link::Variant::BatchJob(job)) if job.job_id.is_empty() => {
+                return Err(invalid("batch job link must not have an empty job ID"));
             }
-            _ => Ok(()),
+            Some(_) => {}
         }
-    })
+    }
+    Ok(())
 }
 
+/// Checks that a link names a run, and that it has an event type if it has an event id.
 fn workflow_event(event: &link::WorkflowEvent) -> CallResult<()> {
     for (field, value) in [
         ("namespace", &event.namespace),
@@ -140,8 +151,12 @@ fn workflow_event(event: &link::WorkflowEvent) -> CallResult<()> {
             )));
         }
     }
-    if matches!(&event.reference, Some(Reference::EventRef(to)) if to.event_type == 0 && to.event_id != 0)
-    {
+
+    let has_id_without_type = matches!(
+        &event.reference,
+        Some(Reference::EventRef(target)) if target.event_type == 0 && target.event_id != 0
+    );
+    if has_id_without_type {
         return Err(invalid(
             "workflow event link ref cannot have an unspecified event type and a non-zero event ID",
         ));

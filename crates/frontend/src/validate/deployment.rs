@@ -11,12 +11,12 @@ fn refuse(problem: NameProblem) -> crate::status::Refusal {
     invalid(problem.to_string())
 }
 
-/// The name of a deployment.
+/// Checks the name of a deployment.
 pub(crate) fn name(name: &str) -> CallResult<()> {
     check_deployment(name).map_err(refuse)
 }
 
-/// The same for calls that have a text of their own for one that is missing.
+/// Like [`name`], for the calls that have their own error text for an empty name.
 pub(crate) fn required_name(name: &str) -> CallResult<()> {
     if name.is_empty() {
         Err(invalid("deployment name cannot be empty"))
@@ -25,7 +25,7 @@ pub(crate) fn required_name(name: &str) -> CallResult<()> {
     }
 }
 
-/// The version of a worker that polls a queue; none if the worker is not versioned.
+/// Checks and returns the version of a worker that polls `queue`, or `None` if it is unversioned.
 pub(crate) fn worker(
     options: Option<&WorkerDeploymentOptions>,
     queue: Option<&TaskQueue>,
@@ -33,6 +33,7 @@ pub(crate) fn worker(
     let Some(version) = Version::of_worker(options) else {
         return Ok(None);
     };
+
     if version.deployment.is_empty() || version.build.is_empty() {
         return Err(invalid(
             "Deployment name and build id must be set together.",
@@ -41,17 +42,20 @@ pub(crate) fn worker(
     check_deployment(&version.deployment)
         .and_then(|()| check_build(&version.build))
         .map_err(refuse)?;
-    if queue
-        .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky && queue.normal_name.is_empty())
-    {
+
+    let is_sticky_without_normal_name = queue
+        .is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky && queue.normal_name.is_empty());
+    if is_sticky_without_normal_name {
         return Err(invalid(
             "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.",
         ));
     }
+
     Ok(Some(version))
 }
 
-/// The version that a call is about: as a message, or as a text of the old form, which counts more.
+/// The version that a request names, either in `message` or in `text`, which has the old form
+/// `<deployment>.<build>`. The text takes precedence.
 pub(crate) fn version(
     message: Option<&WorkerDeploymentVersion>,
     text: &str,
@@ -59,14 +63,22 @@ pub(crate) fn version(
     if text == UNVERSIONED {
         return Err(refuse(NameProblem::Empty("WorkerDeploymentName")));
     }
-    let text = match message.filter(|_| text.is_empty()).map(Version::of) {
-        Some(Some(version)) if !version.deployment.is_empty() && !version.build.is_empty() => {
+
+    let from_message = if text.is_empty() {
+        message.and_then(Version::of)
+    } else {
+        None
+    };
+    let text = match from_message {
+        Some(version) if !version.deployment.is_empty() && !version.build.is_empty() => {
             return Ok(version);
         }
-        Some(Some(version)) => format!("{}.{}", version.deployment, version.build),
-        _ if text.is_empty() => return Err(invalid("deployment version cannot be empty")),
-        _ => text.to_owned(),
+        // An incomplete message is treated like the text that it stands for.
+        Some(version) => format!("{}.{}", version.deployment, version.build),
+        None if text.is_empty() => return Err(invalid("deployment version cannot be empty")),
+        None => text.to_owned(),
     };
+
     Version::of_old_string(&text).ok_or_else(|| {
         invalid(format!(
             "invalid version string \"{text}\", expected format is \"<deployment_name>.<build_id>\""
@@ -74,7 +86,7 @@ pub(crate) fn version(
     })
 }
 
-/// The version that is to be made.
+/// Checks and returns the version that a request asks to create.
 pub(crate) fn new_version(message: Option<&WorkerDeploymentVersion>) -> CallResult<Version> {
     let message = message.cloned().unwrap_or_default();
     required_name(&message.deployment_name)?;
@@ -82,11 +94,15 @@ pub(crate) fn new_version(message: Option<&WorkerDeploymentVersion>) -> CallResu
         return Err(invalid("build ID cannot be empty"));
     }
     check_build(&message.build_id).map_err(refuse)?;
+
     Ok(Version::new(message.deployment_name, message.build_id))
 }
 
-/// The build of a deployment that is to get workflows: by its id, or by a text of the old form, which counts more. Empty for workers
-/// without a version.
+/// Checks and returns the id of the build to which a request routes a deployment's workflows. An
+/// empty result means unversioned workers.
+///
+/// The request names it either in `build` or in `text`, which has the old form
+/// `<deployment>.<build>`. The text takes precedence.
 pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> CallResult<String> {
     let text = match (text, build) {
         ("", "") | (UNVERSIONED, _) => {
@@ -96,7 +112,8 @@ pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> CallRes
         ("", build) => format!("{deployment}.{build}"),
         (text, _) => text.to_owned(),
     };
-    let (named, build) = match text.split_once('.') {
+
+    let (deployment_in_text, build) = match text.split_once('.') {
         None => {
             let problem = "expected delimiter ':' or '.' not found";
             return Err(invalid(format!(
@@ -115,11 +132,12 @@ pub(crate) fn routed_build(deployment: &str, build: &str, text: &str) -> CallRes
         }
         Some(parts) => parts,
     };
-    if named != deployment {
+    if deployment_in_text != deployment {
         return Err(invalid(format!(
             "invalid version string '{text}' does not match deployment name '{deployment}'"
         )));
     }
+
     name(deployment)?;
     check_build(build).map_err(refuse)?;
     Ok(build.to_owned())

@@ -1,7 +1,7 @@
 //! How large a request may be. Those that carry payloads grow with the blob size limit.
 //!
-//! A request names its namespace only when it is decoded. So the router lets in what any namespace may send, and the service then
-//! holds the request to the limit of its own.
+//! A request's namespace is known only once it is decoded. So the router admits the largest request
+//! that any namespace may send, and the service then applies the limit of the request's namespace.
 
 use mainstay_api::temporal::enums::v1::ResourceExhaustedCause;
 use mainstay_base::limits::GRPC_MESSAGE_SIZE_MAX;
@@ -39,7 +39,7 @@ const ONE_PAYLOAD: [&str; 22] = [
     "UpdateSchedule",
     "UpdateWorkflowExecution",
 ];
-/// Those in which a worker cannot help sending two.
+/// The methods in whose requests a worker cannot avoid sending two payloads.
 const TWO_PAYLOADS: [&str; 3] = [
     "RespondActivityTaskFailed",
     "RespondActivityTaskFailedById",
@@ -73,8 +73,9 @@ impl<R: Runtime, S: Service> Router<R, S> {
     }
 }
 
-/// The largest request of a method of WorkflowService.
+/// The size limit, in bytes, of a request to a method of WorkflowService under `limits`.
 fn size_max(method: &str, limits: &Limits) -> usize {
+    // Unless the limits are raised, all methods have the same one, and the lists need no search.
     if limits.worker_response_size_max() == GRPC_MESSAGE_SIZE_MAX {
         GRPC_MESSAGE_SIZE_MAX
     } else if ONE_PAYLOAD.contains(&method) {
@@ -86,17 +87,17 @@ fn size_max(method: &str, limits: &Limits) -> usize {
     }
 }
 
-/// The same in any namespace.
+/// The largest request to `method` that any namespace may send at feature level `level`, in bytes.
 pub(crate) fn largest(config: &Config, method: &str, level: u32) -> usize {
     size_max(method, &config.largest_limits().at_level(level))
 }
 
-/// As grpc-go says it: SDKs look for these words.
-pub(crate) fn too_large(found: impl std::fmt::Display, limit: usize) -> String {
-    format!("grpc: received message larger than max ({found} vs. {limit})")
+/// The error text for a message over its limit. It is that of grpc-go, because SDKs match on it.
+pub(crate) fn too_large(size: impl std::fmt::Display, limit: usize) -> String {
+    format!("grpc: received message larger than max ({size} vs. {limit})")
 }
 
-/// What is added to a refusal if the limit that is set is not in force yet.
+/// The hint that is added to a refusal when the configured limit needs a higher feature level.
 pub(crate) fn needs_level() -> String {
     let needed = features::LARGE_PAYLOADS;
     format!(
@@ -104,15 +105,18 @@ pub(crate) fn needs_level() -> String {
     )
 }
 
-/// Holds a request that the router let in to the limit of its namespace.
+/// Checks a request that the router admitted against the size limit of its own namespace.
 pub(crate) fn check(config: &Config, method: &str, request: &dyn AnyRequest) -> CallResult<()> {
+    // If no namespace has limits of its own, the router has already applied the right one.
     if config.overrides.limits.largest().is_none() {
         return Ok(());
     }
+
     let size = request.encoded_len();
     if size <= GRPC_MESSAGE_SIZE_MAX {
         return Ok(());
     }
+
     let limit = size_max(method, &config.limits_of(request.namespace()));
     if size <= limit {
         return Ok(());

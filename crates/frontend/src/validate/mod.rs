@@ -1,4 +1,5 @@
-//! What a request must be in any state: ids, times, sizes, policies. Each check refuses with the text that Temporal uses.
+//! Validation of requests that needs no workflow state: ids, durations, sizes and policies.
+//! Where Temporal has the same check, the error has Temporal's text.
 //!
 //! Normalisation lives here too: what a client may leave out is filled in, so that the log holds complete requests.
 
@@ -29,7 +30,7 @@ use mainstay_runtime::Runtime;
 
 use crate::status::{CallResult, invalid};
 
-/// A field that may be empty but not too long, in bytes as Temporal counts.
+/// Checks the length of an id or a name, which may be empty. Like Temporal, it counts bytes.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     if value.len() > ID_LENGTH_MAX {
         return Err(invalid(format!("{field} length exceeds limit.")));
@@ -37,7 +38,7 @@ pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     Ok(())
 }
 
-/// A size or a count that Temporal has no limit for. `unit`: what is counted.
+/// Checks a size or a count for which Temporal has no limit. `unit` names what is counted.
 pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> CallResult<()> {
     if amount > limit {
         return Err(invalid(format!(
@@ -47,7 +48,7 @@ pub(crate) fn at_most(field: &str, amount: usize, unit: &str, limit: usize) -> C
     Ok(())
 }
 
-/// A field that must be there.
+/// Checks that an id or a name is neither empty nor too long.
 pub(crate) fn required(field: &str, value: &str) -> CallResult<()> {
     if value.is_empty() {
         return Err(invalid(format!("{field} is not set on request.")));
@@ -55,7 +56,7 @@ pub(crate) fn required(field: &str, value: &str) -> CallResult<()> {
     length(field, value)
 }
 
-/// A workflow id, whose length has a text of its own.
+/// Checks a workflow id like [`required`], but with Temporal's text for one that is too long.
 pub(crate) fn workflow_id(value: &str) -> CallResult<()> {
     if value.is_empty() {
         return Err(invalid("WorkflowId is not set on request."));
@@ -63,7 +64,7 @@ pub(crate) fn workflow_id(value: &str) -> CallResult<()> {
     workflow_id_length(value.len())
 }
 
-/// The length of a workflow id, in bytes, also of one that is still to be made.
+/// Checks the length of a workflow id in bytes. The id itself need not have been built yet.
 pub(crate) fn workflow_id_length(length: usize) -> CallResult<()> {
     if length > ID_LENGTH_MAX {
         return Err(invalid(format!(
@@ -73,7 +74,7 @@ pub(crate) fn workflow_id_length(length: usize) -> CallResult<()> {
     Ok(())
 }
 
-/// A run id, or none.
+/// Checks that a run id is empty or a UUID.
 pub(crate) fn run_id(value: &str) -> CallResult<()> {
     if !value.is_empty() && value.parse::<RunId>().is_err() {
         return Err(invalid("Invalid RunId."));
@@ -81,7 +82,7 @@ pub(crate) fn run_id(value: &str) -> CallResult<()> {
     Ok(())
 }
 
-/// Which execution a request means.
+/// Checks the execution that a request names, and returns a copy of it.
 pub(crate) fn execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     let Some(value) = value else {
         return Err(invalid("Execution is not set on request."));
@@ -90,15 +91,17 @@ pub(crate) fn execution(value: Option<&WorkflowExecution>) -> CallResult<Workflo
         return Err(invalid("WorkflowId is not set on request."));
     }
     run_id(&value.run_id)?;
+
     Ok(value.clone())
 }
 
-/// Which execution a request means, where a missing message is a missing workflow id.
+/// Like [`execution`], but reports a missing message as a missing workflow id.
 pub(crate) fn execution_by_id(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     execution(Some(&value.cloned().unwrap_or_default()))
 }
 
-/// Which execution a request means, in calls where only the loading of the run finds ids that cannot be right.
+/// Like [`execution_by_id`], with the texts of those calls in which Temporal notices invalid ids
+/// only when it loads the run.
 pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> CallResult<WorkflowExecution> {
     let value = value.cloned().unwrap_or_default();
     if value.workflow_id.is_empty() {
@@ -107,15 +110,17 @@ pub(crate) fn loaded_execution(value: Option<&WorkflowExecution>) -> CallResult<
         ));
     }
     loaded_run_id(&value.run_id)?;
+
     Ok(value)
 }
 
-/// A run id, or none, in such calls.
+/// Like [`run_id`], with the text of the calls that use [`loaded_execution`].
 pub(crate) fn loaded_run_id(value: &str) -> CallResult<()> {
     run_id(value).map_err(|_| invalid("RunId is not valid UUID."))
 }
 
-/// Fills in a request id, so that a command applied twice by a retry inside the server has one effect.
+/// Generates a request id if there is none, and checks its length. With the id, a command that
+/// the server retries internally takes effect only once.
 pub(crate) fn request_id<R: Runtime>(value: &mut String) -> CallResult<()> {
     if value.is_empty() {
         *value = RunId::from_random(R::random()).to_string();

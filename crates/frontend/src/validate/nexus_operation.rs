@@ -13,7 +13,7 @@ use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, search_attributes, times};
 
-/// A field that may be empty.
+/// Checks the length of a field that may be empty, with the text that standalone executions use.
 pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     match value.len() {
         ..=ID_LENGTH_MAX => Ok(()),
@@ -23,6 +23,7 @@ pub(crate) fn length(field: &str, value: &str) -> CallResult<()> {
     }
 }
 
+/// Checks that a field is neither empty nor too long.
 fn required(field: &str, value: &str) -> CallResult<()> {
     if value.is_empty() {
         Err(invalid(format!("{field} is required")))
@@ -31,22 +32,23 @@ fn required(field: &str, value: &str) -> CallResult<()> {
     }
 }
 
+/// Checks that a payload, if there is one, has at most `limit` bytes.
 fn size(field: &str, payload: Option<&Payload>, limit: usize) -> CallResult<()> {
-    match payload
-        .map(Message::encoded_len)
-        .filter(|size| *size > limit)
-    {
-        Some(size) => Err(invalid(format!(
+    let size = payload.map_or(0, Message::encoded_len);
+    if size > limit {
+        return Err(invalid(format!(
             "{field} exceeds size limit. Length={size} Limit={limit}"
-        ))),
-        None => Ok(()),
+        )));
     }
+    Ok(())
 }
 
+/// Checks the sizes of the summary and the details of a standalone operation or activity.
 pub(crate) fn user_metadata(metadata: Option<&UserMetadata>, blobs: Blobs) -> CallResult<()> {
     let Some(metadata) = metadata else {
         return Ok(());
     };
+
     size(
         "user_metadata.summary",
         metadata.summary.as_ref(),
@@ -59,12 +61,13 @@ pub(crate) fn user_metadata(metadata: Option<&UserMetadata>, blobs: Blobs) -> Ca
     )
 }
 
-/// Which run of which operation a request means.
+/// Checks the ids with which a request names an operation. The run id may be empty.
 pub(crate) fn ids(operation_id: &str, run_id: &str) -> CallResult<()> {
     required("operation_id", operation_id)?;
     validate::run_id(run_id).map_err(|_| invalid("run_id is not a valid UUID"))
 }
 
+/// Checks a start request, and normalises its timeouts, its header and its search attributes.
 pub(crate) fn normalise_start(
     r: &mut StartNexusOperationExecutionRequest,
     namespace: &NamespaceRecord,
@@ -76,6 +79,7 @@ pub(crate) fn normalise_start(
     required("endpoint", &r.endpoint)?;
     required("service", &r.service)?;
     required("operation", &r.operation)?;
+
     for (field, timeout) in [
         (
             "schedule_to_close_timeout",
@@ -89,14 +93,18 @@ pub(crate) fn normalise_start(
     ] {
         times::normalise(timeout).map_err(|why| invalid(format!("{field} is invalid: {why}")))?;
     }
-    let longest = std::time::Duration::from_nanos(blobs.limits.operation_timeout_ns.unsigned_abs());
-    let asked: std::time::Duration = r
+
+    // If the namespace limits how long an operation may take, the limit is also the default.
+    let timeout_max =
+        std::time::Duration::from_nanos(blobs.limits.operation_timeout_ns.unsigned_abs());
+    let requested_timeout: std::time::Duration = r
         .schedule_to_close_timeout
-        .and_then(|it| it.try_into().ok())
+        .and_then(|timeout| timeout.try_into().ok())
         .unwrap_or_default();
-    if !longest.is_zero() && (asked.is_zero() || asked > longest) {
-        r.schedule_to_close_timeout = longest.try_into().ok();
+    if !timeout_max.is_zero() && (requested_timeout.is_zero() || requested_timeout > timeout_max) {
+        r.schedule_to_close_timeout = timeout_max.try_into().ok();
     }
+
     size("input", r.input.as_ref(), blobs.size_max)?;
     r.nexus_header = rules::nexus_header(&r.nexus_header).map_err(|problem| match problem {
         HeaderProblem::Disallowed(key) => {
@@ -105,14 +113,16 @@ pub(crate) fn normalise_start(
         HeaderProblem::TooLarge => invalid("nexus_header exceeds size limit"),
     })?;
     user_metadata(r.user_metadata.as_ref(), blobs)?;
-    if !r.completion_callbacks.is_empty()
-        || r.on_conflict_options
-            .as_ref()
-            .is_some_and(|options| options.encoded_len() > 0)
-    {
+
+    let has_conflict_options = r
+        .on_conflict_options
+        .as_ref()
+        .is_some_and(|options| options.encoded_len() > 0);
+    if !r.completion_callbacks.is_empty() || has_conflict_options {
         let text = "completion_callbacks and on_conflict_options of a standalone Nexus operation are not supported";
         return Err(Error::Unimplemented(text.into()).into());
     }
+
     callbacks::links(&r.links)?;
     search_attributes::normalise(&mut r.search_attributes, namespace, blobs)
 }

@@ -5,7 +5,7 @@ use mainstay_engine::rules;
 
 use crate::status::{CallResult, invalid};
 
-/// Checks a priority, or none.
+/// Checks a priority, if one is set.
 pub(crate) fn check(priority: Option<&Priority>) -> CallResult<()> {
     rules::check_priority(priority).map_err(invalid)
 }

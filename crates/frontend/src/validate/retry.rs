@@ -7,27 +7,33 @@ use prost_types::Duration;
 use crate::status::{CallResult, invalid};
 use crate::validate::times;
 
-/// Checks a policy as a client gave it; what it leaves out is filled in where it is used.
+/// Checks a retry policy and caps its intervals. Defaults are filled in where the policy is used.
+/// A policy that allows only one attempt passes whatever its other fields are.
 pub(crate) fn check(policy: Option<&mut RetryPolicy>) -> CallResult<()> {
     let Some(policy) = policy else { return Ok(()) };
     if !rules::retries(policy) {
         return Ok(());
     }
+
     interval("InitialInterval", &mut policy.initial_interval)?;
-    // What is not a number is less than 1 too. The rule lets it pass, since logs may hold commands with it.
+
+    // NaN is refused like a coefficient below 1. The engine's rule lets it pass, since logs may
+    // hold commands that have it.
     let coefficient = if policy.backoff_coefficient.is_nan() {
         -1.0
     } else {
         policy.backoff_coefficient
     };
     rules::check_backoff_coefficient(coefficient).map_err(invalid)?;
+
     interval("MaximumInterval", &mut policy.maximum_interval)?;
     rules::check_retry_bounds(policy).map_err(invalid)
 }
 
+/// Normalises the interval that error texts call `name`.
 fn interval(name: &str, value: &mut Option<Duration>) -> CallResult<()> {
     times::normalise(value)
-        .map_err(|wrong| invalid(format!("invalid {name} set on retry policy: {wrong}")))
+        .map_err(|problem| invalid(format!("invalid {name} set on retry policy: {problem}")))
 }
 
 #[cfg(test)]

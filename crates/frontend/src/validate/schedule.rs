@@ -1,4 +1,4 @@
-//! What creates and changes schedules.
+//! Validation of the requests that create and change schedules.
 
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::enums::v1::WorkflowIdReusePolicy as Reuse;
@@ -16,10 +16,10 @@ use crate::validate::{
 };
 
 const NOTES_LENGTH_MAX: usize = 1_000;
-/// What the time of an action adds to the workflow id.
+/// The length of the timestamp that a schedule appends to the id of each workflow that it starts.
 const TIME_SUFFIX_LENGTH: usize = "-2009-11-10T23:00:00Z".len();
 
-/// A schedule's id. Texts speak of the workflow that a schedule is on other servers.
+/// Checks a schedule's id. The texts speak of a workflow, because a schedule is one on Temporal.
 pub(crate) fn id(schedule_id: &str) -> CallResult<()> {
     if schedule_id.is_empty() {
         return Err(invalid(
@@ -29,7 +29,7 @@ pub(crate) fn id(schedule_id: &str) -> CallResult<()> {
     workflow_id_length(EntityKind::Schedule.entity_id(schedule_id).len())
 }
 
-/// Checks a schedule, as the feature level in force reads it, and completes its action.
+/// Checks a schedule at the feature level in force, and normalises its action, if it has one.
 pub(crate) fn definition(
     schedule: &mut Schedule,
     namespace: &NamespaceRecord,
@@ -51,15 +51,17 @@ pub(crate) fn definition(
     )?;
     Spec::compile_at(level, &spec)
         .map_err(|error| Refusal::from(Error::invalid(error.to_string())))?;
-    if schedule
+
+    let remaining_actions = schedule
         .state
         .as_ref()
-        .is_some_and(|state| state.remaining_actions < 0)
-    {
+        .map_or(0, |state| state.remaining_actions);
+    if remaining_actions < 0 {
         return Err(invalid(
             "Invalid schedule state: RemainingActions is negative",
         ));
     }
+
     match schedule
         .action
         .as_mut()
@@ -70,7 +72,7 @@ pub(crate) fn definition(
     }
 }
 
-/// Whether there is something to do at all, as an update must say.
+/// Checks that a schedule has an action, which an update requires.
 pub(crate) fn has_action(schedule: Option<&Schedule>) -> CallResult<()> {
     let action = schedule
         .and_then(|schedule| schedule.action.as_ref())
@@ -83,7 +85,7 @@ pub(crate) fn has_action(schedule: Option<&Schedule>) -> CallResult<()> {
     }
 }
 
-/// A patch that is given, and its notes.
+/// Checks that a patch is set, and checks its notes and backfills.
 pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
     let Some(patch) = patch else {
         return Err(invalid("Patch is not set on request."));
@@ -94,7 +96,7 @@ pub(crate) fn patch(patch: Option<&SchedulePatch>) -> CallResult<()> {
     backfills(patch)
 }
 
-/// The backfills of a patch, also of the one that comes with a new schedule.
+/// Checks the number of backfills in a patch, which may be the initial patch of a new schedule.
 pub(crate) fn backfills(patch: &SchedulePatch) -> CallResult<()> {
     at_most(
         "backfill_request",
@@ -104,6 +106,7 @@ pub(crate) fn backfills(patch: &SchedulePatch) -> CallResult<()> {
     )
 }
 
+/// Checks and normalises the workflow that a schedule starts.
 fn action(
     workflow: &mut NewWorkflowExecutionInfo,
     namespace: &NamespaceRecord,
@@ -117,17 +120,14 @@ fn action(
     workflow.task_queue.get_or_insert_default();
     task_queue::normalise_target(&mut workflow.task_queue)?;
     versioning::at_start(workflow.versioning_override.as_ref())?;
-    let (execution, run, task) = (
-        &mut workflow.workflow_execution_timeout,
-        &mut workflow.workflow_run_timeout,
-        &mut workflow.workflow_task_timeout,
-    );
+
     start::Timeouts {
-        execution,
-        run,
-        task,
+        execution: &mut workflow.workflow_execution_timeout,
+        run: &mut workflow.workflow_run_timeout,
+        task: &mut workflow.workflow_task_timeout,
     }
     .normalise()?;
+
     if !workflow.cron_schedule.is_empty() {
         return Err(invalid("Scheduled workflow must not contain CronSchedule"));
     }
@@ -139,6 +139,7 @@ fn action(
             "Scheduled workflow must not contain WorkflowIDReusePolicy",
         ));
     }
+
     blobs.check(workflow.input.as_ref())?;
     blobs.check(workflow.header.as_ref())?;
     sizes::memo(workflow.memo.as_ref())?;

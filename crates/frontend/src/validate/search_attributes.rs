@@ -10,48 +10,51 @@ use prost::Message;
 use crate::status::{CallResult, invalid};
 use crate::validate::sizes::Blobs;
 
-/// Checks what a client sets and adds each value's type; null and empty lists mean "not set".
+/// Checks the search attributes that a client sets, and adds each value's type to its metadata.
+///
+/// Null and empty lists mean "not set" and are removed. If none remains, `attributes` becomes `None`.
 pub(crate) fn normalise(
     attributes: &mut Option<SearchAttributes>,
     namespace: &NamespaceRecord,
     blobs: Blobs,
 ) -> CallResult<()> {
     let Some(all) = attributes else { return Ok(()) };
-    let [count_max, size_max, total_max] = [
-        blobs.limits.attribute_count,
-        blobs.limits.attribute_size,
-        blobs.limits.attributes_size,
-    ]
-    .map(|max| max as usize);
+    let count_max = blobs.limits.attribute_count as usize;
+    let size_max = blobs.limits.attribute_size as usize;
+    let total_max = blobs.limits.attributes_size as usize;
+
     let count = all.indexed_fields.len();
     if count > count_max {
         return Err(invalid(format!(
             "number of search attributes {count} exceeds limit {count_max}"
         )));
     }
-    let mut kept = BTreeMap::new();
+
+    let mut typed_fields = BTreeMap::new();
     for (name, mut value) in std::mem::take(&mut all.indexed_fields) {
-        if add_type(&name, &mut value, namespace, blobs.level).map_err(invalid)? {
-            kept.insert(name, value);
+        let is_set = add_type(&name, &mut value, namespace, blobs.level).map_err(invalid)?;
+        if is_set {
+            typed_fields.insert(name, value);
         }
     }
-    all.indexed_fields = kept;
-    if let Some((name, value)) = all
-        .indexed_fields
-        .iter()
-        .find(|(_, value)| value.data.len() > size_max)
-    {
+    all.indexed_fields = typed_fields;
+
+    for (name, value) in &all.indexed_fields {
         let size = value.data.len();
-        return Err(invalid(format!(
-            "search attribute {name} value size {size} exceeds size limit {size_max}"
-        )));
+        if size > size_max {
+            return Err(invalid(format!(
+                "search attribute {name} value size {size} exceeds size limit {size_max}"
+            )));
+        }
     }
+
     let total = all.encoded_len();
     if total > total_max {
         return Err(invalid(format!(
             "total size of search attributes {total} exceeds size limit {total_max}"
         )));
     }
+
     if all.indexed_fields.is_empty() {
         *attributes = None;
     }

@@ -10,26 +10,29 @@ use prost::Message;
 use crate::status::{CallResult, invalid};
 use crate::validate::message_size;
 
-/// Text of a blob over its limit, also used where the refusal is not a status.
+/// The error text for a blob over its limit. It is also used where the refusal is not a gRPC status.
 pub(crate) const BLOB_TOO_LARGE: &str = "Blob data size exceeds limit.";
 
-/// How large payloads, headers and failures may be, in bytes.
+/// The size limits in force for a namespace. A blob is a payload, a header or a failure.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Blobs {
+    /// The largest blob, in bytes.
     pub size_max: usize,
     /// Whether a higher limit is set, which the feature level does not allow yet.
     pub needs_level: bool,
     /// The namespace's other limits.
     pub limits: mainstay_base::Limits,
+    /// The feature level at which these limits are in force.
     pub level: u32,
 }
 
 impl Blobs {
-    pub fn new(set: mainstay_base::Limits, level: u32) -> Self {
-        let limits = set.at_level(level);
+    /// The limits in force when `configured` is set and the cluster is at feature level `level`.
+    pub fn new(configured: mainstay_base::Limits, level: u32) -> Self {
+        let limits = configured.at_level(level);
         Self {
             size_max: limits.blob_size as usize,
-            needs_level: limits.blob_size < set.blob_size,
+            needs_level: limits.blob_size < configured.blob_size,
             limits,
             level,
         }
@@ -40,36 +43,40 @@ impl Blobs {
         value.is_some_and(|value| value.encoded_len() > self.size_max)
     }
 
+    /// Checks the size of a blob.
+    ///
     /// # Errors
     /// If a blob is over the limit.
     pub fn check<M: Message>(self, value: Option<&M>) -> CallResult<()> {
-        match self.is_too_large(value) {
-            true if self.needs_level => Err(invalid(format!(
-                "{BLOB_TOO_LARGE} {}",
-                message_size::needs_level()
-            ))),
-            true => Err(invalid(BLOB_TOO_LARGE)),
-            false => Ok(()),
+        if !self.is_too_large(value) {
+            return Ok(());
+        }
+
+        if self.needs_level {
+            let hint = message_size::needs_level();
+            return Err(invalid(format!("{BLOB_TOO_LARGE} {hint}")));
+        }
+        Err(invalid(BLOB_TOO_LARGE))
+    }
+}
+
+/// Checks the size of each command of a completed workflow task.
+///
+/// The request has room for two payloads, but a single command does not, because further payloads
+/// are later added to its event and its row.
+pub(crate) fn commands(commands: &[Command]) -> CallResult<()> {
+    for (at, command) in commands.iter().enumerate() {
+        let size = command.encoded_len();
+        if size > COMMAND_SIZE_MAX {
+            return Err(invalid(format!(
+                "commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}"
+            )));
         }
     }
+    Ok(())
 }
 
-/// A completion has room for two payloads, but one command has not: its event and its row get further ones later.
-pub(crate) fn commands(commands: &[Command]) -> CallResult<()> {
-    match commands
-        .iter()
-        .map(Message::encoded_len)
-        .enumerate()
-        .find(|(_, size)| *size > COMMAND_SIZE_MAX)
-    {
-        Some((at, size)) => Err(invalid(format!(
-            "commands[{at}] has {size} bytes, and the limit is {COMMAND_SIZE_MAX}"
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// A memo.
+/// Checks the size of a memo.
 pub(crate) fn memo(value: Option<&Memo>) -> CallResult<()> {
     if value.is_some_and(|value| value.encoded_len() > MEMO_SIZE_MAX) {
         return Err(invalid("Memo size exceeds limit."));
@@ -77,7 +84,7 @@ pub(crate) fn memo(value: Option<&Memo>) -> CallResult<()> {
     Ok(())
 }
 
-/// Links, which each event repeats.
+/// Checks the number of links and the size of each. They are limited because events repeat them.
 pub(crate) fn links(value: &[Link]) -> CallResult<()> {
     if value.len() > LINKS_MAX {
         let text = format!(
@@ -86,6 +93,7 @@ pub(crate) fn links(value: &[Link]) -> CallResult<()> {
         );
         return Err(invalid(text));
     }
+
     match value.iter().find(|link| link.encoded_len() > LINK_SIZE_MAX) {
         Some(link) => {
             let text = format!(
@@ -98,7 +106,7 @@ pub(crate) fn links(value: &[Link]) -> CallResult<()> {
     }
 }
 
-/// The server's own failure in place of something that it cannot store.
+/// A non-retryable server failure, to be recorded in place of something that cannot be stored.
 pub(crate) fn server_failure(message: &str, cause: Option<Failure>) -> Failure {
     let info = ServerFailureInfo {
         non_retryable: true,

@@ -11,7 +11,7 @@ use crate::validate::nexus_operation::{length, user_metadata};
 use crate::validate::sizes::Blobs;
 use crate::validate::{self, callbacks, retry, search_attributes, task_queue, times};
 
-/// Which run of which activity a request means.
+/// Checks the ids with which a request names an activity. The run id may be empty.
 pub(crate) fn ids(activity_id: &str, run_id: &str) -> CallResult<()> {
     if activity_id.is_empty() {
         return Err(invalid("activity ID is required"));
@@ -20,13 +20,15 @@ pub(crate) fn ids(activity_id: &str, run_id: &str) -> CallResult<()> {
     validate::run_id(run_id).map_err(|_| invalid("invalid run id: must be a valid UUID"))
 }
 
-/// What requests that change an activity have in common.
+/// Checks the fields that the requests which change an activity have in common.
 pub(crate) fn change(request_id: &str, identity: &str) -> CallResult<()> {
     length("request ID", request_id)?;
     length("identity", identity)
 }
 
-/// Returns the search attributes with their types. Those of the request stay as they were given.
+/// Checks and normalises a start request, except for what [`normalise_attachments`] checks.
+///
+/// Returns the search attributes with their types added. Those in the request stay as they are.
 pub(crate) fn normalise_start(
     r: &mut StartActivityExecutionRequest,
     namespace: &NamespaceRecord,
@@ -35,20 +37,22 @@ pub(crate) fn normalise_start(
     times::normalise(&mut r.start_delay)
         .map_err(|why| invalid(format!("invalid StartDelay: {why}")))?;
     task_queue::normalise_target(&mut r.task_queue)?;
-    let named = [
+
+    let activity_type = r.activity_type.as_ref().map_or("", |kind| &kind.name);
+    let required_names = [
         ("activityId", r.activity_id.as_str()),
-        (
-            "activityType",
-            r.activity_type.as_ref().map_or("", |kind| &kind.name),
-        ),
+        ("activityType", activity_type),
     ];
-    if let Some((field, _)) = named.iter().find(|(_, value)| value.is_empty()) {
-        return Err(invalid(format!("{field} is not set")));
+    for (field, value) in required_names {
+        if value.is_empty() {
+            return Err(invalid(format!("{field} is not set")));
+        }
     }
     retry::check(r.retry_policy.as_mut())?;
-    named
-        .iter()
-        .try_for_each(|(field, value)| length(field, value))?;
+    for (field, value) in required_names {
+        length(field, value)?;
+    }
+
     for (field, timeout) in [
         ("ScheduleToCloseTimeout", &mut r.schedule_to_close_timeout),
         ("ScheduleToStartTimeout", &mut r.schedule_to_start_timeout),
@@ -57,16 +61,19 @@ pub(crate) fn normalise_start(
     ] {
         times::normalise(timeout).map_err(|why| invalid(format!("invalid {field}: {why}")))?;
     }
+
     change(&r.request_id, &r.identity)?;
     if blobs.is_too_large(r.input.as_ref()) {
         return Err(invalid("input exceeds length limit"));
     }
     blobs.check(r.header.as_ref())?;
     user_metadata(r.user_metadata.as_ref(), blobs)?;
-    let mut listed = r.search_attributes.clone();
-    search_attributes::normalise(&mut listed, namespace, blobs)?;
-    // Those that mean "not set" have no limit of their own.
+
+    let mut typed_attributes = r.search_attributes.clone();
+    search_attributes::normalise(&mut typed_attributes, namespace, blobs)?;
+    // Attributes that mean "not set" count towards no limit above, but they stay in the request.
     blobs.check(r.search_attributes.as_ref())?;
+
     ActivityIdReusePolicy::try_from(r.id_reuse_policy).map_err(|_| {
         invalid(format!(
             "unsupported ID reuse policy: {}",
@@ -79,31 +86,36 @@ pub(crate) fn normalise_start(
             r.id_conflict_policy
         ))
     })?;
-    Ok(listed)
+
+    Ok(typed_attributes)
 }
 
-/// The callbacks and links of a start, and what it would attach to a run that is there.
+/// Checks and normalises a start's callbacks and links, and the options that attach them to a run
+/// that already exists.
 pub(crate) fn normalise_attachments(
     r: &mut StartActivityExecutionRequest,
     namespace_id: &str,
-    has_callbacks: bool,
+    are_callbacks_enabled: bool,
     service: &impl Service,
 ) -> CallResult<()> {
-    if !has_callbacks && !r.completion_callbacks.is_empty() {
+    if !are_callbacks_enabled && !r.completion_callbacks.is_empty() {
         return Err(invalid(
             "completion callbacks are not enabled for this namespace",
         ));
     }
-    if r.completion_callbacks
+    let has_internal_callback = r
+        .completion_callbacks
         .iter()
-        .any(|it| matches!(it.variant, Some(callback::Variant::Internal(_))))
-    {
+        .any(|callback| matches!(callback.variant, Some(callback::Variant::Internal(_))));
+    if has_internal_callback {
         return Err(invalid(
             "unsupported callback variant: *common.Callback_Internal_",
         ));
     }
+
     callbacks::normalise_all(&mut r.completion_callbacks, namespace_id, service)?;
     callbacks::links(&r.links)?;
+
     let options = r.on_conflict_options.unwrap_or_default();
     if options.attach_completion_callbacks && !options.attach_request_id {
         return Err(invalid(

@@ -11,22 +11,25 @@ use crate::status::{CallResult, invalid};
 const INTERNAL_PREFIX: &str = "temporal-sys-per-ns-";
 const INTERNAL_CONTROLLER: &str = "temporal-sys-worker-controller-per-ns-tq";
 
-/// Checks a task queue and gives it a kind.
+/// Like [`normalise_any`], but also refuses names with the server's reserved prefix.
 pub(crate) fn normalise(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     normalise_any(queue)?;
-    queue
-        .iter()
-        .flat_map(|queue| [&queue.name, &queue.normal_name])
-        .try_for_each(|name| unreserved(name))
+
+    if let Some(queue) = queue {
+        unreserved(&queue.name)?;
+        unreserved(&queue.normal_name)?;
+    }
+    Ok(())
 }
 
-/// The same for a queue that a client sends work to. Polls are not checked so, as on Temporal: what is in such a queue can finish.
+/// Like [`normalise`], for a queue that a client sends work to: it also refuses Temporal's internal
+/// queues. As on Temporal, polls skip that check, so that tasks already in such a queue can finish.
 pub(crate) fn normalise_target(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     normalise(queue)?;
     not_internal(queue.as_ref().map_or("", |queue| &queue.name))
 }
 
-/// The same for a name alone.
+/// Checks the name of a queue that a client sends work to, as [`normalise_target`] does.
 pub(crate) fn target_name(queue: &str) -> CallResult<()> {
     name(queue)?;
     unreserved(queue)?;
@@ -43,16 +46,18 @@ pub(crate) fn not_internal(name: &str) -> CallResult<()> {
     Ok(())
 }
 
-/// A name that is the server's own.
+/// Refuses a name that begins with the prefix that is reserved for the server.
 pub(crate) fn unreserved(name: &str) -> CallResult<()> {
     rules::check_queue(name).map_err(invalid)
 }
 
-/// Whether a name is that of a queue's part (`/_sys/queue/1`); one that begins so and goes on otherwise is refused.
+/// Whether a name is that of a task queue partition, such as `/_sys/queue/1`. A name that has the
+/// reserved prefix but not this form is refused.
 pub(crate) fn is_partition(name: &str) -> CallResult<bool> {
     let Some(rest) = name.strip_prefix(rules::RESERVED_QUEUE_PREFIX) else {
         return Ok(false);
     };
+
     let number = rest
         .rsplit_once('/')
         .filter(|(queue, _)| !queue.is_empty())
@@ -63,12 +68,14 @@ pub(crate) fn is_partition(name: &str) -> CallResult<bool> {
     Err(invalid(format!("invalid task queue partition name {name}")))
 }
 
-/// The same for a queue that is only looked at: names of partitions are names too.
+/// Checks that a task queue is set and has a name of a valid length, and defaults its kind to
+/// normal. Reserved names pass, since a call that only inspects a queue may name a partition.
 pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     let Some(queue) = queue else {
         return Err(invalid("taskQueue is not set"));
     };
     name(&queue.name)?;
+
     if queue.kind() == TaskQueueKind::Unspecified {
         queue.kind = TaskQueueKind::Normal as i32;
     }
@@ -78,6 +85,7 @@ pub(crate) fn normalise_any(queue: &mut Option<TaskQueue>) -> CallResult<()> {
     Ok(())
 }
 
+/// Checks that a queue's name is neither empty nor too long.
 fn name(name: &str) -> CallResult<()> {
     if name.is_empty() {
         return Err(invalid("missing task queue name"));

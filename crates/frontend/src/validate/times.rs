@@ -1,26 +1,29 @@
-//! Durations in requests: never negative, never absurd.
+//! Durations in requests: negative ones are refused, and huge ones are capped.
 
 use prost_types::Duration;
 
 const NANOS_PER_SECOND: i32 = mainstay_base::time::NANOS_PER_SECOND as i32;
-/// Larger ones are cut to this (a hundred years).
+/// The cap of a duration: a hundred years.
 const SECONDS_MAX: i64 = 100 * 365 * 24 * 3600;
 
-/// Checks a duration and cuts it to what the server can add to a time.
+/// Checks a duration, caps it so that the server can add it to a time, and carries whole seconds
+/// out of its nanoseconds.
 ///
 /// # Errors
-/// What is wrong, for the caller to say of which field.
+/// If the duration is negative. The caller adds the name of the field to the text.
 pub(crate) fn normalise(value: &mut Option<Duration>) -> Result<(), &'static str> {
     let Some(duration) = value else { return Ok(()) };
+
     if duration.seconds < 0 || duration.nanos < 0 {
-        let mixed = (duration.seconds > 0 && duration.nanos < 0)
+        let has_mixed_signs = (duration.seconds > 0 && duration.nanos < 0)
             || (duration.seconds < 0 && duration.nanos > 0);
-        return Err(if mixed {
+        return Err(if has_mixed_signs {
             "seconds and nanos have different signs"
         } else {
             "negative duration"
         });
     }
+
     if duration.seconds >= SECONDS_MAX {
         *duration = Duration {
             seconds: SECONDS_MAX,
@@ -34,7 +37,7 @@ pub(crate) fn normalise(value: &mut Option<Duration>) -> Result<(), &'static str
     Ok(())
 }
 
-/// Whether a duration is there and not zero.
+/// Whether a duration is present and not zero.
 pub(crate) fn is_set(value: Option<&Duration>) -> bool {
     value.is_some_and(|d| d.seconds != 0 || d.nanos != 0)
 }

@@ -1,4 +1,5 @@
-//! Fields that ask for a feature which this server does not have. Ignoring them would report a success that is none.
+//! Fields that ask for a feature which this server does not have. They are refused, because
+//! ignoring them would report a false success.
 //!
 //! `tests/python/api_fields.toml` has the decision for every field of the API.
 
@@ -6,7 +7,8 @@ use mainstay_api::temporal::workflowservice::v1::RespondWorkflowTaskCompletedReq
 
 use crate::status::{CallResult, precondition};
 
-/// One page of a completion has only some of the task's commands, so it must not complete the task.
+/// Refuses a paginated completion of a workflow task. One page has only some of the task's
+/// commands, so it must not complete the task.
 pub(crate) fn completion_pages(
     request: &RespondWorkflowTaskCompletedRequest,
     namespace: &str,

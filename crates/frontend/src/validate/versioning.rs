@@ -1,4 +1,4 @@
-//! What clients ask of a workflow's version, and what workers say of it.
+//! Validation of versioning overrides, and of the versions that workers report.
 
 use mainstay_api::temporal::enums::v1::{VersioningBehavior, WorkerVersioningMode};
 use mainstay_api::temporal::workflow::v1::VersioningOverride;
@@ -10,12 +10,13 @@ use crate::status::{CallResult, invalid};
 
 const BUILD_ID_LENGTH_MAX: usize = 255;
 
-/// Checks the override with which a workflow begins, or none.
+/// Checks the versioning override of a workflow that is being started, if it has one.
 pub(crate) fn at_start(given: Option<&VersioningOverride>) -> CallResult<()> {
     rules::check_versioning_override(given).map_err(invalid)
 }
 
-/// Checks an override of a workflow that runs. A pinned one without a version means the version that the workflow is pinned to.
+/// Checks the versioning override of a running workflow. Unlike at a start, a pinned override may
+/// omit the version, and then means the one to which the workflow is already pinned.
 pub(crate) fn of_running(given: Option<&VersioningOverride>) -> CallResult<()> {
     match given.and_then(|given| given.r#override.as_ref()) {
         Some(Override::Pinned(pinned))
@@ -27,7 +28,7 @@ pub(crate) fn of_running(given: Option<&VersioningOverride>) -> CallResult<()> {
     }
 }
 
-/// Checks the build that a worker names in the form that came before deployments.
+/// Checks a worker's build id in the older versioning API, which came before deployments.
 pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> CallResult<()> {
     if use_versioning && build_id.is_empty() {
         return Err(invalid(
@@ -42,16 +43,18 @@ pub(crate) fn named_build(build_id: &str, use_versioning: bool) -> CallResult<()
     Ok(())
 }
 
-/// Checks what a worker says of its version with a completed task.
+/// Checks the version and the versioning behaviour that a worker reports with a completed task.
 #[allow(deprecated)]
 pub(crate) fn completed(request: &RespondWorkflowTaskCompletedRequest) -> CallResult<()> {
     if let Some(stamp) = &request.worker_version_stamp {
         named_build(&stamp.build_id, stamp.use_versioning)?;
     }
-    let options = request.deployment_options.as_ref();
-    match options
-        .filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned)
-    {
+
+    let versioned_options = request
+        .deployment_options
+        .as_ref()
+        .filter(|options| options.worker_versioning_mode() == WorkerVersioningMode::Versioned);
+    match versioned_options {
         Some(options) if options.deployment_name.is_empty() || options.build_id.is_empty() => Err(
             invalid("Deployment name and build id must be set together."),
         ),

@@ -7,27 +7,29 @@ use prost_types::FieldMask;
 use crate::status::{CallResult, invalid};
 use crate::validate::{priority, versioning};
 
-/// The fields of the options; what is under one of them is checked where it is used.
+/// The top-level fields that a mask may name. Paths below them are checked where they are applied.
 const FIELDS: [&str; 3] = ["versioning_override", "priority", "time_skipping_config"];
 
-/// Checks options and their mask.
+/// Checks a workflow's new options and their update mask. Both must be set.
 pub(crate) fn check(
     options: Option<&WorkflowExecutionOptions>,
     mask: Option<&FieldMask>,
 ) -> CallResult<()> {
     let options = options.ok_or_else(|| invalid("WorkflowExecutionOptions is required"))?;
     let mask = mask.ok_or_else(|| invalid("UpdateMask is required"))?;
-    let known = |path: &str| FIELDS.contains(&path.split('.').next().unwrap_or_default());
-    if let Some(path) = mask.paths.iter().find(|path| !known(path)) {
+
+    let is_known = |path: &str| FIELDS.contains(&path.split('.').next().unwrap_or_default());
+    if let Some(path) = mask.paths.iter().find(|path| !is_known(path)) {
         return Err(invalid(format!(
             "error parsing UpdateMask: proto: invalid path \"{path}\" for message \"temporal.api.workflow.v1.WorkflowExecutionOptions\""
         )));
     }
+
     versioning::of_running(options.versioning_override.as_ref())?;
     priority::check(options.priority.as_ref())
 }
 
-/// Checks what is to be done to the new run of a reset. Only its options can be changed.
+/// Checks the operations to apply to the new run of a reset. Only updates of options are supported.
 pub(crate) fn after_reset(operations: &[PostResetOperation]) -> CallResult<()> {
     for operation in operations {
         let Some(Variant::UpdateWorkflowOptions(update)) = &operation.variant else {
