@@ -22,6 +22,7 @@ const LOCKED_OUT: &str = "this would lock you out: you called without credential
     cluster:admin, or on the node's own machine with --data-dir";
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Tells the caller as whom it was authenticated, and which grants it has.
     pub(super) async fn who_am_i(
         &self,
         caller: &Caller,
@@ -36,28 +37,34 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         })
     }
 
+    /// Turns the cluster's requirement of authentication on or off, and returns remarks for the
+    /// operator. Refuses to turn it on if the caller could not turn it off again.
     pub(super) async fn enforce_access(
         &self,
         caller: &Caller,
         request: EnforceAccessRequest,
     ) -> CallResult<EnforceAccessResponse> {
         let EnforceAccessRequest { enforce, dry_run } = request;
-        let may_come_back = caller.kind != CallerKind::Anonymous
+        let is_authenticated_admin = caller.kind != CallerKind::Anonymous
             && caller.allows(Needs::Cluster(Rights::ADMIN), "");
+        let would_lock_out = enforce && !is_authenticated_admin;
+
         let mut remarks = if enforce {
             self.anonymous_clients()
         } else {
             self.forced_auth_remark()
         };
+
         if dry_run {
-            if enforce && !may_come_back {
+            if would_lock_out {
                 remarks.push(format!("To begin, {LOCKED_OUT}."));
             }
             return Ok(EnforceAccessResponse { remarks });
         }
-        if enforce && !may_come_back {
+        if would_lock_out {
             return Err(precondition(LOCKED_OUT));
         }
+
         let old = self
             .change_settings(|settings| settings.enforced = enforce)
             .await?;
@@ -65,11 +72,12 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(EnforceAccessResponse { remarks })
     }
 
-    /// The anonymous clients that this node has seen.
+    /// Remarks on the anonymous clients that this node has seen, which enforcement would shut out.
     fn anonymous_clients(&self) -> Vec<String> {
         if self.0.requires_auth() {
             return vec!["This node already requires authentication.".into()];
         }
+
         let mut remarks = self.0.auth.anonymous.describe(R::wall_clock());
         if remarks.is_empty() {
             remarks.push("This node has had no calls without credentials in the last day, or since it started.".into());
@@ -77,17 +85,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         remarks
     }
 
+    /// A remark if this node will still require authentication after enforcement is turned off.
     fn forced_auth_remark(&self) -> Vec<String> {
-        let asked = "This node's flags require authentication regardless of the cluster's setting.";
-        self.0
-            .config
-            .auth
-            .is_required
-            .then(|| asked.to_owned())
-            .into_iter()
-            .collect()
+        if !self.0.config.auth.is_required {
+            return Vec::new();
+        }
+        vec!["This node's flags require authentication regardless of the cluster's setting.".into()]
     }
 
+    /// Revokes all web sessions that a user has started so far.
     pub(super) async fn end_sessions(
         &self,
         _: &Caller,
@@ -97,6 +103,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         if name.is_empty() {
             return Err(invalid("give the name of the user whose sessions to end"));
         }
+
         let now = R::wall_clock();
         self.change_settings(|settings| end_sessions_of(&name, settings, now))
             .await?;
@@ -108,37 +115,37 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         &self,
         change: impl Fn(&mut AccessRecord),
     ) -> CallResult<AccessRecord> {
-        let mut tries = CHANGE_TRIES;
+        let mut attempts_left = CHANGE_TRIES;
         loop {
-            // A linearizable read: by a copy that lags, the change could look as if it had been made already.
+            // A linearizable read: in a stale copy, the change could seem to have been made already.
             let mut settings = self.0.service.newest_access().await?.settings.clone();
             let before = settings.clone();
             change(&mut settings);
             if settings == before {
                 return Ok(before);
             }
-            tries -= 1;
-            match self
-                .0
-                .service
-                .put_access(PutAccess {
-                    row: Some(Row::Access(settings)),
-                })
-                .await
-            {
-                Err(Error::Aborted(_)) if tries > 0 => {}
+
+            attempts_left -= 1;
+            let put = PutAccess {
+                row: Some(Row::Access(settings)),
+            };
+            match self.0.service.put_access(put).await {
+                Err(Error::Aborted(_)) if attempts_left > 0 => {}
                 answer => return Ok(answer.map(|_| before)?),
             }
         }
     }
 }
 
+/// Records that the sessions which `name` started before `now` are revoked. Drops that user's
+/// earlier revocation, and those older than any session.
 fn end_sessions_of(name: &str, settings: &mut AccessRecord, now: Timestamp) {
     let is_over =
         |ended: &EndedSessions| now - Timestamp::from_nanos(ended.before_ns) > SESSION_MAX;
     settings
         .ended_sessions
         .retain(|ended| ended.name != name && !is_over(ended));
+
     settings.ended_sessions.push(EndedSessions {
         name: name.into(),
         before_ns: now.as_nanos(),

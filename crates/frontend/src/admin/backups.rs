@@ -1,4 +1,5 @@
-//! Backups, and the release of clusters that were made of one.
+//! Backups, the settings of the archive and of archival, fencing, and the release of a cluster that
+//! was restored from a backup.
 
 use futures_util::TryStreamExt;
 use mainstay_access::{Caller, methods};
@@ -19,22 +20,26 @@ use crate::exchange::EncodedRequest;
 use crate::status::{CallResult, Refusal, precondition, status_of};
 
 impl<R: Runtime, S: Service> Admin<R, S> {
-    /// Answers as soon as there is a moment to back up. Its rows follow for as long as the caller takes them.
+    /// Serves CreateBackup, a streaming call. It answers as soon as the backup's point in time is
+    /// chosen, and then streams the rows for as long as the caller reads them.
     pub(crate) async fn send_backup(
         &self,
         request: EncodedRequest,
     ) -> Result<BoxStream<Frame>, Status> {
         const POLICY: Policy = Policy::of(methods::ADMIN_SERVICE, "create_backup");
+
         let origin = CallOrigin::of(request.extensions());
         let request = CreateBackupRequest::from_bytes(request.into_inner())?;
+
         let about = self.0.about(&request);
         let mut audit = self.0.begin_audit(&POLICY, &origin, &about);
-        let begun = match self.0.authorize(&POLICY, &origin, &request) {
+        let backup = match self.0.authorize(&POLICY, &origin, &request) {
             Ok(()) => self.0.service.back_up().await.map_err(Refusal::from),
             Err(refusal) => Err(refusal),
         };
-        audit.finish(begun.as_ref().err());
-        let parts = begun.map_err(|refusal| status_of(&refusal))?;
+        audit.finish(backup.as_ref().err());
+
+        let parts = backup.map_err(|refusal| status_of(&refusal))?;
         Ok(Box::pin(
             parts
                 .map_ok(|part| Frame::of(&part))
@@ -54,6 +59,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(ReportBackupResponse {})
     }
 
+    /// Changes the record of the archive, which is the continuous backup.
     pub(super) async fn put_archive(
         &self,
         _: &Caller,
@@ -66,6 +72,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(PutArchiveResponse { archive })
     }
 
+    /// Configures archival, Temporal's feature that keeps the histories of closed workflows.
     pub(super) async fn put_archival(
         &self,
         _: &Caller,
@@ -84,6 +91,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(PutArchivalResponse {})
     }
 
+    /// Stops this cluster, so that its standby can take over.
     pub(super) async fn fence_cluster(
         &self,
         _: &Caller,

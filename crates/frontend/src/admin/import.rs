@@ -1,4 +1,4 @@
-//! Workflows of the past that go on in this cluster.
+//! The import of a workflow's history, from which the workflow continues in this cluster.
 
 use bytes::Bytes;
 use mainstay_access::Caller;
@@ -18,6 +18,7 @@ use crate::validate;
 use crate::workflow_service::unexpected;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Checks and imports a history, and returns the id of the run that continues from it.
     pub(super) async fn import_workflow(
         &self,
         caller: &Caller,
@@ -32,22 +33,26 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             fork,
             ..
         } = request;
+
         let namespace = self.0.namespace_for_start(&request.namespace)?;
         validate::workflow_id(&workflow_id)?;
         validate::length("Reason", &reason)?;
         validate::length("Identity", &identity)?;
         validate::request_id::<R>(&mut request_id)?;
+
         let mut events = request.history.unwrap_or_default().events;
         if let Some(first) = events.first_mut() {
             adapt_start(first, &namespace);
         }
         self.mark_untrusted_tokens(caller, &mut events);
+
         let children = mainstay_engine::check_past(&workflow_id, &events)?;
         if !request.accept_lost_children && fork.is_none() {
             for child in children {
-                self.look_for_child(&namespace, child).await?;
+                self.require_child(&namespace, child).await?;
             }
         }
+
         let op = Op::ImportWorkflow(ImportWorkflow {
             events,
             reason,
@@ -56,24 +61,20 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             terminate_running,
             fork,
         });
-        let signed = self.0.on_behalf_of(caller);
-        match signed
-            .as_ref()
-            .unwrap_or(&self.0)
-            .execute(&namespace, &workflow_id, op)
-            .await?
-            .reply
-        {
-            Some(reply::Reply::Reset(made)) => Ok(ImportWorkflowResponse {
-                run_id: made.run_id,
+        let on_behalf_of_caller = self.0.on_behalf_of(caller);
+        let frontend = on_behalf_of_caller.as_ref().unwrap_or(&self.0);
+        match frontend.execute(&namespace, &workflow_id, op).await?.reply {
+            Some(reply::Reply::Reset(reset)) => Ok(ImportWorkflowResponse {
+                run_id: reset.run_id,
             }),
             other => unexpected(other),
         }
     }
 
-    /// Refuses to go on without a child that has not ended by itself. Usually it was terminated with the workflow that
-    /// is lost, and goes on from the same backup. `child` names its first run.
-    async fn look_for_child(
+    /// Fails if a child that the imported workflow waits for is missing, terminated or cancelled.
+    /// Usually it was terminated along with the lost parent, and should be imported from the same
+    /// backup first. `child` names the child's first run.
+    async fn require_child(
         &self,
         namespace: &Namespace,
         child: WorkflowExecution,
@@ -85,17 +86,20 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             };
             self.0.service.describe(namespace.clone(), execution)
         };
+
+        // Prefer the current run, if it belongs to the child's chain of runs.
         let current = describe("")
             .await
-            .map(|found| found.workflow_execution_info.unwrap_or_default());
-        let found = match current {
+            .map(|described| described.workflow_execution_info.unwrap_or_default());
+        let child_run = match current {
             Ok(info) if info.first_run_id == child.run_id => Ok(info),
             Ok(_) => describe(&child.run_id)
                 .await
-                .map(|found| found.workflow_execution_info.unwrap_or_default()),
+                .map(|described| described.workflow_execution_info.unwrap_or_default()),
             Err(error) => Err(error),
         };
-        match found.map(|info| info.status()) {
+
+        match child_run.map(|info| info.status()) {
             Err(Error::NotFound(_)) | Ok(Status::Terminated | Status::Canceled) => {
                 let text = format!(
                     "the workflow waited for its child \"{}\", which is also missing: import the child first, or \
@@ -110,9 +114,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
-/// Rewrites what a first event says of its old cluster. It is done in the event, since a reset reads that again.
+/// Rewrites the parts of a history's first event that refer to its old cluster. The event itself is
+/// changed, since a reset reads it again.
 pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
-    // What is no start is refused with the rest of the history.
+    // An event that is not a start is refused later, with the rest of the history.
     let Ok(mut event) = HistoryEvent::decode(first.clone()) else {
         return;
     };
@@ -121,7 +126,9 @@ pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
         return;
     };
     let before = started.clone();
-    // Else the child would tell its end to a namespace that is gone, or in which the caller may do nothing.
+
+    // A parent is assumed to be in this namespace. Otherwise the child would report its end to a
+    // namespace that is gone, or in which the caller has no rights.
     if started.parent_workflow_execution.is_some()
         && started.parent_workflow_namespace_id != namespace.id
     {
@@ -132,15 +139,14 @@ pub(super) fn adapt_start(first: &mut Bytes, namespace: &Namespace) {
             .parent_workflow_namespace_id
             .clone_from(&namespace.id);
     }
-    // Routing revisions count from 1 here, and a run ignores all below its own.
-    started
-        .inherited_auto_upgrade_info
-        .iter_mut()
-        .for_each(|it| it.source_deployment_revision_number = 0);
-    started
-        .declined_target_version_upgrade
-        .iter_mut()
-        .for_each(|it| it.revision_number = 0);
+
+    // Routing revisions count from 1 in this cluster, and a run ignores all below its own.
+    if let Some(inherited) = &mut started.inherited_auto_upgrade_info {
+        inherited.source_deployment_revision_number = 0;
+    }
+    if let Some(declined) = &mut started.declined_target_version_upgrade {
+        declined.revision_number = 0;
+    }
     if *started != before {
         *first = event.encode_to_vec().into();
     }

@@ -19,11 +19,14 @@ use crate::status::{CallResult, Refusal, invalid, precondition};
 
 const NAME_LENGTH_MAX: usize = 100;
 const GRANTS_MAX: usize = 100;
+/// The longest lifetime of a key, and the longest overlap of a rotation, in seconds.
 const CENTURY_S: u64 = 100 * 365 * 24 * 3600;
 /// Attempts of a read-modify-write that conflicts with others.
 pub(super) const CHANGE_TRIES: u32 = 10;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Creates an API key. Only the hash of its secret is stored, so the response is the only place
+    /// where the secret appears.
     pub(super) async fn create_key(
         &self,
         caller: &Caller,
@@ -38,6 +41,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         check_name(&name)?;
         let grants = read_grants(&grants)?;
         may_grant(caller, &grants)?;
+
         let now = R::wall_clock();
         let expires_ns = if ttl_s == 0 {
             0
@@ -56,6 +60,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             calls_per_second,
             ..KeyRecord::default()
         };
+
         let record = self.put_key(record).await?;
         self.0.audit_key(&record);
 
@@ -75,11 +80,11 @@ impl<R: Runtime, S: Service> Admin<R, S> {
 
         Ok(CreateKeyResponse {
             key: key.reveal(),
-            record: Some(shown(record)),
+            record: Some(without_hashes(record)),
         })
     }
 
-    /// Sorted by name, with revoked keys last.
+    /// Lists the keys that the caller may manage, sorted by name, with revoked keys last.
     pub(super) async fn list_keys(
         &self,
         caller: &Caller,
@@ -87,17 +92,20 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> CallResult<ListKeysResponse> {
         let access = self.0.service.newest_access().await?;
         let caller = with_current_grants(&access, caller);
-        let keys = access
+
+        let mut keys: Vec<KeyRecord> = access
             .keys
             .values()
-            .filter(|record| may_manage(&caller, record));
-        let mut keys: Vec<KeyRecord> = keys.map(|record| shown((**record).clone())).collect();
+            .filter(|record| may_manage(&caller, record))
+            .map(|record| without_hashes((**record).clone()))
+            .collect();
         keys.sort_by(|a, b| {
             (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id))
         });
         Ok(ListKeysResponse { keys })
     }
 
+    /// Gives a key a new secret. Its older secrets stay valid for at most the requested overlap.
     pub(super) async fn rotate_key(
         &self,
         caller: &Caller,
@@ -105,7 +113,9 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     ) -> CallResult<RotateKeyResponse> {
         let now = R::wall_clock();
         let until = later("the overlap", now, request.overlap_s)?.as_nanos();
+        // The secret is drawn once, so that every attempt stores the one that is returned.
         let random = [R::random(), R::random()];
+
         let rotate = |record: &mut KeyRecord| {
             if let Some(end) = invalidity(record, now) {
                 return Err(precondition(format!(
@@ -113,7 +123,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                     record.name
                 )));
             }
-            let key = ApiKey::with_id(&record.id, random);
+
+            // An `until_ns` of zero means no expiry. An earlier expiry is never extended.
             for secret in &mut record.secrets {
                 secret.until_ns = if secret.until_ns == 0 {
                     until
@@ -124,18 +135,22 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             record
                 .secrets
                 .retain(|secret| secret.until_ns > now.as_nanos());
+
+            // The newest secret comes first.
+            let key = ApiKey::with_id(&record.id, random);
             record.secrets.insert(0, secret_of(&key));
             Ok(())
         };
         let record = self.change_key(caller, &request.key, rotate).await?;
+
         let key = ApiKey::with_id(&record.id, random);
         Ok(RotateKeyResponse {
             key: key.reveal(),
-            record: Some(shown(record)),
+            record: Some(without_hashes(record)),
         })
     }
 
-    /// Idempotent: a key that is already revoked is unchanged.
+    /// Revokes a key. This is idempotent: a key that is already revoked is unchanged.
     pub(super) async fn revoke_key(
         &self,
         caller: &Caller,
@@ -149,9 +164,10 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             }
             Ok(())
         };
+
         let record = self.change_key(caller, &request.key, revoke).await?;
         Ok(RevokeKeyResponse {
-            record: Some(shown(record)),
+            record: Some(without_hashes(record)),
         })
     }
 
@@ -162,20 +178,22 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         named: &str,
         change: impl Fn(&mut KeyRecord) -> CallResult<()>,
     ) -> CallResult<KeyRecord> {
-        let mut tries = CHANGE_TRIES;
+        let mut attempts_left = CHANGE_TRIES;
         loop {
             // A linearizable read, so that a key just created at another node is found.
             let access = self.0.service.newest_access().await?;
             let mut record = find_key(&access, caller, named)?;
             self.0.audit_key(&record);
+
             let before = record.clone();
             change(&mut record)?;
             if record == before {
                 return Ok(record);
             }
-            tries -= 1;
+
+            attempts_left -= 1;
             match self.put_key(record).await {
-                Err(Refusal::Error(Error::Aborted(_))) if tries > 0 => {}
+                Err(Refusal::Error(Error::Aborted(_))) if attempts_left > 0 => {}
                 answer => return answer,
             }
         }
@@ -191,6 +209,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 row: Some(Row::Key(record)),
             })
             .await?;
+
         let stored = access.keys.get(&id).map(|record| record.as_ref().clone());
         Ok(stored.ok_or_else(|| {
             Error::Unavailable(format!("the API key {id} is not known here yet; try again"))
@@ -203,12 +222,14 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
     if named.is_empty() {
         return Err(invalid("give the name or id of the API key"));
     }
+
     let by_name = || {
         let same = access.keys.values().filter(|record| record.name == named);
         // A name is free again when its key is revoked.
         same.max_by_key(|record| (record.revoked_ns == 0, record.created_ns))
     };
-    let found = access.keys.get(named).or_else(by_name);
+    let candidate = access.keys.get(named).or_else(by_name);
+
     // The node that authenticated the caller may have been behind `access`.
     let caller = with_current_grants(access, caller);
     let missing = || {
@@ -217,7 +238,7 @@ fn find_key(access: &Access, caller: &Caller, named: &str) -> CallResult<KeyReco
             caller.name
         ))
     };
-    match found {
+    match candidate {
         Some(record) if may_manage(&caller, record) => Ok(record.as_ref().clone()),
         Some(_) => Err(Refusal::Concealed(Box::new(missing()))),
         None => Err(missing().into()),
@@ -232,6 +253,7 @@ pub(super) fn signature(caller: &Caller) -> String {
     }
 }
 
+/// The stored form of a key's secret: its hash, without an expiry.
 fn secret_of(key: &ApiKey) -> KeySecret {
     KeySecret {
         hash: key.hash().to_vec().into(),
@@ -240,17 +262,16 @@ fn secret_of(key: &ApiKey) -> KeySecret {
 }
 
 /// The record without its secret hashes.
-fn shown(mut record: KeyRecord) -> KeyRecord {
-    record
-        .secrets
-        .iter_mut()
-        .for_each(|secret| secret.hash.clear());
+fn without_hashes(mut record: KeyRecord) -> KeyRecord {
+    for secret in &mut record.secrets {
+        secret.hash.clear();
+    }
     record
 }
 
 fn check_name(name: &str) -> CallResult<()> {
-    let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_good) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
     }
     Err(invalid(format!(
@@ -258,6 +279,7 @@ fn check_name(name: &str) -> CallResult<()> {
     )))
 }
 
+/// Parses the grants of a new key, such as `billing:worker`. There must be at least one.
 fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
     if texts.is_empty() {
         return Err(invalid("the API key needs a role, such as billing:worker"));
@@ -273,6 +295,7 @@ fn read_grants(texts: &[String]) -> CallResult<Vec<Grant>> {
             "{list:?} is more than one grant; pass each one separately"
         )));
     }
+
     texts
         .iter()
         .map(|text| text.parse().map_err(|error: String| invalid(error)))
@@ -307,20 +330,22 @@ fn stored(grant: &str) -> Grant {
     })
 }
 
+/// Checks that the caller is admin of the whole scope of each grant. The error names the first
+/// grant for which it is not.
 fn may_grant(caller: &Caller, grants: &[Grant]) -> CallResult<()> {
-    let foreign = grants
-        .iter()
-        .find(|grant| !caller.may_grant(std::slice::from_ref(*grant)));
-    foreign.map_or(Ok(()), |grant| {
-        let text = format!(
-            "{} cannot grant {grant}: that requires admin of its whole scope.",
-            caller.name
-        );
-        Err(Refusal::Denied(text))
-    })
+    for grant in grants {
+        if !caller.may_grant(std::slice::from_ref(grant)) {
+            let text = format!(
+                "{} cannot grant {grant}: that requires admin of its whole scope.",
+                caller.name
+            );
+            return Err(Refusal::Denied(text));
+        }
+    }
+    Ok(())
 }
 
-/// A time so many seconds from now.
+/// The time `seconds` after `now`. More than a century is refused, in a text that calls it `what`.
 fn later(what: &str, now: Timestamp, seconds: u64) -> CallResult<Timestamp> {
     match i64::try_from(seconds) {
         Ok(span) if seconds <= CENTURY_S => Ok(now + Duration::from_secs(span)),

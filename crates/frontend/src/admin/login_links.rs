@@ -19,6 +19,8 @@ const GOOD_FOR_S: u64 = 300;
 const UNUSED_MAX: usize = 100;
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Creates a link that logs in to this node's web interface as the caller. If the node requires
+    /// no authentication, only the address is returned.
     pub(super) async fn create_login_link(
         &self,
         caller: &Caller,
@@ -36,37 +38,38 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 ..CreateLoginLinkResponse::default()
             });
         }
-        let secret =
-            [R::random(), R::random()]
-                .iter()
-                .fold(String::new(), |mut text, part: &u128| {
-                    let _ = write!(text, "{part:032x}");
-                    text
-                });
+
+        // The secret is 256 random bits in hexadecimal.
+        let random: [u128; 2] = [R::random(), R::random()];
+        let mut secret = String::new();
+        for part in random {
+            let _ = write!(secret, "{part:032x}");
+        }
+
         let now = R::wall_clock();
-        let mut link = link_of(
-            caller,
-            &secret,
-            now + Duration::from_secs(GOOD_FOR_S.cast_signed()),
-        );
+        let expiry = now + Duration::from_secs(GOOD_FOR_S.cast_signed());
+        let mut link = link_of(caller, &secret, expiry);
         if let Some(key) = self.0.service.access().keys.get(&caller.key_id) {
             bind_to_key(&mut link, key);
         }
         self.change_settings(|settings| add(settings, &link, now))
             .await?;
-        if !self
+
+        // `add` leaves the link out if there is no room for it.
+        let is_stored = self
             .0
             .service
             .access()
             .settings
             .login_links
             .iter()
-            .any(|known| known.hash == link.hash)
-        {
+            .any(|stored| stored.hash == link.hash);
+        if !is_stored {
             return Err(precondition(format!(
                 "{UNUSED_MAX} login links are still unused; use one, or wait {GOOD_FOR_S} seconds"
             )));
         }
+
         Ok(CreateLoginLinkResponse {
             address,
             secret,
@@ -75,6 +78,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
     }
 }
 
+/// The stored form of a link that logs in as `caller` and expires at `until`. It holds only the
+/// hash of the secret.
 fn link_of(caller: &Caller, secret: &str, until: Timestamp) -> LoginLink {
     LoginLink {
         hash: mainstay_access::hash_of_secret(secret).to_vec().into(),

@@ -1,4 +1,4 @@
-//! The target's side of `mainstay migrate`: its state, and the copies that it brings.
+//! The target's side of `mainstay migrate`: the migration's state, and the import of its copies.
 
 use mainstay_access::Caller;
 use mainstay_api::admin::{
@@ -22,7 +22,7 @@ use super::import::adapt_start;
 use crate::status::{CallResult, Refusal, invalid};
 use crate::validate::{self, schedule, search_attributes, sizes};
 
-/// Each costs a log entry.
+/// The most running workflows that an imported schedule may have. Each costs a log entry.
 const RUNNING_WORKFLOWS_MAX: usize = 100;
 
 fn precondition(text: String) -> Refusal {
@@ -30,6 +30,7 @@ fn precondition(text: String) -> Refusal {
 }
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Returns a namespace's migration record, and whether existing data keeps one from starting.
     pub(super) async fn get_migration(
         &self,
         _: &Caller,
@@ -45,20 +46,19 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         })
     }
 
+    /// Stores the next version of a namespace's migration record, and passes it to every shard.
     pub(super) async fn put_migration(
         &self,
         _: &Caller,
         r: PutMigrationRequest,
     ) -> CallResult<PutMigrationResponse> {
-        let (namespace, next) = (
-            self.migration_target(&r.namespace).await?,
-            r.migration.unwrap_or_default(),
-        );
+        let namespace = self.migration_target(&r.namespace).await?;
+        let next = r.migration.unwrap_or_default();
+
         check_id(&namespace, &r.namespace_id)?;
         validate::at_most("migration", next.encoded_len(), "bytes", MIGRATION_SIZE_MAX)?;
-        if next.source_namespace_id.parse::<RunId>().is_err()
-            || next.source_namespace_id == namespace.id
-        {
+        let source_id = &next.source_namespace_id;
+        if source_id.parse::<RunId>().is_err() || *source_id == namespace.id {
             return Err(invalid(
                 "source_namespace_id must be the UUID of another namespace",
             ));
@@ -69,6 +69,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 namespace.name
             )));
         }
+
         let stored = self
             .0
             .change_read_namespace(&namespace, |record| advance(record, &next))
@@ -77,6 +78,8 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         Ok(PutMigrationResponse {})
     }
 
+    /// Looks up a namespace after catching up on changes of namespaces. Fails if the cluster's
+    /// feature level does not allow migrations yet.
     async fn migration_target(&self, name: &str) -> CallResult<Namespace> {
         self.0.service.catch_up_on_namespaces().await?;
         if self.0.service.feature_level() < features::MIGRATIONS {
@@ -87,58 +90,66 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         self.0.namespace(name)
     }
 
+    /// Whether a namespace has data that keeps a migration from starting. Once it has a migration
+    /// record, its data does not count.
     async fn is_occupied(&self, namespace: &Namespace) -> CallResult<bool> {
+        if namespace.migration.is_some() {
+            return Ok(false);
+        }
+
         for kind in [
             EntityKind::Workflow,
             EntityKind::Schedule,
             EntityKind::Activity,
             EntityKind::NexusOperation,
         ] {
-            if namespace.migration.is_none()
-                && self
-                    .0
-                    .service
-                    .count(kind, namespace.clone(), String::new())
-                    .await?
-                    .count
-                    > 0
-            {
+            let service = &self.0.service;
+            let count = service
+                .count(kind, namespace.clone(), String::new())
+                .await?
+                .count;
+            if count > 0 {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// Checks and applies one copy from the source: a run, the removal of a run, or a schedule.
     pub(super) async fn import_copy(
         &self,
         caller: &Caller,
         r: ImportCopyRequest,
     ) -> CallResult<ImportCopyResponse> {
-        let (mut copy, mut entity) = (r.copy.unwrap_or_default(), r.workflow_id);
+        let mut copy = r.copy.unwrap_or_default();
+        let mut entity = r.workflow_id;
+
+        // Catch up only if this node's copy of the namespace does not know of the copy's pass yet.
         let is_current = |known: &Namespace| {
             known.id == r.namespace_id
                 && known
                     .migration
                     .as_ref()
-                    .is_some_and(|it| it.pass >= copy.pass)
+                    .is_some_and(|migration| migration.pass >= copy.pass)
         };
         let namespace = match self.0.namespace(&r.namespace).ok().filter(is_current) {
             Some(known) => known,
             None => self.migration_target(&r.namespace).await?,
         };
         check_id(&namespace, &r.namespace_id)?;
+
         match &mut copy.change {
             Some(Change::Run(run)) => {
                 validate::workflow_id(&entity)?;
-                run.events
-                    .iter_mut()
-                    .take(1)
-                    .for_each(|first| adapt_start(first, &namespace));
+                if let Some(first) = run.events.first_mut() {
+                    adapt_start(first, &namespace);
+                }
                 self.mark_untrusted_tokens(caller, &mut run.events);
                 mainstay_engine::check_copy(&entity, run)?;
             }
             Some(Change::RemovedRunId(id)) => {
-                validate::workflow_id(&entity).and_then(|()| validate::run_id(id))?
+                validate::workflow_id(&entity)?;
+                validate::run_id(id)?;
             }
             Some(Change::Schedule(copied)) => {
                 entity = EntityKind::Schedule.entity_id(&copied.schedule_id);
@@ -149,13 +160,15 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 return Err(invalid("copy must have run, removed_run_id or schedule"));
             }
         }
+
         self.0
             .execute(&namespace, &entity, Op::ImportCopy(copy))
             .await?;
         Ok(ImportCopyResponse {})
     }
 
-    /// Validates a schedule, and tells its running workflows to report to it.
+    /// Validates a schedule, and tells its running workflows to report to it. Rewrites `copy` with
+    /// the normalised schedule, whose running workflows are only those that are open here.
     async fn link_schedule(
         &self,
         namespace: &Namespace,
@@ -169,28 +182,32 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             .parse::<RunId>()
             .map_err(|_| invalid("run_id must be a UUID"))?
             .to_string();
+
         validate::at_most(
             "description",
             copy.description.len(),
             "bytes",
             GRPC_MESSAGE_SIZE_MAX,
         )?;
-        let mut shown = DescribeScheduleResponse::decode(copy.description.clone())
-            .map_err(|error| invalid(format!("the description cannot be read: {error}")))?;
+        let mut schedule_description =
+            DescribeScheduleResponse::decode(copy.description.clone())
+                .map_err(|error| invalid(format!("the description cannot be read: {error}")))?;
+
         let level = self.0.service.feature_level();
         schedule::definition(
-            shown.schedule.get_or_insert_default(),
+            schedule_description.schedule.get_or_insert_default(),
             namespace,
             self.0.blobs(namespace),
             level,
         )?;
-        sizes::memo(shown.memo.as_ref())?;
+        sizes::memo(schedule_description.memo.as_ref())?;
         search_attributes::normalise(
-            &mut shown.search_attributes,
+            &mut schedule_description.search_attributes,
             namespace,
             self.0.blobs(namespace),
         )?;
-        let info = shown.info.get_or_insert_default();
+
+        let info = schedule_description.info.get_or_insert_default();
         validate::at_most(
             "the schedule",
             info.running_workflows.len(),
@@ -203,18 +220,22 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 workflow_id: workflow_id.clone(),
                 run_id: String::new(),
             };
-            let open = match self.0.service.describe(namespace.clone(), current).await {
+            let current_run = match self.0.service.describe(namespace.clone(), current).await {
                 Err(Error::NotFound(_)) => None,
-                described => described?
-                    .workflow_execution_info
-                    .filter(|run| run.close_time.is_none()),
+                described => described?.workflow_execution_info,
             };
-            info.running_workflows
-                .extend(open.map(|run| WorkflowExecution {
+
+            // The workflow is recorded by the first run of its chain.
+            if let Some(run) = current_run
+                && run.close_time.is_none()
+            {
+                info.running_workflows.push(WorkflowExecution {
                     workflow_id,
                     run_id: run.first_run_id,
-                }));
+                });
+            }
         }
+
         for (index, running) in info.running_workflows.iter().enumerate() {
             let number = mainstay_engine::schedule::running_number(info, index);
             let by = ScheduledBy {
@@ -230,11 +251,14 @@ impl<R: Runtime, S: Service> Admin<R, S> {
                 .execute(namespace, &running.workflow_id, Op::ImportCopy(link))
                 .await?;
         }
-        copy.description = shown.encode_to_vec().into();
+
+        copy.description = schedule_description.encode_to_vec().into();
         Ok(())
     }
 }
 
+/// Checks that the namespace is still the one that the request means, and not a newer one with the
+/// same name.
 fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
     if namespace.id == id {
         return Ok(());
@@ -245,6 +269,10 @@ fn check_id(namespace: &NamespaceRecord, id: &str) -> CallResult<()> {
     )))
 }
 
+/// Replaces a namespace's migration record with `next`, which must have the following version and
+/// a phase that may follow. Repeating the current record succeeds, so that a caller can retry.
+///
+/// `record` is changed even if this fails, so the caller must then discard it.
 fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<()> {
     let last = record
         .migration
@@ -253,12 +281,15 @@ fn advance(record: &mut NamespaceRecord, next: &MigrationRecord) -> CallResult<(
     if *last == *next {
         return Ok(());
     }
-    let (expected, got) = (last.version + 1, next.version);
+
+    let expected = last.version + 1;
+    let got = next.version;
     if got != expected {
         return Err(precondition(format!(
             "expected version {expected}, got {got}: has another `mainstay migrate` taken over?"
         )));
     }
+
     let is_allowed = match (last.phase(), next.phase()) {
         (Phase::Unspecified, to) => to == Phase::Copying,
         (Phase::Copying, Phase::Fenced | Phase::Aborted)

@@ -28,20 +28,21 @@ use crate::status::{CallResult, Refusal, status_of};
 use crate::validate;
 use crate::workflow_service::Frontend;
 
-/// Answers operators.
+/// The handlers of AdminService, which operators and their tools call.
 pub(crate) struct Admin<R, S>(pub(crate) Arc<Frontend<R, S>>);
 
 impl<R: Runtime, S: Service> Admin<R, S> {
+    /// Serves one unary call: decodes and authorizes the request, runs its handler, and audits the
+    /// outcome.
     pub(crate) async fn call(
         &self,
         method: &Method<Self, Arc<Caller>>,
         request: EncodedRequest,
     ) -> Result<Frame, Status> {
-        let (origin, caller) = (
-            CallOrigin::of(request.extensions()),
-            caller_of(request.extensions()),
-        );
+        let origin = CallOrigin::of(request.extensions());
+        let caller = caller_of(request.extensions());
         let request = (method.decode)(request.into_inner())?;
+
         let about = self.0.about(&*request);
         let mut audit = self.0.begin_audit(&method.policy, &origin, &about);
         let answer = match self.0.authorize(&method.policy, &origin, &*request) {
@@ -54,43 +55,48 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             }
             Err(refusal) => Err(refusal),
         };
+
+        // This node's copy of the namespaces may lag, so a missing one is confirmed before it is
+        // reported.
         let answer = match answer {
             Err(Refusal::Error(Error::NamespaceNotFound(named))) => {
                 Err(self.0.confirm_unknown(named).await)
             }
             answer => answer,
         };
+
         audit.finish(answer.as_ref().err());
         answer.map_err(|refusal| status_of(&refusal))
     }
 
+    /// Returns the cluster's status as this node sees it.
     async fn get_cluster_status(
         &self,
         _: &Caller,
         _: GetClusterStatusRequest,
     ) -> CallResult<GetClusterStatusResponse> {
         let mut status = self.0.service.cluster_status().await;
-        let asked = status.asked_node;
-        for member in status
-            .nodes
-            .iter_mut()
-            .filter_map(|node| node.member.as_mut())
-        {
-            // Programs read a release here, as the first one told it. What else nodes tell each other has a field of
-            // its own.
+        let this_node = status.asked_node;
+
+        for node in &mut status.nodes {
+            let Some(member) = &mut node.member else {
+                continue;
+            };
+
+            // Programs expect only a release here, as in the first release. Whatever else nodes
+            // report to each other has a field of its own.
             member.version = features::release_of(&member.version).to_owned();
+
+            // The member record of a single node lacks the address at which clients reach it.
+            if member.node_id == this_node && member.address.is_empty() {
+                member.address.clone_from(&self.0.config.address);
+            }
         }
-        let members = status
-            .nodes
-            .iter_mut()
-            .filter_map(|node| node.member.as_mut());
-        // A node that is alone does not know where its clients find it.
-        for own in members.filter(|member| member.node_id == asked && member.address.is_empty()) {
-            own.address.clone_from(&self.0.config.address);
-        }
+
         Ok(status)
     }
 
+    /// Explains how a list filter would be executed, for a list and for a count.
     async fn explain_query(
         &self,
         _: &Caller,
@@ -105,10 +111,12 @@ impl<R: Runtime, S: Service> Admin<R, S> {
             .service
             .namespace(&name)
             .ok_or_else(|| self.0.service.no_namespace(&name))?;
+
         let (list, count) = self.0.service.explain(namespace, query).await?;
         Ok(ExplainQueryResponse { list, count })
     }
 
+    /// Resumes a workflow, a schedule or a batch job that was set aside.
     async fn resume_workflow(
         &self,
         _: &Caller,
@@ -117,6 +125,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let namespace = self.0.namespace(&request.namespace)?;
         // Not `validate::workflow_id`: schedules and batch jobs are set aside, too, and their ids are reserved.
         validate::required("WorkflowId", &request.workflow_id)?;
+
         self.0
             .execute(
                 &namespace,
@@ -202,6 +211,7 @@ impl<R: Runtime, S: Service> Admin<R, S> {
         let old_level = self.0.service.feature_level();
         let level = self.0.service.upgrade_cluster(request.action()).await?;
         self.0.audit_setting("feature_level", old_level, level);
+
         Ok(UpgradeClusterResponse { level })
     }
 
