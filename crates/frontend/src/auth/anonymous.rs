@@ -19,6 +19,7 @@ pub(crate) struct AnonymousCalls(HandleCache<Option<IpAddr>, HandleCache<String,
 #[derive(Default)]
 struct Tally {
     calls: AtomicU64,
+    /// When the last call came, in nanoseconds of the wall clock.
     last: AtomicI64,
 }
 
@@ -29,6 +30,7 @@ impl Default for AnonymousCalls {
 }
 
 impl AnonymousCalls {
+    /// Records an anonymous call from `address` that named `namespace`, which may be empty.
     pub(super) fn count(&self, address: Option<IpAddr>, namespace: &str, now: Timestamp) {
         let namespaces = self.0.get(&address, |_| HandleCache::new(NAMESPACES));
         let tally = namespaces.get(namespace, |_| Tally::default());
@@ -38,24 +40,21 @@ impl AnonymousCalls {
 
     /// One sentence for each address and namespace with calls in the last day.
     pub(crate) fn describe(&self, now: Timestamp) -> Vec<String> {
-        let mut all = Vec::new();
+        let mut sentences = Vec::new();
         for (address, namespaces) in self.0.all() {
             for (namespace, tally) in namespaces.all() {
                 let ago = now - Timestamp::from_nanos(tally.last.load(Relaxed));
                 if ago < REPORT_WINDOW {
-                    all.push(sentence(
-                        address,
-                        &namespace,
-                        tally.calls.load(Relaxed),
-                        ago,
-                    ));
+                    let calls = tally.calls.load(Relaxed);
+                    sentences.push(sentence(address, &namespace, calls, ago));
                 }
             }
         }
-        all
+        sentences
     }
 }
 
+/// Describes one client's anonymous calls in a namespace, the last of which was `ago`.
 fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration) -> String {
     let who = address.map_or_else(
         || "A client at an unknown address".to_owned(),
@@ -71,6 +70,7 @@ fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration)
     } else {
         format!("{calls} calls")
     };
+
     let minutes = ago.as_nanos().max(0) / Duration::from_secs(60).as_nanos();
     let last = match minutes {
         0 => "just now".to_owned(),
@@ -78,6 +78,7 @@ fn sentence(address: Option<IpAddr>, namespace: &str, calls: u64, ago: Duration)
         2..=119 => format!("{minutes} minutes ago"),
         _ => format!("{} hours ago", minutes / 60),
     };
+
     format!("{who} made {calls}{target} without credentials, the last {last}.")
 }
 

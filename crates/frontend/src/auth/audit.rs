@@ -25,8 +25,9 @@ enum Ending<'a> {
     Abandoned,
 }
 
-/// The audit event of a running call. A command that was proposed is committed even if nobody waits for it, so a call
-/// that is dropped must leave a line too. Otherwise a client could hide a change behind a short deadline.
+/// The audit event of a running call. A command that was proposed is committed even if its caller
+/// stops waiting, so a call that is dropped must leave an event too. Otherwise a client could hide a
+/// change behind a short deadline.
 pub(crate) struct PendingAudit<'a, R: Runtime, S: Service> {
     /// `None` once the event is emitted.
     frontend: Option<&'a Frontend<R, S>>,
@@ -116,6 +117,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
+    /// Builds a call's audit event and records it, if there is an audit log.
     fn emit(&self, policy: &Policy, origin: &CallOrigin, about: &About, ending: Ending<'_>) {
         let Some(audit) = &self.config.auth.audit else {
             return;
@@ -165,6 +167,7 @@ fn is_denial(refusal: &Refusal) -> bool {
     )
 }
 
+/// The value from the request, or `fallback` if that is empty.
 fn given_or<'a>(given: &'a str, fallback: &'a str) -> &'a str {
     if given.is_empty() { fallback } else { given }
 }

@@ -55,13 +55,19 @@ const STALE_KEYS: &str = "this node has lost contact with the cluster, so it can
 /// State that all connections share: the credential cache, the rate limiters and the count of anonymous calls.
 pub(crate) struct AuthState {
     cache: SharedCache,
+    /// The rate limiters of API keys, by key id.
     key_limiters: Mutex<BTreeMap<String, Arc<RateLimiter>>>,
     namespace_limiters: HandleCache<String, RateLimiter>,
+    /// The rate limit of the namespaces that have none in `overrides`. Zero means no limit.
     namespace_rps: Live<u32>,
     overrides: crate::NamespaceOverrides,
+    /// The rate limiters for reads of worker deployments, by namespace.
     deployment_reads: HandleCache<String, RateLimiter>,
+    /// The rate limiters for failed authentications, by client address.
     failures: HandleCache<Option<IpAddr>, RateLimiter>,
+    /// Limits how often this node asks the cluster about a key that it does not know.
     unknown_keys: RateLimiter,
+    /// Limits the log lines about failed and unavailable authentication.
     logged: Budget,
     pub(crate) anonymous: AnonymousCalls,
 }
@@ -91,13 +97,15 @@ impl AuthState {
         let per_second = self
             .overrides
             .get(name)
-            .map_or_else(|| self.namespace_rps.get(), |own| own.rps);
+            .map_or_else(|| self.namespace_rps.get(), |overridden| overridden.rps);
         if per_second == 0 || name.is_empty() {
             return None;
         }
+
         let rate = self
             .namespace_limiters
             .get(name, |_| RateLimiter::new(per_second));
+        // The limit may have changed since the limiter was created.
         rate.set(per_second);
         Some(rate)
     }
@@ -113,6 +121,7 @@ impl AuthState {
         if per_second == 0 {
             return true;
         }
+
         let make = |_: Option<&str>| RateLimiter::with_burst(per_second, DEPLOYMENT_READS_BURST);
         let rate = self.deployment_reads.get(namespace, make);
         rate.set(per_second);
@@ -124,14 +133,15 @@ impl AuthState {
         if per_second == 0 {
             return None;
         }
-        let mut rates = lock(&self.key_limiters);
+
+        let mut limiters = lock(&self.key_limiters);
         // Drop the limiters that no cache entry refers to.
-        rates.retain(|key_id, rate| key_id == id || Arc::strong_count(rate) > 1);
-        Some(Arc::clone(
-            rates
-                .entry(id.to_owned())
-                .or_insert_with(|| Arc::new(RateLimiter::new(per_second))),
-        ))
+        limiters.retain(|key_id, limiter| key_id == id || Arc::strong_count(limiter) > 1);
+
+        let limiter = limiters
+            .entry(id.to_owned())
+            .or_insert_with(|| Arc::new(RateLimiter::new(per_second)));
+        Some(Arc::clone(limiter))
     }
 }
 
@@ -178,6 +188,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .await
     }
 
+    /// The common part of [`Self::authenticate`] and [`Self::authenticate_route`]. `is_public` says
+    /// whether a method of a service may be called without credentials.
     async fn authenticate_as(
         &self,
         service: &str,
@@ -195,25 +207,30 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         {
             request.extensions_mut().insert(client);
         }
+
         // Read the epochs first, so that a change during authentication wakes the waiting call.
         let epochs = policy::is_long_running(method).then(|| self.all_epochs());
         let credentials = Credentials {
             may_be_stale: policy::is_diagnostic(method),
             ..Credentials::with(request)
         };
-        let found = self.resolve(credentials, connection, now).await;
-        match found {
+        let resolution = self.resolve(credentials, connection, now).await;
+
+        match resolution {
             Ok(Some(Identity { caller, rate, .. })) => {
-                if rate.is_some_and(|rate| {
-                    !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)
-                }) {
+                if let Some(rate) = rate
+                    && !rate.admits(policy::is_limited(method), self.service.living_nodes(), now)
+                {
                     return Err(rate_limit_exceeded(Some(&caller.name)));
                 }
+
+                // A long-running call keeps its credentials, to be reauthorized while it waits.
                 if let Some(epochs) = epochs {
                     let saved = SavedCredentials::new(
                         Credentials::with(request),
                         epochs,
-                        (now, caller.until),
+                        now,
+                        caller.until,
                     );
                     request.extensions_mut().insert(Arc::new(saved));
                 }
@@ -221,6 +238,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 Ok(())
             }
             Ok(None) if !self.requires_auth() => {
+                // Count the calls that would fail if authentication became required.
                 if !methods::needs_nothing(service, method) && !PREVIEW_METHODS.contains(&method) {
                     self.auth.anonymous.count(
                         client.map(|client| client.ip()),
@@ -248,13 +266,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             }
             Err(AuthError::Rejected(reason)) => {
                 let refusal = self.reject(service, method, request, client, &reason);
+
+                // Slow down an address that fails too often, against brute force.
                 let address = client.map(|client| client.ip());
-                if !self
+                let is_within_limit = self
                     .auth
                     .failures
                     .get(&address, |_| RateLimiter::new(FAILURES_PER_SECOND))
-                    .take(now)
-                {
+                    .take(now);
+                if !is_within_limit {
                     R::sleep(FAILURE_DELAY.get()).await;
                 }
                 Err(refusal)
@@ -270,12 +290,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         now: Timestamp,
     ) -> Resolution {
         match self.resolve_cached(credentials, connection, now) {
-            Some(found) => found,
+            Some(resolution) => resolution,
             None => self.verify(credentials, connection, now).await,
         }
     }
 
-    /// The fast path, which never waits. `None` on a cache miss.
+    /// The fast path of [`Self::resolve`], which never waits. `None` on a cache miss.
+    ///
+    /// A pre-authenticated caller takes precedence over the `authorization` header, and the header
+    /// over a client certificate.
     pub(super) fn resolve_cached(
         &self,
         credentials: Credentials<'_>,
@@ -285,6 +308,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if let Some(caller) = credentials.preauthenticated {
             return Some(self.check_preauthenticated(caller, now));
         }
+
         let authenticator = self.config.auth.authenticator.as_ref();
         if let Some(value) = credentials_of(credentials.authorization, authenticator.is_some()) {
             let epochs = self.epochs(value);
@@ -292,14 +316,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 Some(entry) => entry,
                 None => {
                     let entry = self.auth.cache.get(value, epochs, now)?;
-                    connection
-                        .into_iter()
-                        .for_each(|connection| connection.put(&entry));
+                    if let Some(connection) = connection {
+                        connection.put(&entry);
+                    }
                     entry
                 }
             };
             return Some(self.resolution_of(&entry, credentials.may_be_stale));
         }
+
         let (Some(authenticator), Some(certificate)) = (authenticator, credentials.certificate)
         else {
             return Some(Ok(None));
@@ -330,6 +355,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             Cow::Borrowed(_) => Arc::clone(caller),
             Cow::Owned(reduced) => Arc::new(reduced),
         };
+
         Ok(Some(Identity {
             caller,
             rate: None,
@@ -352,16 +378,15 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
     /// The epochs that a cache entry for these credentials depends on. Tokens do not depend on API keys.
     fn epochs(&self, value: &[u8]) -> Epochs {
-        (
-            if bearer::is_key(value) {
-                self.service.access().epoch
-            } else {
-                0
-            },
-            self.authenticator_epoch(),
-        )
+        let keys_epoch = if bearer::is_key(value) {
+            self.service.access().epoch
+        } else {
+            0
+        };
+        (keys_epoch, self.authenticator_epoch())
     }
 
+    /// The authenticator's epoch, which advances when its rules or its JWKS change. Zero without one.
     fn authenticator_epoch(&self) -> u64 {
         self.config
             .auth
@@ -370,6 +395,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             .map_or(0, |authenticator| authenticator.epoch())
     }
 
+    /// The result that a cache entry stands for. Unless `may_be_stale` is set, an API key of the
+    /// cluster is not accepted while this node could have missed its revocation.
     fn resolution_of(&self, entry: &CacheEntry, may_be_stale: bool) -> Resolution {
         match &entry.identity {
             Err(reason) => Err(AuthError::Rejected(reason.clone())),
@@ -384,7 +411,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
-    /// Verifies credentials after a cache miss, and caches the result.
+    /// Verifies credentials after a cache miss, and caches an acceptance or a rejection. If verification
+    /// is unavailable, nothing is cached.
     async fn verify(
         &self,
         credentials: Credentials<'_>,
@@ -394,9 +422,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(value) = credentials.authorization else {
             return Ok(None);
         };
+        let value = value.as_bytes();
+
         // Read the epochs first, so that a change during verification invalidates the entry.
-        let (value, epochs) = (value.as_bytes(), self.epochs(value.as_bytes()));
-        let found = match Bearer::of(value) {
+        let epochs = self.epochs(value);
+        let verified = match Bearer::of(value) {
             Bearer::Key(text) => {
                 self.verify_api_key(text, credentials.may_be_stale, now)
                     .await
@@ -406,25 +436,29 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "the authorization header is not \"Bearer TOKEN\"".into(),
             )),
         };
-        let identity = match &found {
+
+        let identity = match &verified {
             Ok(identity) => Ok(identity.clone()),
             Err(AuthError::Rejected(reason)) => Err(reason.clone()),
-            Err(AuthError::Unavailable(_)) => return found.map(Some),
+            Err(AuthError::Unavailable(_)) => return verified.map(Some),
         };
         let entry = Arc::new(CacheEntry::new(value, epochs, now, identity));
         self.auth.cache.put(&entry, now);
-        connection
-            .into_iter()
-            .for_each(|connection| connection.put(&entry));
-        found.map(Some)
+        if let Some(connection) = connection {
+            connection.put(&entry);
+        }
+
+        verified.map(Some)
     }
 
+    /// Verifies a bearer token with the node's authenticator. Without one, the token is rejected.
     async fn verify_token(&self, text: &str, now: Timestamp) -> Result<Identity, AuthError> {
         let Some(authenticator) = &self.config.auth.authenticator else {
             return Err(AuthError::Rejected(
                 "the token is not an API key, and no identity provider is configured".into(),
             ));
         };
+
         let caller = Arc::new(authenticator.token(text, now).await?);
         Ok(Identity {
             caller,
@@ -433,6 +467,8 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         })
     }
 
+    /// Verifies an API key: against this node's replica of the keys and, if that does not know the
+    /// key or its secret, against the authenticator and then the cluster's newest keys.
     async fn verify_api_key(
         &self,
         text: &str,
@@ -441,14 +477,16 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     ) -> Result<Identity, AuthError> {
         let key = ApiKey::parse(text)
             .map_err(|problem| AuthError::Rejected(format!("malformed API key: {problem}")))?;
-        let mut found = self.look_up(&self.service.access(), &key, now);
-        if let Err(KeyError::Unknown(_)) = found {
+
+        let mut lookup = self.look_up(&self.service.access(), &key, now);
+        if let Err(KeyError::Unknown(_)) = lookup {
             // Bootstrap admin keys come from a file of this node and have no row in the cluster.
             if self.config.auth.authenticator.is_some()
                 && let Ok(identity) = self.verify_token(text, now).await
             {
                 return Ok(identity);
             }
+
             // The key may be too new for this replica, so ask the leader. The rate limit keeps key guessing from
             // loading it.
             if !self.auth.unknown_keys.take(now) {
@@ -461,9 +499,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .newest_access()
                 .await
                 .map_err(|error| AuthError::Unavailable(error.to_string()))?;
-            found = self.look_up(&newest, &key, now);
+            lookup = self.look_up(&newest, &key, now);
         }
-        match found {
+
+        // An invalidation is final. Any other result needs a current replica, unless `may_be_stale`.
+        match lookup {
             Err(KeyError::Invalidated(reason)) => Err(AuthError::Rejected(reason)),
             _ if !may_be_stale && !self.service.is_access_current() => {
                 Err(AuthError::Unavailable(STALE_KEYS.into()))
@@ -476,6 +516,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
+    /// Verifies a key against its record in `access`, and returns its caller and its rate limiter.
     fn look_up(&self, access: &Access, key: &ApiKey, now: Timestamp) -> Result<Identity, KeyError> {
         let unknown = || KeyError::Unknown(format!("there is no API key with the id {}", key.id()));
         let record = access.keys.get(key.id()).ok_or_else(unknown)?;
@@ -498,6 +539,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         reason: &str,
     ) -> Refusal {
         count_failure(service, method);
+
         let now = R::wall_clock();
         if self.auth.logged.take(now) {
             let from = address
@@ -511,6 +553,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 "authentication failed"
             );
         }
+
         if let Some(audit) = &self.config.auth.audit {
             let needs = methods::needs(service, method).unwrap_or(Needs::Nothing);
             audit.record(&AuditEvent {
@@ -520,6 +563,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 ..AuditEvent::new(now, method, policy::kind_of(needs, method))
             });
         }
+
         Refusal::Unauthorized
     }
 }
@@ -534,6 +578,7 @@ fn count_failure(service: &str, method: &str) {
         Some("AdminService") => format!("Admin{method}"),
         _ => method.to_owned(),
     };
+
     let labels = [
         ("operation", operation),
         ("service_name", "frontend".into()),
@@ -558,21 +603,22 @@ fn why_anonymous(request: &Request<Body>) -> String {
             certificate.common_name
         );
     }
+
     let has_token = request
         .headers()
         .get(AUTHORIZATION)
         .is_some_and(|value| !bearer::is_empty(value.as_bytes()));
     if has_token {
-        "a token was sent, but no identity provider is configured"
+        "a token was sent, but no identity provider is configured".into()
     } else {
-        "no credentials"
+        "no credentials".into()
     }
-    .into()
 }
 
 /// The `authorization` header, if this server can verify it. Without an identity provider, foreign tokens are ignored:
 /// many clients send one to every server.
-fn credentials_of(given: Option<&HeaderValue>, knows_tokens: bool) -> Option<&[u8]> {
-    let value = given?.as_bytes();
-    (bearer::is_key(value) || knows_tokens && !bearer::is_empty(value)).then_some(value)
+fn credentials_of(header: Option<&HeaderValue>, has_authenticator: bool) -> Option<&[u8]> {
+    let value = header?.as_bytes();
+    let is_verifiable = bearer::is_key(value) || (has_authenticator && !bearer::is_empty(value));
+    is_verifiable.then_some(value)
 }

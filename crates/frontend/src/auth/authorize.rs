@@ -53,18 +53,17 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             // The caller was authenticated by the request's headers, and may have held back its body for long.
             self.check(policy, &self.current_caller(caller), request)?;
         }
-        let audit = self
-            .config
-            .auth
-            .audit
-            .as_ref()
-            .filter(|_| policy.is_administrative());
-        if let Some(write_error) = audit.and_then(|audit| audit.write_error()) {
+
+        if policy.is_administrative()
+            && let Some(audit) = &self.config.auth.audit
+            && let Some(write_error) = audit.write_error()
+        {
             return Err(Error::Unavailable(format!(
                 "administrative changes are disabled while the audit log cannot be written: {write_error}"
             ))
             .into());
         }
+
         let Some(rate) = self.auth.namespace_limiter(request.namespace()) else {
             return Ok(());
         };
@@ -76,6 +75,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         }
     }
 
+    /// Checks that the caller has the rights that the method needs, in every namespace that the
+    /// request refers to.
+    ///
     /// The denial precedes any lookup whose result the caller would see, so a namespace in which it has no role is
     /// indistinguishable from a missing one.
     fn check(&self, policy: &Policy, caller: &Caller, request: &dyn AnyRequest) -> CallResult<()> {
@@ -87,6 +89,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 namespace,
             )))
         };
+
         let Needs::Namespace(any_of) = needs else {
             return if caller.allows(needs, "") {
                 Ok(())
@@ -94,19 +97,28 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 denied("")
             };
         };
+
+        // Rights in the cluster apply in every namespace.
         if caller.rights_in_cluster().intersects(any_of) {
             return Ok(());
         }
-        let any = self.each_target(request, |target| {
+
+        let has_targets = self.each_target(request, |target| {
             if caller.allows(needs, target.name) {
                 return Ok(());
             }
+
             // Resolving an id to a name would leak the name to a caller without a role there.
-            let is_known = !target.name.is_empty() && !caller.rights_in(target.name).is_none();
-            denied(if is_known { target.name } else { target.given })
+            let may_see_name = !target.name.is_empty() && !caller.rights_in(target.name).is_none();
+            denied(if may_see_name {
+                target.name
+            } else {
+                target.given
+            })
         })?;
+
         // A request that names no namespace fails validation, which gives the better error.
-        if any || caller.allows_somewhere(needs) {
+        if has_targets || caller.allows_somewhere(needs) {
             Ok(())
         } else {
             denied("")
@@ -116,12 +128,10 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     /// A frontend that records the caller as the principal of new history events. `None` for anonymous and read-only
     /// calls.
     pub(crate) fn with_principal(&self, policy: &Policy, origin: &CallOrigin) -> Option<Self> {
-        self.on_behalf_of(
-            origin
-                .caller
-                .as_ref()
-                .filter(|_| policy.records_principal())?,
-        )
+        if !policy.records_principal() {
+            return None;
+        }
+        self.on_behalf_of(origin.caller.as_ref()?)
     }
 
     /// A frontend that acts on behalf of `caller`; `None` if the caller is anonymous.
@@ -129,6 +139,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         if caller.kind == CallerKind::Anonymous {
             return None;
         }
+
         let principal = Principal {
             r#type: caller.kind.name().into(),
             name: caller.name.clone(),
@@ -144,6 +155,7 @@ pub(super) fn rate_limit_exceeded(key: Option<&str>) -> Refusal {
     if let Some(key) = key {
         message += &format!(": the limit is that of the API key {key}");
     }
+
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::RpsLimit,
         message,

@@ -21,6 +21,7 @@ pub(super) enum Bearer<'a> {
 }
 
 impl<'a> Bearer<'a> {
+    /// Classifies a header's value. An API key is recognised with or without the `Bearer` scheme.
     pub(super) fn of(value: &'a [u8]) -> Self {
         match std::str::from_utf8(without_scheme(value)) {
             Ok(token) if is_api_key(token) => Self::Key(token),
@@ -44,12 +45,14 @@ pub(super) fn is_key(value: &[u8]) -> bool {
         .is_some_and(|first| is_api_key(first.valid()))
 }
 
+/// Whether the header starts with the `Bearer` scheme, in any case.
 fn is_bearer(value: &[u8]) -> bool {
     value
         .get(..BEARER.len())
         .is_some_and(|scheme| scheme.eq_ignore_ascii_case(BEARER))
 }
 
+/// The header without a `Bearer` scheme and without surrounding white space.
 fn without_scheme(value: &[u8]) -> &[u8] {
     if is_bearer(value) {
         value[BEARER.len()..].trim_ascii()
@@ -77,23 +80,27 @@ pub(super) fn verify_key(
     if let Some(end) = invalidity(record, now) {
         return Err(KeyError::Invalidated(format!("the API key {name} {end}")));
     }
-    let secrets = record
+
+    // If several stored secrets match, the one that is valid longest counts.
+    let matching_secrets = record
         .secrets
         .iter()
         .filter(|secret| key.matches(&secret.hash));
-    let Some(secret) = secrets
+    let Some(secret) = matching_secrets
         .max_by_key(|secret| time(secret.until_ns).unwrap_or(Timestamp::from_nanos(i64::MAX)))
     else {
         return Err(KeyError::Unknown(format!(
             "wrong secret for the API key {name}"
         )));
     };
+
     let replaced_at = time(secret.until_ns);
     if replaced_at.is_some_and(|until| until <= now) {
         return Err(KeyError::Invalidated(format!(
             "the API key {name} was rotated, and this secret has expired"
         )));
     }
+
     Ok(Caller {
         kind: CallerKind::Key,
         name: name.clone(),
@@ -140,9 +147,10 @@ pub(crate) fn invalidity(record: &KeyRecord, now: Timestamp) -> Option<&'static 
     if record.revoked_ns != 0 {
         return Some("was revoked");
     }
-    time(record.expires_ns)
-        .is_some_and(|end| end <= now)
-        .then_some("has expired")
+    if time(record.expires_ns).is_some_and(|end| end <= now) {
+        return Some("has expired");
+    }
+    None
 }
 
 /// A record's timestamp, where 0 means unset.

@@ -54,14 +54,19 @@ pub(super) struct Identity {
 pub(crate) struct CacheEntry {
     /// The whole value of the header.
     value: Box<[u8]>,
+    /// The epochs before the verification. The entry is valid only while they are current.
     epochs: Epochs,
+    /// When the credentials were verified.
     since: Timestamp,
+    /// When the entry expires.
     until: Timestamp,
     /// The identity, or the reason for the rejection.
     pub(super) identity: Result<Identity, String>,
 }
 
 impl CacheEntry {
+    /// An entry for credentials that were verified at `now`. An accepted one expires with its
+    /// credentials, but lasts at least [`REJECTED_TTL`] and at most [`ACCEPTED_TTL`].
     pub(super) fn new(
         value: &[u8],
         epochs: Epochs,
@@ -69,16 +74,18 @@ impl CacheEntry {
         identity: Result<Identity, String>,
     ) -> Self {
         let until = match &identity {
-            // The verifier tolerates clock skew, so it may accept credentials shortly after their expiry.
-            Ok(identity) => identity
-                .caller
-                .until
-                .map_or(now + ACCEPTED_TTL.get(), |until| {
-                    until.max(now + REJECTED_TTL.get())
-                })
-                .min(now + ACCEPTED_TTL.get()),
+            Ok(identity) => {
+                let latest = now + ACCEPTED_TTL.get();
+                match identity.caller.until {
+                    // The verifier tolerates clock skew, so it may accept credentials shortly after
+                    // their expiry.
+                    Some(expiry) => expiry.max(now + REJECTED_TTL.get()).min(latest),
+                    None => latest,
+                }
+            }
             Err(_) => now + REJECTED_TTL.get(),
         };
+
         Self {
             value: value.into(),
             epochs,
@@ -88,6 +95,7 @@ impl CacheEntry {
         }
     }
 
+    /// Whether this entry is for these credentials, and is still valid.
     fn matches(&self, value: &[u8], epochs: Epochs, now: Timestamp) -> bool {
         // Setting the clock back invalidates the entry.
         self.epochs == epochs
@@ -99,12 +107,12 @@ impl CacheEntry {
 
 /// Constant-time comparison, against timing attacks.
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len()
-        && one
-            .iter()
-            .zip(other)
-            .fold(0, |differs, (a, b)| differs | (a ^ b))
-            == 0
+    if one.len() != other.len() {
+        return false;
+    }
+
+    let differing_bits = one.iter().zip(other).fold(0, |bits, (a, b)| bits | (a ^ b));
+    differing_bits == 0
 }
 
 /// The last credentials and client certificate of one connection.
@@ -132,6 +140,7 @@ impl ConnectionCache {
         }
     }
 
+    /// The connection's last entry, if it is for these credentials and still valid.
     pub(super) fn get(
         &self,
         value: &[u8],
@@ -157,12 +166,13 @@ impl ConnectionCache {
         find: impl FnOnce() -> Option<Arc<Caller>>,
     ) -> Option<Arc<Caller>> {
         let mut cached = lock(&self.certificate);
-        if let Some(entry) = cached
-            .as_ref()
-            .filter(|k| k.epoch == epoch && Arc::ptr_eq(&k.certificate, certificate))
+        if let Some(entry) = cached.as_ref()
+            && entry.epoch == epoch
+            && Arc::ptr_eq(&entry.certificate, certificate)
         {
             return entry.caller.clone();
         }
+
         let caller = find();
         *cached = Some(CertificateEntry {
             certificate: Arc::clone(certificate),
@@ -173,6 +183,7 @@ impl ConnectionCache {
     }
 }
 
+/// One lock stripe of a cache: entries by the hash of their credentials.
 type Stripe = RwLock<BTreeMap<u64, Arc<CacheEntry>>>;
 
 /// The cache that all connections share.
@@ -192,6 +203,7 @@ impl SharedCache {
         }
     }
 
+    /// The entry for these credentials, accepted or rejected, if there is a valid one.
     pub(super) fn get(
         &self,
         value: &[u8],
@@ -211,23 +223,28 @@ impl SharedCache {
         find(&self.accepted).or_else(|| find(&self.rejected))
     }
 
+    /// Stores an entry, unless its credentials are too long. A full stripe first drops its expired
+    /// entries, and if it has none, a random one.
     pub(super) fn put(&self, entry: &Arc<CacheEntry>, now: Timestamp) {
         if entry.value.len() > VALUE_BYTES_MAX.get() {
             return;
         }
-        let (stripes, most) = if entry.identity.is_ok() {
+
+        let (stripes, capacity) = if entry.identity.is_ok() {
             (&self.accepted, ACCEPTED_MAX)
         } else {
             (&self.rejected, REJECTED_MAX)
         };
+        let stripe_capacity = capacity / STRIPES;
         let hash = xxh3_64_with_seed(&entry.value, self.seed);
         let mut stripe = stripes[hash as usize % STRIPES]
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        if stripe.len() >= most / STRIPES {
+
+        if stripe.len() >= stripe_capacity {
             stripe.retain(|_, entry| now < entry.until);
             // The hashes are random, so this is random eviction.
-            if stripe.len() >= most / STRIPES {
+            if stripe.len() >= stripe_capacity {
                 stripe.pop_first();
             }
         }

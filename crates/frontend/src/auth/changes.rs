@@ -150,6 +150,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(new)
     }
 
+    /// A Nexus endpoint's settings for an audit event, with the names of namespaces where known.
     fn endpoint_values(&self, endpoint: &NexusEndpointRecord) -> AuditValues {
         let name_of = |id: &String| match self.service.namespace_by_id(id) {
             Some(namespace) => namespace.name.clone(),

@@ -62,6 +62,6 @@ impl fmt::Debug for AuthConfig {
 
 /// The caller of an authenticated request. An anonymous one has all rights.
 pub(crate) fn caller_of(extensions: &Extensions) -> Arc<Caller> {
-    let known = extensions.get::<Arc<Caller>>().cloned();
-    known.unwrap_or_else(|| Arc::new(Caller::admin(CallerKind::Anonymous, "anybody")))
+    let authenticated = extensions.get::<Arc<Caller>>().cloned();
+    authenticated.unwrap_or_else(|| Arc::new(Caller::admin(CallerKind::Anonymous, "anybody")))
 }

@@ -65,10 +65,8 @@ pub(crate) struct Policy {
 impl Policy {
     /// The policy of a method, given by its snake-case name. A method without a row in the table does not compile.
     pub(crate) const fn of(table: Table, method: &str) -> Self {
-        let (needs, method) = (
-            methods::needs_of(table, method),
-            methods::name_of(table, method),
-        );
+        let needs = methods::needs_of(table, method);
+        let method = methods::name_of(table, method);
         Self {
             method,
             needs,
@@ -97,8 +95,8 @@ pub(super) const fn is_long_running(method: &str) -> bool {
     begins_with_any(method, &LONG_RUNNING)
 }
 
-/// Whether a node without a majority accepts the API keys that it last knew for this method. It shows no history, and
-/// is needed most just then.
+/// Whether a node without a majority accepts the API keys that it last knew for this method. Such
+/// a method shows no history, and operators need it most when the majority is lost.
 pub(super) const fn is_diagnostic(method: &str) -> bool {
     begins_with_any(method, &DIAGNOSTIC)
 }
@@ -134,6 +132,7 @@ pub(super) const fn kind_of(needs: Needs, method: &str) -> MethodKind {
     }
 }
 
+/// Whether `text` starts with any of the prefixes. Iterators and `str::starts_with` are not `const`.
 const fn begins_with_any(text: &str, beginnings: &[&str]) -> bool {
     let mut at = 0;
     while at < beginnings.len() {

@@ -53,10 +53,13 @@ impl RateLimiter {
             .cost
             .load(Relaxed)
             .saturating_mul(i64::from(nodes.max(1)));
-        if !may_refuse {
+
+        if may_refuse {
+            self.take_for(cost, now)
+        } else {
             self.count(cost, now);
+            true
         }
-        !may_refuse || self.take_for(cost, now)
     }
 
     /// Charges a call. False if the limit is exceeded; a rejected call is not charged.
@@ -64,6 +67,7 @@ impl RateLimiter {
         self.take_for(self.cost.load(Relaxed), now)
     }
 
+    /// Charges `cost` nanoseconds if they fit within the burst tolerance, and returns whether they did.
     fn take_for(&self, cost: i64, now: Timestamp) -> bool {
         let now = now.as_nanos();
         let taken = self.full_at.fetch_update(Relaxed, Relaxed, |full_at| {
@@ -77,12 +81,8 @@ impl RateLimiter {
     /// long.
     fn count(&self, cost: i64, now: Timestamp) {
         let now = now.as_nanos();
-        let next = |full_at| {
-            Some(
-                self.next(full_at, now, cost)
-                    .min(now.saturating_add(self.tolerance(cost))),
-            )
-        };
+        let latest = now.saturating_add(self.tolerance(cost));
+        let next = |full_at| Some(self.next(full_at, now, cost).min(latest));
         let _ = self.full_at.fetch_update(Relaxed, Relaxed, next);
     }
 
@@ -94,7 +94,8 @@ impl RateLimiter {
         from.saturating_add(cost)
     }
 
-    /// The tolerance always has room for one call, however small the node's share.
+    /// The burst tolerance in nanoseconds. It always has room for one call, however small the node's
+    /// share.
     fn tolerance(&self, cost: i64) -> i64 {
         self.burst.max(cost)
     }

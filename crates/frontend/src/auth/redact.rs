@@ -36,6 +36,7 @@ pub(super) fn without_secrets(text: &str) -> String {
     redacted
 }
 
+/// One word without its secret, if it is a URL or looks like an API key.
 fn redact_word(word: &str) -> String {
     if word.contains("://") {
         return address(word);

@@ -23,7 +23,8 @@ pub(super) struct Credentials<'a> {
 }
 
 impl<'a> Credentials<'a> {
-    /// Call this before authentication stores its caller in the extensions, which would look pre-authenticated.
+    /// The credentials of a request. Call this before authentication stores its caller in the
+    /// extensions, where it would look pre-authenticated.
     pub(super) fn with<T>(request: &'a Request<T>) -> Self {
         Self {
             preauthenticated: request.extensions().get(),
@@ -42,16 +43,19 @@ pub(crate) struct SavedCredentials {
     certificate: Option<Arc<Certificate>>,
     /// The epochs at the time of authentication.
     pub(super) epochs: Epochs,
+    /// When the call was authenticated.
     since: Timestamp,
     /// When the credentials expire, if they do.
     pub(super) until: Option<Timestamp>,
 }
 
 impl SavedCredentials {
+    /// Copies credentials that were authenticated at `since` and expire at `until`.
     pub(super) fn new(
         credentials: Credentials<'_>,
         epochs: Epochs,
-        (since, until): (Timestamp, Option<Timestamp>),
+        since: Timestamp,
+        until: Option<Timestamp>,
     ) -> Self {
         Self {
             preauthenticated: credentials.preauthenticated.cloned(),
@@ -76,14 +80,17 @@ impl SavedCredentials {
 /// How long a call may wait before its credentials expire. A long poll then returns empty instead of failing, and the
 /// client polls again with fresh credentials.
 pub(crate) fn valid_for(extensions: &Extensions) -> Duration {
-    let saved = extensions.get::<Arc<SavedCredentials>>();
-    let end = saved.and_then(|saved| Some((saved.since, saved.until?)));
-    end.map_or(Duration::MAX, |(since, until)| span(since, until))
+    let Some(saved) = extensions.get::<Arc<SavedCredentials>>() else {
+        return Duration::MAX;
+    };
+    match saved.until {
+        Some(until) => span(saved.since, until),
+        None => Duration::MAX,
+    }
 }
 
 /// The time between two instants, or zero if `to` is not later.
 pub(super) fn span(from: Timestamp, to: Timestamp) -> Duration {
-    Duration::from_nanos(
-        u64::try_from(to.as_nanos().saturating_sub(from.as_nanos())).unwrap_or_default(),
-    )
+    let nanos = to.as_nanos().saturating_sub(from.as_nanos());
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or_default())
 }

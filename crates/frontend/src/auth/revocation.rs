@@ -39,36 +39,48 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(saved) = &origin.saved else {
             return pending().await;
         };
-        let (mut epochs, mut until) = (saved.epochs, saved.until);
+
+        let mut epochs = saved.epochs;
+        let mut until = saved.until;
         loop {
             self.until_changed(epochs, until).await;
+
+            // Read the epochs first, so that a change during reauthorization ends the next wait.
             epochs = self.all_epochs();
             // Boxed: every call's future would otherwise have room for this rarely used one.
             match Box::pin(self.reauthorize(saved.credentials(), policy, about)).await {
-                Ok(end) => until = end,
+                Ok(new_expiry) => until = new_expiry,
                 Err(Revocation) => return,
             }
         }
     }
 
     /// Waits until an epoch advances or the credentials expire.
-    async fn until_changed(&self, (of_keys, of_login): Epochs, until: Option<Timestamp>) {
-        let rules = async {
+    async fn until_changed(
+        &self,
+        (keys_epoch, authenticator_epoch): Epochs,
+        until: Option<Timestamp>,
+    ) {
+        let authenticator_changed = async {
             match &self.config.auth.authenticator {
-                Some(authenticator) => authenticator.changed_since(of_login).await,
+                Some(authenticator) => authenticator.changed_since(authenticator_epoch).await,
                 None => pending().await,
             }
         };
-        let end = async {
-            match until
-                .map(|until| span(R::wall_clock(), until))
-                .filter(|left| *left < WAIT_MAX.get())
-            {
+
+        let expired = async {
+            let time_left = until.map(|until| span(R::wall_clock(), until));
+            match time_left.filter(|left| *left < WAIT_MAX.get()) {
                 Some(left) => R::sleep(left + GRACE.get()).await,
                 None => pending().await,
             }
         };
-        let _first = select2(self.service.access_after(of_keys), select2(rules, end)).await;
+
+        let _first = select2(
+            self.service.access_after(keys_epoch),
+            select2(authenticator_changed, expired),
+        )
+        .await;
     }
 
     /// Authenticates and authorizes again, and returns the new expiry, if any. Retries while authentication is
@@ -83,9 +95,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             let now = R::wall_clock();
             match self.resolve(credentials, None, now).await {
                 Ok(Some(Identity { caller, .. })) => {
-                    let may = caller.allows(policy.needs, about.namespace());
-                    let is_good = caller.until.is_none_or(|until| now < until);
-                    return if may && is_good {
+                    let is_allowed = caller.allows(policy.needs, about.namespace());
+                    let is_unexpired = caller.until.is_none_or(|until| now < until);
+                    return if is_allowed && is_unexpired {
                         Ok(caller.until)
                     } else {
                         Err(Revocation)

@@ -75,7 +75,8 @@ pub(super) fn changed_data_keys(old: &NamespaceRecord, new: &NamespaceRecord) ->
 
 /// The limits of the task queue in which two records differ. A call changes at most one, which is its subject.
 fn of_changed_queue(namespace: &NamespaceRecord, other: &NamespaceRecord) -> AuditValues {
-    let (limits, others) = (&namespace.queue_limits, &other.queue_limits);
+    let limits = &namespace.queue_limits;
+    let others = &other.queue_limits;
     let Some((queue, _)) = differing(limits, others)
         .chain(differing(others, limits))
         .next()

@@ -25,42 +25,47 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
     pub(super) fn each_target<E>(
         &self,
         request: &dyn AnyRequest,
-        mut show: impl FnMut(Target<'_>) -> Result<(), E>,
+        mut visit: impl FnMut(Target<'_>) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let mut any = false;
-        let mut by_name = |name: &str| {
-            any |= !name.is_empty();
+        let mut has_targets = false;
+
+        let mut visit_name = |name: &str| {
             if name.is_empty() {
-                Ok(())
-            } else {
-                show(Target { name, given: name })
+                return Ok(());
             }
+            has_targets = true;
+            visit(Target { name, given: name })
         };
-        by_name(request.namespace())?;
+        visit_name(request.namespace())?;
         if let Some(outer) = (request as &dyn Any).downcast_ref::<ExecuteMultiOperationRequest>() {
-            inner_namespaces(outer).try_for_each(&mut by_name)?;
+            for name in inner_namespaces(outer) {
+                visit_name(name)?;
+            }
         }
-        let in_token = match request.task_token() {
+
+        let id_in_token = match request.task_token() {
             [] => None,
             token => self.seal().namespace_of_task(token),
         };
         for id in [
-            in_token.as_deref().unwrap_or_default(),
+            id_in_token.as_deref().unwrap_or_default(),
             request.namespace_id(),
         ] {
             if !id.is_empty() {
-                any = true;
-                let found = self.namespace_with_id(id);
-                show(Target {
-                    name: found.as_ref().map_or("", |namespace| &namespace.name),
+                has_targets = true;
+                let namespace = self.namespace_with_id(id);
+                visit(Target {
+                    name: namespace.as_ref().map_or("", |namespace| &namespace.name),
                     given: id,
                 })?;
             }
         }
-        Ok(any)
+
+        Ok(has_targets)
     }
 }
 
+/// The namespaces that the operations inside a multi-operation request name.
 fn inner_namespaces(outer: &ExecuteMultiOperationRequest) -> impl Iterator<Item = &str> {
     outer
         .operations

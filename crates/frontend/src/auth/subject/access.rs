@@ -24,7 +24,7 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
         return Some(subject);
     }
 
-    // Somebody who hurries to revoke a leaked key may paste all of it in place of its name.
+    // An operator who hurries to revoke a leaked key may paste all of it in place of its name.
     if let Some(rotate) = request.downcast_ref::<RotateKeyRequest>() {
         let subject = Subject::named(&without_secrets(&rotate.key));
         return Some(subject.with_fact("overlap", duration_text(rotate.overlap_s)));

@@ -32,7 +32,8 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// `None` for a request whose namespace and workflow say everything.
+    /// The subject of a request, or `None` if its namespace and workflow say everything. Each module's
+    /// `subject_of` recognises its own types of request, and returns `None` for all others.
     pub(crate) fn of(request: &dyn Any) -> Option<Self> {
         work::subject_of(request)
             .or_else(|| namespaces::subject_of(request))

@@ -73,7 +73,7 @@ fn requested_change(update: &UpdateNamespaceRequest) -> String {
 }
 
 fn of_copies(request: &dyn Any) -> Option<Subject> {
-    // It changes nothing, but is audited as all calls are that need the role `admin`.
+    // GetMigration changes nothing, but it needs the role `admin`, and all such calls are audited.
     if let Some(get) = request.downcast_ref::<GetMigrationRequest>() {
         return Some(Subject::named(&get.namespace));
     }

@@ -64,6 +64,7 @@ fn of_endpoints(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&delete.id))
 }
 
+/// The subject of a call that creates or updates an endpoint: its name, and its new target.
 fn of_spec(spec: &EndpointSpec) -> Subject {
     let target = match spec
         .target

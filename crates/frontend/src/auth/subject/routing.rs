@@ -59,6 +59,7 @@ fn of_versions(request: &dyn Any) -> Option<Subject> {
     Some(subject.with_flag("skip_drainage", delete.skip_drainage))
 }
 
+/// The version that a request names: its build id, or else the text in its deprecated field.
 fn version<'a>(build_id: &'a str, deprecated: &'a str) -> Option<&'a str> {
     [build_id, deprecated]
         .into_iter()
@@ -129,6 +130,7 @@ fn of_task_queues(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&update.task_queue))
 }
 
+/// Describes the update of the rate limit called `name`, if the request has one.
 fn rate_change(name: &str, update: Option<&RateLimitUpdate>) -> Option<String> {
     Some(match &update?.rate_limit {
         Some(limit) => format!("{name} {}", limit.requests_per_second),
@@ -136,6 +138,7 @@ fn rate_change(name: &str, update: Option<&RateLimitUpdate>) -> Option<String> {
     })
 }
 
+/// The changes that are present, separated by commas.
 fn joined(changes: impl IntoIterator<Item = Option<String>>) -> String {
     let changes: Vec<String> = changes.into_iter().flatten().collect();
     changes.join(", ")

@@ -244,6 +244,7 @@ fn of_batches(request: &dyn Any) -> Option<Subject> {
     Some(subject)
 }
 
+/// The name of a batch job's operation in an audit event.
 fn batch_operation(operation: &Operation) -> &'static str {
     match operation {
         Operation::TerminationOperation(_) => "terminate",
