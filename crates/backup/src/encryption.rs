@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use crate::{Problem, key_spellings};
 
 /// A secret with fewer characters can be guessed.
-const SHORTEST: usize = 32;
-const SALT: usize = 16;
+const SECRET_LENGTH_MIN: usize = 32;
+const SALT_LENGTH: usize = 16;
 /// Bytes of a key's name.
-const NAME: usize = 4;
+const NAME_LENGTH: usize = 4;
 
-/// What a key file holds.
+/// The secret of a key file, from which the keys of each backup are derived.
 #[derive(Clone)]
 pub struct Key(Vec<u8>);
 
@@ -29,7 +29,7 @@ pub struct Key(Vec<u8>);
 pub struct KeyInfo {
     /// The name of the key.
     pub key: String,
-    /// With which the keys of this backup are derived.
+    /// The random salt with which the keys of this backup are derived.
     pub salt: String,
 }
 
@@ -41,7 +41,7 @@ impl Key {
     pub fn read(path: &Path) -> Result<Self, Problem> {
         let content = fs::read(path).map_err(Problem::at(path))?;
         let secret = content.trim_ascii();
-        if secret.len() < SHORTEST {
+        if secret.len() < SECRET_LENGTH_MIN {
             return Err(Problem::ShortKey(path.to_path_buf()));
         }
         Ok(Self(secret.to_vec()))
@@ -54,34 +54,39 @@ impl Key {
             &hmac::Key::new(hmac::HMAC_SHA256, &self.0),
             b"mainstay backup: name",
         );
-        hex(tag.as_ref().get(..NAME).unwrap_or_default())
+        hex(tag.as_ref().get(..NAME_LENGTH).unwrap_or_default())
     }
 
-    /// The key of this name, if it is this one or another spelling of it.
+    /// Returns this key, or the variant of it in another encoding or with other line ends, whose
+    /// fingerprint is `name`. `None` if `name` belongs to a different key.
     pub(crate) fn named(&self, name: &str) -> Option<Self> {
         if self.name() == name {
             return Some(Self(self.0.clone()));
         }
+
         key_spellings::of(&self.0)
             .into_iter()
             .map(Self)
             .find(|key| key.name() == name)
     }
 
-    /// The keys of the backup or object at `path`, which was encrypted with this key.
+    /// Derives the cipher of an existing backup or object. Fails if it was encrypted with another
+    /// key; `path` only names it in that error.
     pub(crate) fn open(&self, path: &Path, sealed: &KeyInfo) -> Result<Cipher, Problem> {
-        let other = || Problem::OtherKey {
+        let wrong_key = || Problem::OtherKey {
             path: path.to_owned(),
             key: sealed.key.clone(),
             given: self.name(),
         };
-        Cipher::of(&self.named(&sealed.key).ok_or_else(other)?, sealed)
+        let key = self.named(&sealed.key).ok_or_else(wrong_key)?;
+        Cipher::of(&key, sealed)
     }
 
-    /// For a new backup.
+    /// Draws a salt for a new backup or object. Returns what its header must record, and its cipher.
     pub(crate) fn begin(&self) -> Result<(KeyInfo, Cipher), Problem> {
-        let mut salt = [0; SALT];
+        let mut salt = [0; SALT_LENGTH];
         rand::fill(&mut salt).map_err(|_| Problem::Encryption)?;
+
         let sealed = KeyInfo {
             key: self.name(),
             salt: hex(&salt),
@@ -98,21 +103,26 @@ pub(crate) struct Cipher {
 }
 
 impl Cipher {
-    /// The keys of a backup, if this is its key.
+    /// Derives the keys of a backup from the secret and the backup's salt. The caller has checked
+    /// that `key` is the one that `sealed` names.
     fn of(key: &Key, sealed: &KeyInfo) -> Result<Self, Problem> {
-        let from = hkdf::Salt::new(hkdf::HKDF_SHA256, sealed.salt.as_bytes()).extract(&key.0);
-        let rows = from
+        let master = hkdf::Salt::new(hkdf::HKDF_SHA256, sealed.salt.as_bytes()).extract(&key.0);
+        let rows = master
             .expand(&[b"mainstay backup: rows"], &AES_256_GCM)
             .map_err(|_| Problem::Encryption)?;
-        let manifest = from.expand(&[b"mainstay backup: manifest"], hmac::HMAC_SHA256);
-        let manifest = manifest.map_err(|_| Problem::Encryption)?.into();
+        let manifest = master
+            .expand(&[b"mainstay backup: manifest"], hmac::HMAC_SHA256)
+            .map_err(|_| Problem::Encryption)?
+            .into();
+
         Ok(Self {
             rows: LessSafeKey::new(UnboundKey::from(rows)),
             manifest,
         })
     }
 
-    /// Encrypts a block in place.
+    /// Encrypts a block in place. `group` and `number` form the nonce, so a pair of them must be used
+    /// for only one block.
     pub fn encrypt(&self, group: u32, number: u64, block: &mut Vec<u8>) -> Result<(), Problem> {
         let sealed = self
             .rows
@@ -120,7 +130,7 @@ impl Cipher {
         sealed.map_err(|_| Problem::Encryption)
     }
 
-    /// Decrypts a block in place. None if it is not as it was written.
+    /// Decrypts a block in place. `None` if it was modified, or was written at another position.
     pub fn decrypt(&self, group: u32, number: u64, mut block: Vec<u8>) -> Option<Vec<u8>> {
         let length = self
             .rows

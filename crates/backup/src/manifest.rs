@@ -12,18 +12,18 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::encryption::{Cipher, Key, KeyInfo};
 use crate::{Problem, read};
 
-/// The name of its file.
+/// The file name of the manifest.
 pub const MANIFEST: &str = "manifest.toml";
-/// The same while it is written.
+/// The file name of the manifest while the backup is being written.
 pub(crate) const NEW_MANIFEST: &str = "manifest.toml.new";
-/// Of the files and of the manifest itself. Whoever reads a backup knows all formats up to its own.
+/// The version of the format of the files and the manifest. A release reads all versions up to its own.
 const FORMAT: u32 = 1;
 /// Begins the first line, which ends with the checksum of all others.
 const HEAD: &str = "# mainstay backup, checksum ";
 /// Begins the second line of an encrypted backup, which ends with the signature of those below.
 const SIGNED: &str = "# signed ";
 
-/// What a backup is of.
+/// Describes a backup: its cluster, its restore point and its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// How the files are written.
@@ -73,12 +73,13 @@ impl GroupFile {
     }
 }
 
+/// Formats a checksum as manifests and archive objects record it.
 pub(crate) fn checksum(sum: u64) -> String {
     format!("{sum:016x}")
 }
 
 impl Manifest {
-    /// Of a backup whose files are not written yet.
+    /// The manifest of a new backup. The writer fills in the sizes and checksums of its files.
     pub(crate) fn of(point: &BackupPoint) -> Self {
         let of_group = |group: &mainstay_api::admin::BackupGroup| GroupFile {
             group: group.group,
@@ -111,7 +112,8 @@ impl Manifest {
         self.groups.iter().map(|group| group.unpacked).sum()
     }
 
-    /// Writes it, whole or not at all, by way of the file that the writer has had from the beginning.
+    /// Persists the manifest atomically. `file` is the open [`NEW_MANIFEST`] of the directory, which is
+    /// written, synced and renamed.
     pub(crate) fn write(
         &self,
         directory: &Path,
@@ -125,12 +127,13 @@ impl Manifest {
             text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
         }
         let text = format!("{HEAD}{}\n{text}", checksum(xxh3_64(text.as_bytes())));
-        let new = directory.join(NEW_MANIFEST);
+
+        let new_path = directory.join(NEW_MANIFEST);
         let write = || -> io::Result<()> {
             let mut file = file;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&new, &path)?;
+            fs::rename(&new_path, &path)?;
             File::open(directory)?.sync_all()
         };
         write().map_err(Problem::at(&path))
@@ -144,7 +147,8 @@ impl Manifest {
         Self::read_signed(directory).map(|(manifest, _)| manifest)
     }
 
-    /// The manifest, and the keys of the backup if it is encrypted and its key was given.
+    /// Reads the manifest. If the backup is encrypted and `key` is given, also checks the signature
+    /// and returns the cipher. A key for an unencrypted backup is an error.
     pub(crate) fn open(
         directory: &Path,
         key: Option<&Key>,
@@ -155,6 +159,7 @@ impl Manifest {
             (Some(sealed), Some(key)) => Some(key.open(directory, sealed)?),
             (_, None) => None,
         };
+
         if let Some(cipher) = &cipher {
             let signed = text
                 .strip_prefix(SIGNED)
@@ -166,10 +171,12 @@ impl Manifest {
                 ));
             }
         }
+
         Ok((manifest, cipher))
     }
 
-    /// The manifest, and its text behind the checksum.
+    /// Reads the manifest and checks its checksum, but not its signature. Also returns the text below
+    /// the checksum line, from which the caller can check the signature.
     fn read_signed(directory: &Path) -> Result<(Self, String), Problem> {
         let path = directory.join(MANIFEST);
         let text = match fs::read_to_string(&path) {
@@ -186,11 +193,13 @@ impl Manifest {
             }
             read => read.map_err(Problem::at(&path))?,
         };
+
         let (head, rest) = text.split_once('\n').unwrap_or((&text, ""));
         if head.strip_prefix(HEAD) != Some(&checksum(xxh3_64(rest.as_bytes()))) {
             return Err(Problem::damaged(&path, "its checksum is wrong"));
         }
-        // First what every release can read: the rest may have another form.
+
+        // Read the version first, because a later release may have changed the other fields.
         let damaged = |error: toml::de::Error| Problem::damaged(&path, error.message().to_owned());
         let Head {
             format,
@@ -203,11 +212,12 @@ impl Manifest {
                 release,
             });
         }
+
         Ok((toml::from_str(rest).map_err(damaged)?, rest.to_owned()))
     }
 }
 
-/// What says whether a release can use a backup.
+/// The fields of a manifest that say whether this release can use the backup.
 #[derive(Deserialize)]
 struct Head {
     format: u32,

@@ -10,22 +10,22 @@ use mainstay_storage::StorageError;
 /// Why a backup cannot be written or used. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// There is something in the directory for a new backup.
+    /// The directory for a new backup is not empty.
     #[error("{0} is not empty; choose a new or empty directory for the backup")]
     NotEmpty(PathBuf),
     /// Another process writes a backup there.
     #[error("another backup is being written to {0}; choose another directory")]
     InUse(PathBuf),
-    /// Where the backup is to be made, there is no place for it.
+    /// The folder in which the backup is to be made does not exist.
     #[error("{0} does not exist; create that directory first, or mount its disk")]
     NoFolder(PathBuf),
-    /// There is nothing at all.
+    /// The directory of the backup does not exist.
     #[error("there is no backup at {0}: it does not exist")]
     Missing(PathBuf),
     /// The directory holds something else.
     #[error("{0} is not a backup: it has no manifest.toml")]
     NoBackup(PathBuf),
-    /// It was begun and given up.
+    /// The backup was begun and never finished.
     #[error(
         "the backup at {0} is incomplete and cannot be used: it has no manifest.toml, which is written last; use another one"
     )]
@@ -37,7 +37,7 @@ pub enum Problem {
     TooNew {
         /// The backup.
         path: PathBuf,
-        /// Who made it.
+        /// The release that made it.
         release: String,
     },
     /// A file is not as it was written.
@@ -73,13 +73,13 @@ pub enum Problem {
         /// The name of the one that was given.
         given: String,
     },
-    /// A key for a backup that has none. Somebody may have put it in the place of an encrypted one.
+    /// A key was given for an unencrypted backup. An attacker may have replaced an encrypted one with it.
     #[error("{0} is not encrypted, though a key was given; omit --key-file if you trust it anyway")]
     NotSealed(PathBuf),
-    /// The system does not give what encryption needs.
+    /// The random number generator or a cryptographic operation failed.
     #[error("the backup cannot be encrypted: the system's random number generator failed")]
     Encryption,
-    /// What a server sends makes no sense.
+    /// The data that a server sent is incomplete or malformed.
     #[error("the server sent a backup that is not complete: {0}; try again")]
     Incomplete(&'static str),
     /// The object store rejects a request, or is unreachable.
@@ -109,7 +109,7 @@ pub enum Problem {
         "{0} is missing after the object store acknowledged the upload; use another object store"
     )]
     Lost(PathBuf),
-    /// The object store ignores conditional writes, so it cannot fence a second writer.
+    /// The object store ignores conditional writes, so it cannot exclude a second writer.
     #[error(
         "{0} replaces what it has when somebody creates it again, so it cannot hold an archive; choose another store"
     )]
@@ -141,13 +141,13 @@ pub enum Problem {
     /// Nothing can be restored yet.
     #[error("{0} has no full copy yet, so nothing can be restored from it")]
     NoCopy(PathBuf),
-    /// Before everything that an archive has.
+    /// The requested time is before the archive's first restore point.
     #[error("the archive begins at {}; choose that time or a later one", rfc3339_nanos(Timestamp::from_nanos(*first_ns)))]
     TooEarly {
         /// The first restore point.
         first_ns: i64,
     },
-    /// Something was not archived.
+    /// The requested time is in a period that was not archived.
     #[error("the archive has a gap there; choose a time up to {}{}", rfc3339_nanos(Timestamp::from_nanos(*from_ns)), or_from(*to_ns))]
     Gap {
         /// The last restore point before.
@@ -174,7 +174,7 @@ pub enum Problem {
     /// The disk is full.
     #[error("there is no space for {0}: the disk is full")]
     Full(PathBuf),
-    /// The system does not do it.
+    /// A file operation failed.
     #[error("{path}: {error}")]
     Io {
         /// The file.
@@ -187,6 +187,7 @@ pub enum Problem {
     Store(#[from] StorageError),
 }
 
+/// The end of the message of [`Problem::Gap`], which names the first restore point after the gap.
 fn or_from(time_ns: Option<i64>) -> String {
     time_ns
         .map(|time| {
@@ -208,7 +209,7 @@ impl Problem {
         )
     }
 
-    /// For errors of the system about a file.
+    /// Returns a function for `map_err` that converts an I/O error about the file at `path`.
     pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> Self + use<'_> {
         move |error| match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

@@ -12,9 +12,10 @@ use crate::encryption::{Cipher, Key};
 use crate::manifest::{GroupFile, Manifest, NEW_MANIFEST, checksum};
 use crate::{Problem, write};
 
-/// Read at once.
-const BUFFER: usize = 1 << 20;
-/// A row of a store is smaller, and a block has few large ones.
+/// The size of the buffer through which a file is read.
+const BUFFER_BYTES: usize = 1 << 20;
+/// The largest block that is accepted, in bytes. A row of a store is smaller, and a block has few
+/// large ones.
 const BLOCK_MAX: usize = 256 << 20;
 
 /// Rows with their keys.
@@ -27,27 +28,25 @@ type Rows = Vec<(Vec<u8>, Bytes)>;
 /// If it is no backup, is damaged, or was made by a later release; if the key is not the right one.
 pub fn verify(directory: &Path, key: Option<&Key>) -> Result<Manifest, Problem> {
     let (manifest, cipher) = Manifest::open(directory, key)?;
-    let opens = manifest.sealed.is_none() || cipher.is_some();
-    // Before much is read: a copy that was cut short is the most usual damage.
-    manifest
-        .groups
-        .iter()
-        .try_for_each(|group| check_size(directory, group))?;
+    let can_decode = manifest.sealed.is_none() || cipher.is_some();
+
+    // Check all sizes before reading much: a truncated copy is the most usual damage.
+    for group in &manifest.groups {
+        check_size(directory, group)?;
+    }
+
     for group in &manifest.groups {
         let mut blocks = Blocks::open(directory, group, cipher.as_ref())?;
-        let mut is_over = false;
-        while !is_over {
-            is_over = if opens {
-                blocks.next()?.is_none()
-            } else {
-                blocks.read()?.is_none()
-            };
+        if can_decode {
+            while blocks.next()?.is_some() {}
+        } else {
+            while blocks.next_raw()?.is_some() {}
         }
     }
     Ok(manifest)
 }
 
-/// What a directory is that has no manifest.
+/// The error for a directory without a manifest: it is missing, an unfinished backup, or no backup.
 pub(crate) fn without_manifest(directory: &Path) -> Problem {
     let path = directory.to_path_buf();
     let was_begun = |name: &str| directory.join(name).exists();
@@ -58,7 +57,7 @@ pub(crate) fn without_manifest(directory: &Path) -> Problem {
     }
 }
 
-/// Whether a file is there, and as long as it was.
+/// Checks that a group's file exists and has the size that the manifest records.
 pub(crate) fn check_size(directory: &Path, group: &GroupFile) -> Result<(), Problem> {
     let path = directory.join(group.name());
     let bytes = open(&path)?.metadata().map_err(Problem::at(&path))?.len();
@@ -71,6 +70,7 @@ pub(crate) fn check_size(directory: &Path, group: &GroupFile) -> Result<(), Prob
     Ok(())
 }
 
+/// Opens a file of a backup. A missing file is reported as damage.
 fn open(path: &Path) -> Result<File, Problem> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -80,16 +80,17 @@ fn open(path: &Path) -> Result<File, Problem> {
     }
 }
 
-/// The blocks of a group's file, in order. When it has ended, all of it was as it was written.
+/// Reads the blocks of a group's file in order. The checksum and the count of rows are compared at
+/// the end, so the file is known to be intact only once [`Blocks::next`] has returned `None`.
 pub(crate) struct Blocks<'a> {
     path: PathBuf,
     file: BufReader<File>,
     group: &'a GroupFile,
     cipher: Option<&'a Cipher>,
-    /// Of what was read.
+    /// The checksum of the bytes read so far.
     sum: Xxh3,
-    number: u64,
-    rows: u64,
+    blocks_read: u64,
+    rows_read: u64,
 }
 
 impl<'a> Blocks<'a> {
@@ -99,63 +100,68 @@ impl<'a> Blocks<'a> {
         cipher: Option<&'a Cipher>,
     ) -> Result<Self, Problem> {
         let path = directory.join(group.name());
-        let file = BufReader::with_capacity(BUFFER, open(&path)?);
+        let file = BufReader::with_capacity(BUFFER_BYTES, open(&path)?);
         Ok(Self {
             path,
             file,
             group,
             cipher,
             sum: Xxh3::new(),
-            number: 0,
-            rows: 0,
+            blocks_read: 0,
+            rows_read: 0,
         })
     }
 
-    /// The rows of the next block; none at the end.
+    /// Decrypts and decompresses the next block, and returns its rows. `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Rows>, Problem> {
-        let Some(block) = self.read()? else {
-            return if self.rows == self.group.rows {
-                Ok(None)
-            } else {
-                Err(self.damaged("rows are missing"))
-            };
+        let Some(block) = self.next_raw()? else {
+            if self.rows_read != self.group.rows {
+                return Err(self.damaged("rows are missing"));
+            }
+            return Ok(None);
         };
-        let block = match self.cipher {
-            Some(cipher) => cipher.decrypt(self.group.group, self.number - 1, block),
+
+        let decrypted = match self.cipher {
+            Some(cipher) => cipher.decrypt(self.group.group, self.blocks_read - 1, block),
             None => Some(block),
         };
-        let unpacked = block.and_then(|block| write::unpack(&block, BLOCK_MAX));
-        let rows = unpacked.and_then(|block| rows(block.into()).ok());
-        let rows = rows.ok_or_else(|| self.damaged("a part of it cannot be read"))?;
-        self.rows += rows.len() as u64;
+        let rows = decrypted
+            .and_then(|block| write::unpack(&block, BLOCK_MAX))
+            .and_then(|block| rows(block.into()).ok())
+            .ok_or_else(|| self.damaged("a part of it cannot be read"))?;
+
+        self.rows_read += rows.len() as u64;
         Ok(Some(rows))
     }
 
-    /// The next block as it is in the file; none at the end.
-    fn read(&mut self) -> Result<Option<Vec<u8>>, Problem> {
-        let Some(length) = self.exactly(4)? else {
-            let is_whole = checksum(self.sum.digest()) == self.group.xxh3;
-            return if is_whole {
-                Ok(None)
-            } else {
-                Err(self.damaged("its checksum is wrong"))
-            };
+    /// Returns the next block as it is stored, which needs no key. At the end of the file it compares
+    /// the checksum, and returns `None`.
+    fn next_raw(&mut self) -> Result<Option<Vec<u8>>, Problem> {
+        let Some(length) = self.read_exactly(4)? else {
+            if checksum(self.sum.digest()) != self.group.xxh3 {
+                return Err(self.damaged("its checksum is wrong"));
+            }
+            return Ok(None);
         };
+
+        // A damaged length must not cause a huge allocation.
         let length = length
             .first_chunk()
             .map_or(0, |length| u32::from_be_bytes(*length)) as usize;
         if length > BLOCK_MAX {
             return Err(self.damaged("its checksum is wrong"));
         }
-        self.number += 1;
-        self.exactly(length)?.map_or_else(
-            || Err(self.damaged("it ends too early")),
-            |block| Ok(Some(block)),
-        )
+
+        self.blocks_read += 1;
+        match self.read_exactly(length)? {
+            Some(block) => Ok(Some(block)),
+            None => Err(self.damaged("it ends too early")),
+        }
     }
 
-    /// So many bytes; none if the file ends before the first of them.
-    fn exactly(&mut self, length: usize) -> Result<Option<Vec<u8>>, Problem> {
+    /// Reads `length` bytes and adds them to the checksum. `None` if the file ends before the first
+    /// of them, and an error if it ends among them.
+    fn read_exactly(&mut self, length: usize) -> Result<Option<Vec<u8>>, Problem> {
         let mut bytes = Vec::with_capacity(length);
         let read = self
             .file
@@ -164,6 +170,7 @@ impl<'a> Blocks<'a> {
             .read_to_end(&mut bytes)
             .map_err(Problem::at(&self.path))?;
         self.sum.update(&bytes);
+
         match read {
             0 if length > 0 => Ok(None),
             read if read < length => Err(self.damaged("it ends too early")),

@@ -20,7 +20,8 @@ pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Res
             key: sealed.key.clone(),
         });
     }
-    let of = RestoredRecord {
+
+    let origin = RestoredRecord {
         cluster_id: manifest.cluster.clone(),
         taken_ns: manifest.taken_ns,
         ..RestoredRecord::default()
@@ -30,7 +31,8 @@ pub fn restore(directory: &Path, key: Option<&Key>, first: FirstNode<'_>) -> Res
         while let Some(rows) = blocks.next()? {
             first.take(rows)?;
         }
-        first.begin(group.group, group.applied, &of)?;
+        first.begin(group.group, group.applied, &origin)?;
     }
+
     Ok(first.finish()?)
 }

@@ -11,8 +11,9 @@ use crate::manifest::NEW_MANIFEST;
 use crate::read::check_size;
 use crate::{MANIFEST, Manifest, Problem};
 
-/// What is between the parts of a time: some systems want no colon in a name.
-const MARKS: [(usize, char); 6] = [
+/// The positions of the separators in a name such as `2026-12-18T02-30-07Z`. It has no colons,
+/// because some file systems do not allow them.
+const SEPARATORS: [(usize, char); 6] = [
     (4, '-'),
     (7, '-'),
     (10, 'T'),
@@ -20,7 +21,7 @@ const MARKS: [(usize, char); 6] = [
     (16, '-'),
     (19, 'Z'),
 ];
-const LENGTH: usize = 20;
+const NAME_LENGTH: usize = 20;
 
 /// The name of a backup taken at this time. Names sort chronologically.
 #[must_use]
@@ -28,32 +29,36 @@ pub fn name(taken_ns: i64) -> String {
     rfc3339(Timestamp::from_nanos(taken_ns)).replace(':', "-")
 }
 
+/// Whether a name has the form that [`name`] gives it.
 fn is_name(name: &str) -> bool {
-    name.len() == LENGTH
-        && name.char_indices().all(|(at, found)| {
-            match MARKS.iter().find(|(place, _)| *place == at) {
-                Some((_, mark)) => found == *mark,
-                None => found.is_ascii_digit(),
-            }
-        })
+    let fits = |(position, character): (usize, char)| match SEPARATORS
+        .iter()
+        .find(|(at, _)| *at == position)
+    {
+        Some((_, separator)) => character == *separator,
+        None => character.is_ascii_digit(),
+    };
+    name.len() == NAME_LENGTH && name.char_indices().all(fits)
 }
 
-/// Whether there is such a folder; changes nothing.
+/// Checks that the folder for a series of backups exists. Changes nothing.
 ///
 /// # Errors
-/// If there is none.
+/// If it does not exist, is not a directory, or cannot be examined.
 pub fn examine(folder: &Path) -> Result<(), Problem> {
     match fs::metadata(folder) {
-        Ok(found) if found.is_dir() => Ok(()),
+        Ok(metadata) if metadata.is_dir() => Ok(()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Problem::at(folder)(error)),
         _ => Err(Problem::NoFolder(folder.to_path_buf())),
     }
 }
 
-/// Keeps so many of a cluster's backups, the newest ones. Returns those that it removed, oldest first.
+/// Keeps the newest `count` backups of a cluster, and at least one. Returns the backups that it
+/// removed, oldest first.
 ///
-/// Only whole backups count, and only those are removed, so damage never takes the place of a good one. What a process
-/// left that was killed goes as well. Everything else in the folder stays.
+/// Only complete backups whose files have the right sizes are counted and removed, so a truncated
+/// backup never displaces a good one. The remains of a backup whose process was killed are removed
+/// as well. Everything else in the folder stays.
 ///
 /// # Errors
 /// If something cannot be read or removed.
@@ -71,55 +76,60 @@ pub fn keep_since(folder: &Path, cluster: &str, from_ns: i64) -> Result<Vec<Path
     })
 }
 
-/// `surplus` says how many to remove, given the times of all in order.
+/// Removes the oldest backups of a cluster, but never the newest one. `surplus` gets the times of
+/// all complete backups, oldest first, and returns how many of them to remove.
 fn remove_oldest(
     folder: &Path,
     cluster: &str,
     surplus: impl FnOnce(&[i64]) -> usize,
 ) -> Result<Vec<PathBuf>, Problem> {
-    let mut whole = Vec::new();
+    let mut complete = Vec::new();
     for entry in fs::read_dir(folder).map_err(Problem::at(folder))? {
         let entry = entry.map_err(Problem::at(folder))?;
         if !entry.file_name().to_str().is_some_and(is_name) {
             continue;
         }
+
         let path = entry.path();
         match Manifest::read(&path) {
             Ok(manifest) if manifest.cluster == cluster => {
-                if manifest
+                let has_all_files = manifest
                     .groups
                     .iter()
-                    .all(|group| check_size(&path, group).is_ok())
-                {
-                    whole.push((manifest.taken_ns, path, manifest));
+                    .all(|group| check_size(&path, group).is_ok());
+                if has_all_files {
+                    complete.push((manifest.taken_ns, path, manifest));
                 }
             }
-            Err(Problem::CutShort(_)) if was_left(&path) => remove_rest(&path)?,
+            Err(Problem::CutShort(_)) if is_abandoned(&path) => remove_incomplete(&path)?,
             Ok(_) | Err(_) => {}
         }
     }
-    whole.sort_by_key(|(taken_ns, ..)| *taken_ns);
-    let times: Vec<i64> = whole.iter().map(|(taken_ns, ..)| *taken_ns).collect();
-    let surplus = surplus(&times).min(times.len().saturating_sub(1));
+
+    complete.sort_by_key(|(taken_ns, ..)| *taken_ns);
+    let times: Vec<i64> = complete.iter().map(|(taken_ns, ..)| *taken_ns).collect();
+    let all_but_newest = times.len().saturating_sub(1);
+    let surplus = surplus(&times).min(all_but_newest);
+
     let mut removed = Vec::new();
-    for (_, path, manifest) in whole.into_iter().take(surplus) {
+    for (_, path, manifest) in complete.into_iter().take(surplus) {
         remove(&path, &manifest)?;
         removed.push(path);
     }
     Ok(removed)
 }
 
-/// Removes a backup, and nothing that somebody else put there. Without its manifest, which goes first, the rest is no
-/// backup.
+/// Removes the files of a backup, and leaves any other files in its directory. The manifest goes
+/// first, so that what an interrupted removal leaves does not count as a backup.
 fn remove(path: &Path, manifest: &Manifest) -> Result<(), Problem> {
     let files = manifest.groups.iter().map(|group| path.join(group.name()));
     for file in [path.join(MANIFEST)].into_iter().chain(files) {
         fs::remove_file(&file).map_err(Problem::at(&file))?;
     }
-    remove_empty(path)
+    remove_if_empty(path)
 }
 
-fn remove_empty(path: &Path) -> Result<(), Problem> {
+fn remove_if_empty(path: &Path) -> Result<(), Problem> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => {
             Err(Problem::at(path)(error))
@@ -128,24 +138,26 @@ fn remove_empty(path: &Path) -> Result<(), Problem> {
     }
 }
 
-/// Whether nobody works any more on a backup that was begun.
-fn was_left(path: &Path) -> bool {
+/// Whether the process that began a backup has ended. While it runs, it holds a lock on the
+/// unfinished manifest.
+fn is_abandoned(path: &Path) -> bool {
     OpenOptions::new()
         .write(true)
         .open(path.join(NEW_MANIFEST))
         .is_ok_and(|claim| claim.try_lock().is_ok())
 }
 
-/// Removes what is there of a backup that was cut short.
-fn remove_rest(path: &Path) -> Result<(), Problem> {
+/// Removes the files of a backup that was never finished.
+fn remove_incomplete(path: &Path) -> Result<(), Problem> {
     for group in 0.. {
         match fs::remove_file(path.join(format!("group-{group}"))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             removed => removed.map_err(Problem::at(path))?,
         }
     }
+
     fs::remove_file(path.join(NEW_MANIFEST)).map_err(Problem::at(path))?;
-    remove_empty(path)
+    remove_if_empty(path)
 }
 
 #[cfg(test)]

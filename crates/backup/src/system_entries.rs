@@ -23,7 +23,8 @@ const NAMES: &[&str] = &[
     ".keep",
 ];
 
-/// Whether an entry of a directory is one of them. A directory that has only such entries counts as empty.
+/// Whether a file or folder of this name is one that a system creates by itself, such as
+/// `lost+found`. A directory that has only such entries counts as empty.
 #[must_use]
 pub fn is_system_entry(name: &str) -> bool {
     name.starts_with(".Trash") || NAMES.iter().any(|known| known.eq_ignore_ascii_case(name))

@@ -16,23 +16,27 @@ use crate::encryption::{Cipher, Key};
 use crate::manifest::{Manifest, NEW_MANIFEST, checksum};
 use crate::{Problem, is_system_entry, read, series};
 
-/// A backup that is being written. What it has written is removed again, unless it is finished.
+/// A backup that is being written. Dropping it before [`Writer::finish`] removes its files.
 pub struct Writer {
     directory: PathBuf,
-    /// Whether the directory is new.
+    /// Whether this writer created the directory, and so must remove it after a failure.
     is_new: bool,
     manifest: Manifest,
-    /// Will be the manifest. Whoever made this file has the directory, and as long as it is locked, that process runs.
+    /// The file that becomes the manifest. Creating it reserves the directory for this writer, and
+    /// its lock shows other processes that the writer is still running.
     claim: File,
     cipher: Option<Cipher>,
     /// How many groups are complete.
-    written: usize,
-    file: Option<Open>,
-    is_whole: bool,
+    complete_groups: usize,
+    /// The file of the first group that is not complete, once it was created.
+    file: Option<OpenFile>,
+    /// Whether the server has sent the empty part that ends a backup.
+    has_all_parts: bool,
     is_finished: bool,
 }
 
-struct Open {
+/// The file of the group whose rows are being written.
+struct OpenFile {
     path: PathBuf,
     file: File,
     sum: Xxh3,
@@ -47,6 +51,7 @@ impl Writer {
     /// If there is something in it, or it cannot be written to.
     pub fn new(directory: &Path, point: &BackupPoint, key: Option<&Key>) -> Result<Self, Problem> {
         Self::examine(directory)?;
+
         let mut manifest = Manifest::of(point);
         let cipher = match key.map(Key::begin).transpose()? {
             Some((sealed, cipher)) => {
@@ -55,6 +60,7 @@ impl Writer {
             }
             None => None,
         };
+
         let is_new = match fs::create_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
             made => made.map(|()| true).map_err(Problem::at(directory))?,
@@ -66,6 +72,7 @@ impl Writer {
                 Problem::at(directory)(error)
             }
         })?;
+
         let directory = directory.to_path_buf();
         Ok(Self {
             directory,
@@ -73,14 +80,14 @@ impl Writer {
             manifest,
             claim,
             cipher,
-            written: 0,
+            complete_groups: 0,
             file: None,
-            is_whole: false,
+            has_all_parts: false,
             is_finished: false,
         })
     }
 
-    /// Whether a backup can be written there; changes nothing.
+    /// Checks that the directory is empty, or that it is missing and its parent exists. Changes nothing.
     ///
     /// # Errors
     /// As [`Writer::new`].
@@ -103,67 +110,76 @@ impl Writer {
         }
     }
 
-    /// Takes the next part.
+    /// Writes the next part that the server sent. Groups must arrive in the order of the manifest, and
+    /// a part without rows marks the end.
     ///
     /// # Errors
     /// If it is not the next one, or cannot be written.
     pub fn take(&mut self, part: BackupPart) -> Result<(), Problem> {
         if part.rows.is_empty() {
-            self.is_whole = true;
+            self.has_all_parts = true;
             return self.close_up_to(self.manifest.groups.len());
         }
-        let place = self
+
+        let position = self
             .manifest
             .groups
             .iter()
             .position(|group| group.group == part.group);
-        let place = place.filter(|place| *place >= self.written && !self.is_whole);
-        let place = place.ok_or(Problem::Incomplete("rows of a group came late"))?;
-        self.close_up_to(place)?;
-        self.append(place, &part)
+        let position = match position {
+            Some(position) if position >= self.complete_groups && !self.has_all_parts => position,
+            _ => return Err(Problem::Incomplete("rows of a group came late")),
+        };
+
+        self.close_up_to(position)?;
+        self.append(position, &part)
     }
 
-    /// Everything was sent. The backup is complete when this returns.
+    /// Writes the manifest after the last part. The backup is complete and durable when this returns.
     ///
     /// # Errors
     /// If something is missing, or cannot be written.
     pub fn finish(mut self) -> Result<Manifest, Problem> {
-        if !self.is_whole {
+        if !self.has_all_parts {
             return Err(Problem::Incomplete("it ended early"));
         }
-        // What a disk says that it has, it should have.
-        self.manifest
-            .groups
-            .iter()
-            .try_for_each(|group| read::check_size(&self.directory, group))?;
+
+        // Do not trust the disk to have kept what it acknowledged.
+        for group in &self.manifest.groups {
+            read::check_size(&self.directory, group)?;
+        }
+
         self.manifest
             .write(&self.directory, &self.claim, self.cipher.as_ref())?;
         self.is_finished = true;
         Ok(self.manifest.clone())
     }
 
-    /// Completes the files of all groups before this one; a group without rows has an empty file.
-    fn close_up_to(&mut self, place: usize) -> Result<(), Problem> {
-        while self.written < place {
-            self.open()?;
-            if let (Some(open), Some(group)) =
-                (self.file.take(), self.manifest.groups.get_mut(self.written))
-            {
+    /// Syncs and closes the files of all groups before this position in the manifest, and records their
+    /// checksums. A group without rows gets an empty file.
+    fn close_up_to(&mut self, position: usize) -> Result<(), Problem> {
+        while self.complete_groups < position {
+            self.ensure_file()?;
+            if let (Some(open), Some(group)) = (
+                self.file.take(),
+                self.manifest.groups.get_mut(self.complete_groups),
+            ) {
                 open.file.sync_all().map_err(Problem::at(&open.path))?;
                 group.xxh3 = checksum(open.sum.digest());
             }
-            self.written += 1;
+            self.complete_groups += 1;
         }
         Ok(())
     }
 
-    fn open(&mut self) -> Result<(), Problem> {
+    /// Creates the file of the first group that is not complete, unless it is open already.
+    fn ensure_file(&mut self) -> Result<(), Problem> {
         if self.file.is_none()
-            && let Some(group) = self.manifest.groups.get(self.written)
+            && let Some(group) = self.manifest.groups.get(self.complete_groups)
         {
             let path = self.directory.join(group.name());
             let file = File::create_new(&path).map_err(Problem::at(&path))?;
-            self.file = Some(Open {
+            self.file = Some(OpenFile {
                 path,
                 file,
                 sum: Xxh3::new(),
@@ -173,19 +189,22 @@ impl Writer {
         Ok(())
     }
 
-    fn append(&mut self, place: usize, part: &BackupPart) -> Result<(), Problem> {
-        self.open()?;
-        let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(place))
+    /// Appends a part as one block to the file of the group at this position in the manifest.
+    fn append(&mut self, position: usize, part: &BackupPart) -> Result<(), Problem> {
+        self.ensure_file()?;
+        let (Some(open), Some(group)) = (&mut self.file, self.manifest.groups.get_mut(position))
         else {
             return Ok(());
         };
-        let count = rows(part.rows.clone())
+
+        let row_count = rows(part.rows.clone())
             .map_err(|_| Problem::Incomplete("its rows cannot be read"))?
             .len();
         let mut block = pack(&part.rows).map_err(Problem::at(&open.path))?;
         if let Some(cipher) = &self.cipher {
             cipher.encrypt(group.group, open.blocks, &mut block)?;
         }
+
         let length =
             u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?;
         for bytes in [&length.to_be_bytes()[..], &block[..]] {
@@ -195,8 +214,9 @@ impl Writer {
             open.sum.update(bytes);
             group.bytes += bytes.len() as u64;
         }
+
         open.blocks += 1;
-        group.rows += count as u64;
+        group.rows += row_count as u64;
         group.unpacked += part.rows.len() as u64;
         Ok(())
     }
@@ -210,7 +230,8 @@ fn parent(directory: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Makes a file that nobody else has made. File systems without locks have the file anyway.
+/// Creates a file that must not exist yet, and locks it. The lock is best effort: on a file system
+/// without locks, the existence of the file still excludes a second writer.
 fn claim(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;
     let _locked = file.try_lock();
@@ -222,13 +243,13 @@ pub(crate) fn pack(rows: &[u8]) -> io::Result<Vec<u8>> {
     lz4::block::compress(rows, None, true)
 }
 
-/// What [`pack`] made a block of. None if it is damaged, or longer than it may be.
-pub(crate) fn unpack(block: &[u8], longest: usize) -> Option<Vec<u8>> {
-    // The length comes first, and memory is taken for it.
+/// Decompresses a block that [`pack`] made. `None` if it is damaged, or would exceed `bytes_max`.
+pub(crate) fn unpack(block: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+    // The block begins with its uncompressed length, for which LZ4 allocates memory.
     let length = u32::from_le_bytes(*block.first_chunk()?);
-    usize::try_from(length)
-        .ok()
-        .filter(|length| *length <= longest)?;
+    if usize::try_from(length).ok()? > bytes_max {
+        return None;
+    }
     lz4::block::decompress(block, None).ok()
 }
 
@@ -237,8 +258,9 @@ impl Drop for Writer {
         if self.is_finished {
             return;
         }
-        // What cannot be removed is no backup, since it has no manifest.
-        for group in self.manifest.groups.iter().take(self.written + 1) {
+
+        // Errors are ignored: without a manifest, what remains cannot be mistaken for a backup.
+        for group in self.manifest.groups.iter().take(self.complete_groups + 1) {
             let _removed = fs::remove_file(self.directory.join(group.name()));
         }
         let _removed = fs::remove_file(self.directory.join(NEW_MANIFEST));

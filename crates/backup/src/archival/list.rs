@@ -18,23 +18,35 @@ use crate::Problem;
 /// After so many batches a page ends as soon as it can, possibly empty.
 const BATCHES_MAX: Knob<usize> = Knob::new("archival: batches that a page reads", 32, &[1, 2]);
 
-/// A place in that order. A page begins behind it.
+/// A position in a list of archived runs, which is ordered by close time, the last first, and then
+/// by run id. A page begins behind it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ListPosition(Reverse<i64>, String);
+pub struct ListPosition {
+    close_ns: Reverse<i64>,
+    run_id: String,
+}
 
 impl ListPosition {
     /// Before all runs that closed at this time.
     fn before(close_ns: i64) -> Self {
-        Self(Reverse(close_ns), String::new())
+        Self {
+            close_ns: Reverse(close_ns),
+            run_id: String::new(),
+        }
     }
 
+    /// Encodes the position as a page token.
     pub(super) fn token(&self) -> Vec<u8> {
-        format!("{} {}", self.0.0, self.1).into_bytes()
+        format!("{} {}", self.close_ns.0, self.run_id).into_bytes()
     }
 
+    /// Decodes a page token. `None` if it is empty or malformed.
     pub(super) fn of_token(token: &[u8]) -> Option<Self> {
         let (time, run_id) = str::from_utf8(token).ok()?.split_once(' ')?;
-        Some(Self(Reverse(time.parse().ok()?), run_id.to_owned()))
+        Some(Self {
+            close_ns: Reverse(time.parse().ok()?),
+            run_id: run_id.to_owned(),
+        })
     }
 }
 
@@ -43,15 +55,18 @@ impl ListPosition {
 struct Page {
     rows: BTreeMap<ListPosition, VisibilityRecord>,
     bytes: usize,
-    /// Behind it rows were left out.
+    /// Where the next page begins, once rows had to be left out.
     end: Option<ListPosition>,
 }
 
 impl Page {
+    /// Whether a row at this position may still belong to the page.
     fn reaches(&self, position: &ListPosition) -> bool {
         self.end.as_ref().is_none_or(|end| position <= end)
     }
 
+    /// Adds a row, and drops the last rows while the page has more than `size` or too many bytes. One
+    /// row always stays.
     fn add(&mut self, position: ListPosition, row: VisibilityRecord, size: usize) {
         self.bytes += row.encoded_len();
         let duplicate = self.rows.insert(position, row);
@@ -60,6 +75,7 @@ impl Page {
             "archival: duplicate run dropped from a list"
         );
         self.bytes -= duplicate.map_or(0, |row| row.encoded_len());
+
         while self.rows.len() > 1
             && (self.rows.len() > size || self.bytes > LIST_PAGE_SIZE_MAX.get())
         {
@@ -82,34 +98,46 @@ impl Location {
         after: Option<ListPosition>,
     ) -> Result<(Vec<VisibilityRecord>, Option<ListPosition>), Problem> {
         let span = query.plan(&mut |_, _| 0).closed;
-        let after = after
-            .into_iter()
-            .fold(ListPosition::before(span.to_ns), Ord::max);
-        let (mut page, mut read, days) =
-            (Page::default(), 0, day_of(span.from_ns)..=day_of(after.0.0));
+        let span_start = ListPosition::before(span.to_ns);
+        let after = match after {
+            Some(after) => span_start.max(after),
+            None => span_start,
+        };
+        let days = day_of(span.from_ns)..=day_of(after.close_ns.0);
+
+        let mut page = Page::default();
+        let mut batches_read = 0;
         'days: for day in self.days(folder).await? {
             if !days.contains(&day) {
                 continue;
             }
             for batch in Batch::among(&self.entries(&format!("{}/{day}", folder.0)).await?) {
+                // Batches come in the order of their first positions, so no later one has an
+                // earlier row.
                 let first = ListPosition::before(batch.last_close_ns);
                 if batch.last_close_ns < span.from_ns || !page.reaches(&first) {
                     break 'days;
                 }
-                if read >= BATCHES_MAX.get() && first > after {
+                // End the page early, but only where that moves the position on.
+                if batches_read >= BATCHES_MAX.get() && first > after {
                     page.rows.split_off(&first);
                     page.end = Some(first);
                     break 'days;
                 }
-                if batch.first_close_ns > after.0.0 {
+                // All rows of this batch are before the page.
+                if batch.first_close_ns > after.close_ns.0 {
                     continue;
                 }
-                read += 1;
+
+                batches_read += 1;
                 let name = format!("{}.rows", batch.stem);
                 let (pairs, _memory) = self.read(folder, &name).await?;
                 for (_, row) in pairs {
                     let row = self.decode_row(&name, &row)?;
-                    let position = ListPosition(Reverse(row.close_ns), row.run_id.clone());
+                    let position = ListPosition {
+                        close_ns: Reverse(row.close_ns),
+                        run_id: row.run_id.clone(),
+                    };
                     if position > after && page.reaches(&position) && query.matches(&row) {
                         page.add(position, row, size);
                     }
@@ -119,6 +147,7 @@ impl Location {
         Ok((page.rows.into_values().collect(), page.end))
     }
 
+    /// Decodes a list row. `name` is the object that it came from, for the error.
     pub(super) fn decode_row(&self, name: &str, row: &[u8]) -> Result<VisibilityRecord, Problem> {
         decode_stored(Bytes::copy_from_slice(row))
             .map_err(|error| Problem::damaged(&self.path(name), error.to_string()))

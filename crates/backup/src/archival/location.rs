@@ -18,19 +18,21 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::archive::{Block, ListEntry, Store, StoreError, Upload, object};
 use crate::{Key, Problem};
 
+/// The name of the marker object, which identifies a location and the key that it needs.
 const MARK: &str = "mainstay-archival";
-/// A reader downloads a whole batch for one history.
+/// The target size of a batch. A reader downloads a whole batch for one history.
 pub(super) const BATCH_BYTES: Knob<usize> =
     Knob::new("archival: bytes of a batch", 4 << 20, &[1, 4 << 10]);
 const BLOCK_BYTES: Knob<usize> = Knob::new("archival: bytes of a block", 1 << 20, &[1, 1_024]);
 /// Characters of a namespace's name that its folder shows.
 const SHOWN_MAX: usize = 64;
 
+/// The content of an object: keys with their values, in order. A key may repeat.
 pub(super) type Pairs = Vec<(Vec<u8>, Bytes)>;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
-    /// So that no object passes for one of another namespace.
+    /// The object's own name. Readers check it, so that no object passes for one of another namespace.
     name: String,
 }
 
@@ -47,7 +49,7 @@ pub struct Location {
 pub struct NamespaceFolder(pub(super) String);
 
 impl NamespaceFolder {
-    /// Of this namespace.
+    /// The folder of this namespace.
     #[must_use]
     pub fn of(namespace: &NamespaceRecord) -> Self {
         Self(format!(
@@ -58,6 +60,8 @@ impl NamespaceFolder {
     }
 }
 
+/// The folder of all namespaces with this name. The name is shortened and made safe for a path, and
+/// its hash keeps names apart that then look alike.
 fn folder_of_name(name: &str) -> String {
     let shown: String = name
         .chars()
@@ -118,9 +122,9 @@ impl Location {
     /// Marks an empty location, or checks the key of one that is in use.
     pub(super) async fn prepare(&self) -> Result<(), Problem> {
         let entries = self.entries("").await?;
-        if entries.iter().all(|entry| entry.name != MARK)
-            && entries.iter().any(|entry| entry.bytes.is_some())
-        {
+        let has_marker = entries.iter().any(|entry| entry.name == MARK);
+        let has_files = entries.iter().any(|entry| entry.bytes.is_some());
+        if has_files && !has_marker {
             return Err(Problem::OtherFiles(self.path("")));
         }
         self.create(&self.pack(MARK.into(), Vec::new())?).await
@@ -130,7 +134,7 @@ impl Location {
     /// it to a cold tier.
     ///
     /// # Errors
-    /// If not, or if the store is unreachable.
+    /// If the key is wrong, a directory has no marker, or the store is unreachable.
     pub async fn check(&self) -> Result<(), Problem> {
         match self.download(MARK).await {
             Ok(Some(content)) => self.unpack(MARK, &content).map(drop),
@@ -161,24 +165,33 @@ impl Location {
         &self,
         folder: &NamespaceFolder,
     ) -> Result<BTreeMap<String, i32>, Problem> {
-        let (mut types, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        let mut types = BTreeMap::new();
+        let mut seen_hashes = BTreeSet::new();
+
+        // Names begin with the day, so this goes from the newest to the oldest.
         for entry in self.entries(&folder.0).await?.iter().rev() {
             let hash = entry
                 .name
                 .strip_suffix(".attributes")
                 .and_then(|stem| stem.rsplit('.').next());
-            if hash.is_some_and(|hash| seen.insert(hash.to_owned())) {
-                let pairs = match self.read(folder, &entry.name).await {
-                    // The runs that had these types are as old, and a list of newer ones must not fail for them.
-                    Err(Problem::Cold(_)) => continue,
-                    read => read?.0,
-                };
-                for (name, kind) in pairs {
-                    let kind = kind.first().copied().map(i32::from).unwrap_or_default();
-                    types
-                        .entry(String::from_utf8_lossy(&name).into_owned())
-                        .or_insert(kind);
-                }
+            let Some(hash) = hash else {
+                continue;
+            };
+            // Objects with the same hash have the same types.
+            if !seen_hashes.insert(hash.to_owned()) {
+                continue;
+            }
+
+            let pairs = match self.read(folder, &entry.name).await {
+                // The runs that had these types are as old, and a list of newer ones must not fail for them.
+                Err(Problem::Cold(_)) => continue,
+                read => read?.0,
+            };
+            for (name, kind) in pairs {
+                let kind = kind.first().copied().map(i32::from).unwrap_or_default();
+                types
+                    .entry(String::from_utf8_lossy(&name).into_owned())
+                    .or_insert(kind);
             }
         }
         Ok(types)
@@ -197,6 +210,7 @@ impl Location {
             .collect())
     }
 
+    /// Lists a folder of the store, in the order of the names.
     pub(super) async fn entries(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
         self.store
             .list(folder)
@@ -204,7 +218,8 @@ impl Location {
             .map_err(|error| error.at(self.path(folder)))
     }
 
-    /// The objects of some runs, in the order in which they must be created. CPU-intensive.
+    /// Encodes runs as one batch for each namespace and day of closing. Returns the objects in the
+    /// order in which they must be created. `random` keeps the names of batches apart. CPU-intensive.
     pub(super) fn pack_runs(
         &self,
         runs: Vec<ExpiredRun>,
@@ -219,6 +234,7 @@ impl Location {
             );
             by_day.entry(day).or_default().push(run);
         }
+
         let mut uploads = Vec::new();
         for (day, mut runs) in by_day {
             runs.sort_by_key(|run| run.row.close_ns);
@@ -229,6 +245,7 @@ impl Location {
                 "{day}/{:019}_{:019}_{random:016x}",
                 last.row.close_ns, first.row.close_ns
             );
+
             let types = &last.namespace.search_attributes;
             if !types.is_empty() {
                 let name = format!(
@@ -240,7 +257,9 @@ impl Location {
                     .map(|(name, kind)| (name.clone().into_bytes(), vec![*kind as u8].into()));
                 uploads.push(self.pack(name, pairs.collect())?);
             }
-            let (mut histories, mut rows) = (Vec::new(), Vec::new());
+
+            let mut histories = Vec::new();
+            let mut rows = Vec::new();
             for ExpiredRun { row, history, .. } in runs {
                 // Each event is a pair, so that no block has to hold a whole history.
                 histories.extend(
@@ -251,14 +270,19 @@ impl Location {
                 );
                 rows.push((row.run_id.clone().into_bytes(), row.encode_to_vec().into()));
             }
+
+            // The rows go last, because they make the batch visible to readers.
             uploads.push(self.pack(format!("{stem}.histories"), histories)?);
             uploads.push(self.pack(format!("{stem}.rows"), rows)?);
         }
         Ok(uploads)
     }
 
+    /// Encodes pairs as an object with this name.
     pub(super) fn pack(&self, name: String, pairs: Pairs) -> Result<Upload, Problem> {
-        let (mut blocks, mut rows, count) = (Vec::new(), BytesMut::new(), pairs.len());
+        let mut blocks = Vec::new();
+        let mut rows = BytesMut::new();
+        let count = pairs.len();
         for (number, (key, value)) in (1..).zip(pairs) {
             put_row(&mut rows, &key, &value);
             if rows.len() >= BLOCK_BYTES.get() || number == count {
@@ -268,6 +292,7 @@ impl Location {
                 });
             }
         }
+
         let header = Header { name };
         let (content, _) = object::write(&header, features::ARCHIVAL, &blocks, self.key.as_ref())?;
         Ok(Upload {
@@ -276,12 +301,15 @@ impl Location {
         })
     }
 
+    /// Checks and decodes the object that was downloaded under this name.
     fn unpack(&self, name: &str, content: &Bytes) -> Result<Pairs, Problem> {
-        let (path, mut pairs) = (self.path(name), Vec::new());
+        let path = self.path(name);
         let object = object::read::<Header>(&path, content, self.key.as_ref())?;
         if object.content.name != name {
             return Err(Problem::damaged(&path, "it was written under another name"));
         }
+
+        let mut pairs = Vec::new();
         for block in object.blocks(&path, self.key.as_ref())? {
             pairs.extend(block.pairs(&path)?);
         }
@@ -295,27 +323,27 @@ impl Location {
             .map_err(|error| error.at(self.path(name)))
     }
 
-    /// The content of an object, which counts as in use until the second value is dropped. Empty if it has expired.
+    /// Downloads and decodes an object. Its size counts against the namespace's share of memory until
+    /// the returned guard is dropped. An object that no longer exists is empty.
     pub(super) async fn read(
         &self,
         folder: &NamespaceFolder,
         name: &str,
     ) -> Result<(Pairs, impl Sized + use<>), Problem> {
-        let usual = self.memory.reserve(&folder.0, 2 * BATCH_BYTES.get()).await;
-        let content = self.download(name).await?;
-        let pairs = content
-            .map(|content| self.unpack(name, &content))
-            .transpose()?
-            .unwrap_or_default();
-        let held = self.memory.force(
-            &folder.0,
-            pairs
-                .iter()
-                .map(|(key, value)| key.len() + value.len())
-                .sum(),
-        );
-        drop(usual);
-        Ok((pairs, held))
+        // The size is not known yet, so wait for an estimate, and replace it afterwards.
+        let estimate = self.memory.reserve(&folder.0, 2 * BATCH_BYTES.get()).await;
+        let pairs = match self.download(name).await? {
+            Some(content) => self.unpack(name, &content)?,
+            None => Pairs::new(),
+        };
+
+        let bytes = pairs
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
+        let guard = self.memory.force(&folder.0, bytes);
+        drop(estimate);
+        Ok((pairs, guard))
     }
 
     /// Creates an object, unless one of its name is there, and reads it back. Equal names have equal content.
@@ -333,6 +361,7 @@ impl Location {
         };
         match stored {
             Some(stored) if stored == content => Ok(()),
+            // The same content has other bytes if it was encrypted with another salt.
             Some(stored) => self.unpack(name, &stored).map(drop),
             None => {
                 sometimes!("archival: the store lost an acknowledged object");

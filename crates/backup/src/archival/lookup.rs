@@ -15,16 +15,25 @@ use crate::Problem;
 
 const INDEXED_TOGETHER: Knob<usize> = Knob::new("archival: batches of an index", 64, &[1, 3]);
 
+/// What an index stores of a run id. A collision only makes a lookup read one more batch.
 fn fingerprint(run_id: &[u8]) -> [u8; 4] {
     (xxh3_64(run_id) as u32).to_be_bytes()
 }
 
-/// The time in a UUID of version 7.
+/// The time in a run id, in nanoseconds since 1970. `None` unless it is a UUID of version 7.
 fn start_ns(run_id: &str) -> Option<i64> {
     let millis = run_id.get(..15)?.strip_suffix("-7")?.replace('-', "");
     i64::from_str_radix(&millis, 16)
         .ok()?
         .checked_mul(1_000_000)
+}
+
+/// The batches of one day that may have a run.
+struct Candidates {
+    /// Those that an index names for the run come first, then those that no index covers.
+    batches: Vec<Batch>,
+    /// The stems of the batches that an index names for the run.
+    indexed: BTreeSet<Vec<u8>>,
 }
 
 impl Location {
@@ -38,23 +47,24 @@ impl Location {
         workflow_id: &str,
         run_id: &str,
     ) -> Result<Option<Vec<Bytes>>, Problem> {
-        let mut unreadable = None;
+        // Search forward from the day on which the run started, and then backward from there.
         let mut days = self.days(folder).await?;
-        let (last, start) = (
-            days.first().cloned(),
-            day_of(start_ns(run_id).unwrap_or(i64::MAX)),
-        );
-        let since_start = days.partition_point(|day| *day >= start);
+        let last_day = days.first().cloned();
+        let start_day = day_of(start_ns(run_id).unwrap_or(i64::MAX));
+        let since_start = days.partition_point(|day| *day >= start_day);
         days[..since_start].reverse();
+
+        let mut unreadable = None;
         for day in days {
-            let is_last = Some(&day) == last.as_ref();
+            let is_last = Some(&day) == last_day.as_ref();
             let day = format!("{}/{day}", folder.0);
-            let (batches, indexed) = self.candidates(folder, &day, run_id).await?;
+            let Candidates { batches, indexed } = self.candidates(folder, &day, run_id).await?;
             let mut index = Pairs::new();
+
             for Batch { stem, .. } in batches {
                 let name = format!("{stem}.rows");
                 let (rows, memory) = match self.read(folder, &name).await {
-                    // It must not hide the runs of other batches.
+                    // An unreadable batch must not hide the runs of other batches.
                     Err(problem @ (Problem::Damaged { .. } | Problem::Cold(_))) => {
                         unreadable = Some(problem);
                         continue;
@@ -72,63 +82,89 @@ impl Location {
                     ));
                 }
                 drop((rows, memory));
-                if row
+
+                let is_match = row
                     .transpose()?
-                    .is_some_and(|row| row.workflow_id == workflow_id)
-                {
-                    let (all, _memory) = self.read(folder, &format!("{stem}.histories")).await?;
-                    let events: Vec<_> = all
-                        .into_iter()
-                        .filter(|(id, _)| id == run_id.as_bytes())
-                        .map(|it| it.1)
-                        .collect();
+                    .is_some_and(|row| row.workflow_id == workflow_id);
+                if is_match {
+                    let events = self.events_of_run(folder, &stem, run_id).await?;
                     if !events.is_empty() {
                         return Ok(Some(events));
                     }
                 }
+
                 if index.len() >= INDEXED_TOGETHER.get() {
                     self.write_index(&day, std::mem::take(&mut index)).await;
                 }
             }
+
             // The last day still grows, and would get an index for each batch.
             if !is_last && !index.is_empty() {
                 self.write_index(&day, index).await;
             }
         }
-        unreadable.map_or(Ok(None), Err)
+
+        // The run is only known to be absent if every batch could be read.
+        match unreadable {
+            Some(problem) => Err(problem),
+            None => Ok(None),
+        }
     }
 
-    /// The batches of a day that may have a run, and the names of those among them that are indexed.
+    /// Reads the events of one run from the batch with this stem.
+    async fn events_of_run(
+        &self,
+        folder: &NamespaceFolder,
+        stem: &str,
+        run_id: &str,
+    ) -> Result<Vec<Bytes>, Problem> {
+        let (events, _memory) = self.read(folder, &format!("{stem}.histories")).await?;
+        Ok(events
+            .into_iter()
+            .filter(|(id, _)| id == run_id.as_bytes())
+            .map(|(_, event)| event)
+            .collect())
+    }
+
+    /// Lists the batches of a day, without those that its indexes rule out for the run. An index that
+    /// cannot be read is ignored.
     async fn candidates(
         &self,
         folder: &NamespaceFolder,
         day: &str,
         run_id: &str,
-    ) -> Result<(Vec<Batch>, BTreeSet<Vec<u8>>), Problem> {
-        let (entries, wanted) = (self.entries(day).await?, fingerprint(run_id.as_bytes()));
-        let (mut with, mut without) = (BTreeSet::new(), BTreeSet::new());
+    ) -> Result<Candidates, Problem> {
+        let entries = self.entries(day).await?;
+        let wanted = fingerprint(run_id.as_bytes());
+
+        let mut with_run = BTreeSet::new();
+        let mut without_run = BTreeSet::new();
         for entry in &entries {
             if entry.name.ends_with(".index")
                 && let Ok((index, _memory)) = self.read(folder, &entry.name).await
             {
-                for (stem, runs) in index {
-                    if runs.as_chunks().0.contains(&wanted) {
-                        &mut with
+                for (stem, fingerprints) in index {
+                    if fingerprints.as_chunks().0.contains(&wanted) {
+                        with_run.insert(stem);
                     } else {
-                        &mut without
+                        without_run.insert(stem);
                     }
-                    .insert(stem);
                 }
             }
         }
-        sometimes!(!with.is_empty(), "archival: run found by an index");
+        sometimes!(!with_run.is_empty(), "archival: run found by an index");
+
         let mut batches = Batch::among(&entries);
-        batches.retain(|batch| !without.contains(batch.stem.as_bytes()));
-        batches.sort_by_key(|batch| !with.contains(batch.stem.as_bytes()));
-        Ok((batches, with))
+        batches.retain(|batch| !without_run.contains(batch.stem.as_bytes()));
+        batches.sort_by_key(|batch| !with_run.contains(batch.stem.as_bytes()));
+        Ok(Candidates {
+            batches,
+            indexed: with_run,
+        })
     }
 
-    /// A reader may have no permission to write.
+    /// Uploads an index of some batches of a day. Errors are ignored, since a reader may have no
+    /// permission to write.
     async fn write_index(&self, day: &str, index: Pairs) {
         let stems: Vec<u8> = index.iter().flat_map(|(stem, _)| stem).copied().collect();
         if let Ok(upload) = self.pack(format!("{day}/{:016x}.index", xxh3_64(&stems)), index) {

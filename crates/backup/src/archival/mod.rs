@@ -36,23 +36,24 @@ pub struct Archival {
 }
 
 impl Archival {
-    /// For this node, which reaches object stores in this way.
+    /// Creates the archival of a node. `open_store` opens the object store at an address.
     #[must_use]
     pub fn new(node: Arc<dyn ArchivalSource>, open_store: OpenStore) -> Self {
         Self { node, open_store }
     }
 
+    /// Opens the location that a record names and reads its key file, without a request to the store.
     fn open(&self, record: &ArchivalRecord) -> Result<Location, Problem> {
-        let key = (!record.key_file.is_empty())
-            .then(|| Key::read(record.key_file.as_ref()))
-            .transpose()?;
-        Ok(Location::new(
-            (self.open_store)(&record.address)?,
-            key,
-            self.node.memory(),
-        ))
+        let key = if record.key_file.is_empty() {
+            None
+        } else {
+            Some(Key::read(record.key_file.as_ref())?)
+        };
+        let store = (self.open_store)(&record.address)?;
+        Ok(Location::new(store, key, self.node.memory()))
     }
 
+    /// Opens the location that is configured, as far as this node has applied the settings.
     fn location(&self) -> Result<Location, Problem> {
         self.open(&self.node.archival_record().ok_or(Problem::ArchivalOff)?)
     }

@@ -28,6 +28,7 @@ impl fmt::Debug for Archival {
     }
 }
 
+/// Converts a problem into the error for the caller. Only failures of the store are retryable.
 fn refusal(problem: Problem) -> Error {
     let message = format!("archival: {problem}");
     match problem {
@@ -46,11 +47,13 @@ impl ArchivalService for Archival {
         record: ArchivalRecord,
     ) -> BoxFuture<'_, Result<Option<ArchivalRecord>, Error>> {
         Box::pin(async move {
+            // An empty address turns archival off.
             if record.address.is_empty() {
                 let old = self.node.current_archival_record().await?;
                 self.node.put_archival(ArchivalRecord::default()).await?;
                 return Ok(old);
             }
+
             if record.address.len().max(record.key_file.len()) > ADDRESS_MAX {
                 return Err(Error::invalid(format!(
                     "address and key_file must be at most {ADDRESS_MAX} bytes each"
@@ -62,13 +65,15 @@ impl ArchivalService for Archival {
                     record.every_s
                 )));
             }
+
             let old = self.node.current_archival_record().await?;
-            if let Some(other) = old.as_ref().filter(|it| it.address != record.address) {
+            if let Some(other) = old.as_ref().filter(|old| old.address != record.address) {
                 return Err(Error::FailedPrecondition(format!(
                     "histories are archived to {}; end that first: mainstay archival stop",
                     other.address
                 )));
             }
+
             let prepared = async { self.open(&record)?.prepare().await };
             prepared
                 .await
@@ -90,14 +95,14 @@ impl ArchivalService for Archival {
             if after.is_none() && !token.is_empty() {
                 return Err(Error::invalid("Invalid NextPageToken."));
             }
-            let (location, folder) = (
-                self.checked_location().await?,
-                NamespaceFolder::of(&namespace),
-            );
-            // An attribute may have been removed since.
+            let location = self.checked_location().await?;
+            let folder = NamespaceFolder::of(&namespace);
+
+            // The filter may name an attribute that was removed after its runs were archived.
             let mut types = location.attributes(&folder).await.map_err(refusal)?;
             types.extend(namespace.search_attributes.clone());
             let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;
+
             let (rows, next) = location
                 .list(&folder, &query, size, after)
                 .await
@@ -121,35 +126,38 @@ impl ArchivalService for Archival {
             if self.node.current_archival_record().await?.is_none() {
                 return Ok(None);
             }
-            let (location, folder) = (
-                self.checked_location().await?,
-                NamespaceFolder::of(&namespace),
-            );
-            let found = location
+
+            let location = self.checked_location().await?;
+            let folder = NamespaceFolder::of(&namespace);
+            let history = location
                 .history(&folder, &query.execution.workflow_id, &run.to_string())
-                .await;
-            let Some(all) = found.map_err(refusal)? else {
+                .await
+                .map_err(refusal)?;
+            let Some(history) = history else {
                 return Ok(None);
             };
-            let first = query.position.map_or(0, |position| {
+
+            // Event ids begin at 1.
+            let count = history.len();
+            let requested = query.position.map_or(0, |position| {
                 usize::try_from(position.event_id - 1).unwrap_or_default()
             });
-            let (first, count) = (
-                if query.close_event_only {
-                    all.len() - 1
-                } else {
-                    first
-                },
-                all.len(),
-            );
-            let (mut events, mut bytes) = (Vec::new(), 0);
-            for event in all.into_iter().skip(first) {
+            let first = if query.close_event_only {
+                count - 1
+            } else {
+                requested
+            };
+
+            let mut events = Vec::new();
+            let mut bytes = 0;
+            for event in history.into_iter().skip(first) {
                 bytes += event.len();
                 if bytes > PAGE_BYTES.get() && !events.is_empty() {
                     break;
                 }
                 events.push(readable_event(event));
             }
+
             let end = first + events.len();
             let next = (end < count).then(|| HistoryPosition::page(run, end as i64 + 1, 0));
             Ok(Some(HistoryPage {
@@ -161,7 +169,9 @@ impl ArchivalService for Archival {
 }
 
 impl Archival {
+    /// Opens the configured location, and checks its key and that it is mounted.
     async fn checked_location(&self) -> Result<super::Location, Error> {
+        // Archival may just have been turned on: catch up before saying that it is off.
         if self.node.archival_record().is_none() {
             self.node.current_archival_record().await?;
         }

@@ -11,9 +11,9 @@ use mainstay_runtime::{Quota, Runtime};
 pub trait ArchivalSource: Send + Sync {
     /// The location, as far as the node has applied it.
     fn archival_record(&self) -> Option<ArchivalRecord>;
-    /// The same with every acknowledged change.
+    /// The location, including every change that was acknowledged before this call.
     fn current_archival_record(&self) -> BoxFuture<'_, Result<Option<ArchivalRecord>, Error>>;
-    /// Changes it.
+    /// Persists a new location.
     fn put_archival(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>>;
     /// The shards whose runs this node archives now.
     fn archiving_shards(&self) -> Vec<u32>;
@@ -32,7 +32,7 @@ pub trait ArchivalSource: Send + Sync {
     -> BoxFuture<'_, Result<(), Error>>;
     /// Records the backlog.
     fn note_archival(&self, backlog: ArchivalBacklog);
-    /// The share of memory for objects.
+    /// The memory quota for the objects that archival reads and writes.
     fn memory(&self) -> Quota;
 }
 

@@ -12,67 +12,84 @@ use super::Archival;
 use super::location::BATCH_BYTES;
 use crate::Problem;
 
+/// How often the node checks whether a round is due, or its shards or the settings have changed.
 const LOOK_EVERY: Knob<Duration> = Knob::near("archival: look every", Duration::from_secs(2));
 /// The pause after a failed round, and between rounds while there is no location.
 const RETRY_AFTER: Knob<Duration> = Knob::near("archival: retry after", Duration::from_secs(10));
 /// An upload that takes longer is reported.
 const SLOW_AFTER: Knob<Duration> = Knob::near("archival: slow after", Duration::from_secs(10));
-/// So is a round that takes longer than this and than the interval of rounds.
+/// A round that takes longer than this and than the interval of rounds is reported.
 const LONG_AFTER: Knob<Duration> = Knob::new(
     "archival: long after",
     Duration::from_secs(600),
     &[Duration::from_secs(10)],
 );
 
+/// A shard's round has failed, and should be repeated before the usual interval.
+struct RetrySoon;
+
 impl Archival {
     /// Archives the shards that this node leads, until the future is dropped.
     pub async fn run<R: Runtime>(self: Arc<Self>) {
-        let (mut known, mut next, mut backlog) = (
-            (Vec::new(), None),
-            R::Instant::now(),
-            ArchivalBacklog::default(),
-        );
+        let mut shards = Vec::new();
+        let mut record = None;
+        let mut next_round_at = R::Instant::now();
+        let mut backlog = ArchivalBacklog::default();
+
         loop {
             R::sleep(LOOK_EVERY.get()).await;
-            let current = (self.node.archiving_shards(), self.node.archival_record());
-            if current == known && R::Instant::now() < next {
+
+            // A change of the shards or of the settings starts a round at once.
+            let current_shards = self.node.archiving_shards();
+            let current_record = self.node.archival_record();
+            let is_unchanged = current_shards == shards && current_record == record;
+            if is_unchanged && R::Instant::now() < next_round_at {
                 continue;
             }
-            known = current;
-            let every = known.1.as_ref().map_or(RETRY_AFTER.get(), |record| {
+            shards = current_shards;
+            record = current_record;
+
+            let every = record.as_ref().map_or(RETRY_AFTER.get(), |record| {
                 Duration::from_secs(record.every_s)
             });
-            let (begun, mut left) = (R::Instant::now(), ArchivalBacklog::default());
-            next = begun + every;
-            for group in known.0.clone() {
-                let long_at = begun + every.max(LONG_AFTER.get());
-                if self
-                    .archive_shard::<R>(group, long_at, &mut backlog, &mut left)
-                    .await
-                    .is_none()
-                {
-                    next = next.min(R::Instant::now() + RETRY_AFTER.get());
+            let started_at = R::Instant::now();
+            next_round_at = started_at + every;
+
+            let mut remaining = ArchivalBacklog::default();
+            for &group in &shards {
+                let overdue_at = started_at + every.max(LONG_AFTER.get());
+                let outcome = self
+                    .archive_shard::<R>(group, overdue_at, &mut backlog, &mut remaining)
+                    .await;
+                if outcome.is_err() {
+                    next_round_at = next_round_at.min(R::Instant::now() + RETRY_AFTER.get());
                 }
             }
-            backlog = left;
+
+            backlog = remaining;
             self.node.note_archival(backlog.clone());
         }
     }
 
-    /// Archives all that has expired by now. None if it should be tried again soon. `shown`: what operators see meanwhile.
-    /// `left`: what they see after the round.
+    /// Uploads and deletes all runs of a shard that have expired by now.
+    ///
+    /// `shown` is the backlog that operators see during the round, and `remaining` collects what they
+    /// see after it. From `overdue_at` on, the round is reported as too slow.
     async fn archive_shard<R: Runtime>(
         self: &Arc<Self>,
         group: u32,
-        long_at: R::Instant,
+        overdue_at: R::Instant,
         shown: &mut ArchivalBacklog,
-        left: &mut ArchivalBacklog,
-    ) -> Option<()> {
-        let (until_ns, mut after) = (self.node.retention_time().as_nanos(), None);
+        remaining: &mut ArchivalBacklog,
+    ) -> Result<(), RetrySoon> {
+        let until_ns = self.node.retention_time().as_nanos();
+        let mut after = None;
+
         while self.node.archiving_shards().contains(&group) {
-            let own = Arc::clone(self);
+            let archival = Arc::clone(self);
             let read = R::disk(move || {
-                own.node
+                archival
+                    .node
                     .expired_runs(group, after.as_ref(), until_ns, BATCH_BYTES.get())
             });
             // A shard that cannot be read or written is reported elsewhere.
@@ -81,46 +98,73 @@ impl Archival {
                 timers,
                 last,
                 unreadable,
-            } = read.await.ok()?;
-            left.problem = left.problem.take().or(unreadable);
+            } = read.await.map_err(|_| RetrySoon)?;
+            remaining.problem = remaining.problem.take().or(unreadable);
             let Some(oldest) = timers.first() else { break };
+
             shown.oldest_due_ns = Some(oldest.due_ns);
-            if R::Instant::now() > long_at {
+            if R::Instant::now() > overdue_at {
                 shown.problem = Some("workflows expire faster than they are uploaded".into());
             }
             self.node.note_archival(shown.clone());
-            let upload = Box::pin(self.upload::<R>(runs));
-            let uploaded = match select(upload, Box::pin(R::sleep(SLOW_AFTER.get()))).await {
-                Either::Left((ended, _)) => ended.inspect(|()| shown.problem = None),
-                Either::Right(((), upload)) => {
-                    let seconds = SLOW_AFTER.get().as_secs();
-                    shown.problem = Some(format!(
-                        "the object store is slow: an upload takes more than {seconds} s"
-                    ));
-                    self.node.note_archival(shown.clone());
-                    upload.await
-                }
-            };
-            if let Err(problem) = uploaded {
-                let oldest_due_ns = Some(oldest.due_ns.min(left.oldest_due_ns.unwrap_or(i64::MAX)));
-                *left = ArchivalBacklog {
+
+            if let Err(problem) = self.upload_and_report_delay::<R>(runs, shown).await {
+                let oldest_due_ns = Some(
+                    oldest
+                        .due_ns
+                        .min(remaining.oldest_due_ns.unwrap_or(i64::MAX)),
+                );
+                *remaining = ArchivalBacklog {
                     oldest_due_ns,
                     problem: Some(problem.to_string()),
                 };
-                return None;
+                return Err(RetrySoon);
             }
+
             sometimes!("archival: runs uploaded but not yet deleted");
-            self.node.delete_expired(group, timers).await.ok()?;
+            self.node
+                .delete_expired(group, timers)
+                .await
+                .map_err(|_| RetrySoon)?;
+
             let Some(last) = last else { break };
             after = Some(last);
         }
-        Some(())
+        Ok(())
     }
 
+    /// Uploads runs. A slow upload is not cancelled, but reported in `shown`; one that succeeds in
+    /// time clears the problem there.
+    async fn upload_and_report_delay<R: Runtime>(
+        &self,
+        runs: Vec<ExpiredRun>,
+        shown: &mut ArchivalBacklog,
+    ) -> Result<(), Problem> {
+        let upload = Box::pin(self.upload::<R>(runs));
+        match select(upload, Box::pin(R::sleep(SLOW_AFTER.get()))).await {
+            Either::Left((result, _)) => {
+                if result.is_ok() {
+                    shown.problem = None;
+                }
+                result
+            }
+            Either::Right(((), upload)) => {
+                let seconds = SLOW_AFTER.get().as_secs();
+                shown.problem = Some(format!(
+                    "the object store is slow: an upload takes more than {seconds} s"
+                ));
+                self.node.note_archival(shown.clone());
+                upload.await
+            }
+        }
+    }
+
+    /// Writes runs to the object store and reads them back. They may be deleted if this succeeds.
     async fn upload<R: Runtime>(&self, runs: Vec<ExpiredRun>) -> Result<(), Problem> {
         if runs.is_empty() {
             return Ok(());
         }
+
         let location = self.location()?;
         let bytes: usize = runs
             .iter()
@@ -128,11 +172,14 @@ impl Archival {
             .map(bytes::Bytes::len)
             .sum();
         let _memory = location.memory.force("", bytes);
+
         location.check().await?;
-        let (packer, random) = (location.clone(), R::random() as u64);
+        let packer = location.clone();
+        let random = R::random() as u64;
         for upload in R::disk(move || packer.pack_runs(runs, random)).await? {
             location.create(&upload).await?;
         }
+
         // A share that was unmounted meanwhile has left a directory that accepts everything.
         location.check().await
     }

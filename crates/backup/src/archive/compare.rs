@@ -56,15 +56,14 @@ impl Archive {
     /// If the archive cannot be read, or needs a key.
     pub async fn copy_pairs(&self) -> Result<Vec<CopyPair>, Problem> {
         let mut copies = self.copies().await?;
-        if let (Some(key), None) = (
-            copies.iter().find_map(|copy| copy.key_name.as_ref()),
-            self.key(),
-        ) {
+        let key_name = copies.iter().find_map(|copy| copy.key_name.as_ref());
+        if let (Some(key), None) = (key_name, self.key()) {
             return Err(Problem::NeedsKey {
                 path: self.path(self.cluster()),
                 key: key.clone(),
             });
         }
+
         // Clocks of two nodes differ, but logs only grow.
         copies.sort_by_key(|copy| (copy.unbroken_since, copy.groups.values().sum::<u64>()));
         let mut pairs = Vec::new();
@@ -110,66 +109,78 @@ impl Archive {
         mut report: impl AsyncFnMut(ReplayStats),
     ) -> Result<ReplayStats, Problem> {
         let replay = Replay::new(state);
-        let (mut done, mut there) = (ReplayStats::default(), None);
+        let mut stats = ReplayStats::default();
+        // The name of the copy whose rows the store has, because the previous pair ended with it.
+        let mut copy_in_store = None;
+
         for pair in pairs {
-            // Where the log has led to the copy, its rows are there already.
-            let (is_there, before) = (there == Some(&pair.from.name), done);
-            if let Err(problem) = self
-                .follow(
+            let has_rows = copy_in_store == Some(&pair.from.name);
+            let stats_before = stats;
+            let replayed = self
+                .replay_pair(
                     pair,
                     &replay,
-                    is_there,
+                    has_rows,
                     &Verdicts::default(),
-                    &mut done,
+                    &mut stats,
                     &mut report,
                 )
-                .await
-            {
+                .await;
+
+            // This release may have applied an entry that the cluster discarded. If the log has such
+            // entries, start again and discard them too.
+            if let Err(problem) = replayed {
                 let verdicts = Verdicts::read(self, &pair.from, pair.last)
                     .await
                     .ok_or(problem)?;
-                done = before;
-                self.follow(pair, &replay, false, &verdicts, &mut done, &mut report)
+                stats = stats_before;
+                self.replay_pair(pair, &replay, false, &verdicts, &mut stats, &mut report)
                     .await?;
             }
-            self.compare_rows(pair, &replay.state, &mut done, &mut report)
+
+            self.compare_rows(pair, &replay.state, &mut stats, &mut report)
                 .await?;
-            done.copies += 1;
-            there = Some(&pair.to.name);
+            stats.copies += 1;
+            copy_in_store = Some(&pair.to.name);
         }
-        Ok(done)
+        Ok(stats)
     }
 
-    /// Takes the rows of the earlier copy, unless they are there, and applies the log up to the later one.
-    async fn follow(
+    /// Loads the rows of the earlier copy, unless the store `has_rows` of it already, and applies the
+    /// log up to the later one.
+    async fn replay_pair(
         &self,
         pair: &CopyPair,
         replay: &Replay,
-        is_there: bool,
+        has_rows: bool,
         verdicts: &Verdicts,
-        done: &mut ReplayStats,
+        stats: &mut ReplayStats,
         report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {
-        if !is_there {
+        if !has_rows {
             replay.clear()?;
             read_rows(self, &pair.from, async |_, rows| {
-                report(*done).await;
+                report(*stats).await;
                 Ok(replay.take(rows)?)
             })
             .await?;
         }
+
         // A shard that was split off meanwhile has a row for its time from its first entry on, which is no command.
         for group in pair.to.groups.keys().filter_map(|group| group.parse().ok()) {
             if pair.from.upto(group).is_none() {
                 replay.shard(group).apply(&[], Bytes::new())?;
             }
         }
+
         read_log(self, &pair.from, pair.last, async |group, commands| {
+            // The last part may go beyond the later copy.
             let upto = pair.to.upto(group).unwrap_or_default();
             let commands = &commands[..commands.partition_point(|(index, _)| *index <= upto)];
             if commands.is_empty() {
                 return Ok(());
             }
+
             replay
                 .apply(group, commands, verdicts.of(group))
                 .map_err(|error| match error {
@@ -180,8 +191,8 @@ impl Archive {
                     ),
                     error => error.into(),
                 })?;
-            done.commands += commands.len() as u64;
-            report(*done).await;
+            stats.commands += commands.len() as u64;
+            report(*stats).await;
             Ok(())
         })
         .await
@@ -193,16 +204,17 @@ impl Archive {
         &self,
         pair: &CopyPair,
         state: &Arc<dyn StateStore>,
-        done: &mut ReplayStats,
+        stats: &mut ReplayStats,
         report: &mut impl AsyncFnMut(ReplayStats),
     ) -> Result<(), Problem> {
         let shard = |group| Shard::new(group, Arc::clone(state));
-        let found = |group, difference: Option<(Vec<u8>, Difference)>| match difference {
+        let fail_on = |group, difference: Option<(Vec<u8>, Difference)>| match difference {
             None => Ok(()),
             Some((key, difference)) => {
                 Err(self.differs(pair, group, &difference.of(kind_of_row(&key))))
             }
         };
+
         // Up to where each group was compared.
         let mut reached: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         read_rows(self, &pair.to, async |group, rows| {
@@ -211,32 +223,35 @@ impl Archive {
             let Some((last, _)) = rows.last() else {
                 return Ok(());
             };
-            // The first key after the last.
+
+            // Compare up to the first key after the last row of this block.
             let next = [last.as_slice(), &[0]].concat();
-            found(
+            fail_on(
                 group,
-                difference(&*state, (&from, &next), &position, &rows)?,
+                first_difference(&*state, (&from, &next), &position, &rows)?,
             )?;
+
             reached.insert(group, next);
-            done.rows += rows.len() as u64;
-            report(*done).await;
+            stats.rows += rows.len() as u64;
+            report(*stats).await;
             Ok(())
         })
         .await?;
-        for group in pair
-            .from
-            .groups
-            .keys()
-            .chain(pair.to.groups.keys())
-            .filter_map(|group| group.parse().ok())
-        {
+
+        // The store must have no rows behind the last one that the copy has of each group.
+        let groups = pair.from.groups.keys().chain(pair.to.groups.keys());
+        for group in groups.filter_map(|group| group.parse().ok()) {
             let (state, from, to, position) = shard(group).range();
             let from = reached.get(&group).unwrap_or(&from);
-            found(group, difference(&*state, (from, &to), &position, &[])?)?;
+            fail_on(
+                group,
+                first_difference(&*state, (from, &to), &position, &[])?,
+            )?;
         }
         Ok(())
     }
 
+    /// The error for a difference in one group, which `what` describes.
     fn differs(&self, pair: &CopyPair, group: u32, what: &str) -> Problem {
         let shard = if group == METADATA_GROUP {
             "the metadata".into()
@@ -253,7 +268,7 @@ impl Archive {
 }
 
 impl Difference {
-    /// `row`: what it is, with its article.
+    /// Describes the difference for a message. `row` is the kind of the row, with its article.
     fn of(self, row: &str) -> String {
         match self {
             Self::Missing => format!("{row} is missing"),
@@ -263,9 +278,9 @@ impl Difference {
     }
 }
 
-/// The first row in a range of a store that is not as `expected`, where all rows of that range are. Positions are left
-/// out.
-fn difference(
+/// Returns the key of the first row in the range `from..to` in which a store differs from
+/// `expected`, which has all rows of that range in order. The row with the key `position` is ignored.
+fn first_difference(
     state: &dyn StateStore,
     (from, to): (&[u8], &[u8]),
     position: &[u8],
@@ -275,23 +290,30 @@ fn difference(
         .iter()
         .filter(|(key, _)| key != position)
         .peekable();
-    let mut found = None;
+
+    let mut difference = None;
     state.scan(from, to, &mut |key, value| {
         if key == position {
             return true;
         }
-        found = match expected.next() {
+        difference = match expected.next() {
             Some((wanted, content)) if wanted == key => {
-                (content != value).then(|| (key.to_vec(), Difference::Changed))
+                if content == value {
+                    None
+                } else {
+                    Some((key.to_vec(), Difference::Changed))
+                }
             }
             Some((wanted, _)) if wanted.as_slice() < key => {
                 Some((wanted.clone(), Difference::Missing))
             }
             _ => Some((key.to_vec(), Difference::Surplus)),
         };
-        found.is_none()
+        difference.is_none()
     })?;
-    Ok(found.or_else(|| {
+
+    // An expected row that is left over lies behind the store's last row.
+    Ok(difference.or_else(|| {
         expected
             .next()
             .map(|(key, _)| (key.clone(), Difference::Missing))

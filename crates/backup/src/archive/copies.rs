@@ -10,13 +10,13 @@ use super::object::{self, Block, Object};
 use super::{Archive, End, PART_BYTES, StoreError, Upload};
 use crate::{Problem, series};
 
-/// The name of what is written last.
+/// The name of the object that is written last, and that marks a copy as complete.
 const COMPLETE: &str = "complete";
 
-/// What a full copy says of itself when it is complete.
+/// The description of a complete full copy, as its last object records it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
-    /// Whose copy it is.
+    /// The id of the copied cluster.
     pub cluster: String,
     /// The name of its folder.
     pub name: String,
@@ -28,7 +28,7 @@ pub struct Copy {
     pub replicas: u32,
     /// It has everything up to this part of the log, and perhaps some of the next ones.
     pub after: u64,
-    /// Since which part the log was unbroken then.
+    /// The first part of the unbroken log to which the copy belongs.
     pub unbroken_since: u64,
     /// Bytes of its rows.
     pub unpacked: u64,
@@ -46,7 +46,7 @@ pub struct Copy {
     pub key_name: Option<String>,
 }
 
-/// What a part of a copy says of itself.
+/// The header of an object with rows of a copy.
 #[derive(Serialize, Deserialize)]
 struct Part {
     cluster: String,
@@ -58,8 +58,10 @@ struct Part {
 pub struct CopyWriter {
     copy: Copy,
     level: u32,
+    /// The rows that are not packed into an object yet.
     blocks: Vec<Block>,
-    filled: usize,
+    /// The size of `blocks`.
+    pending_bytes: usize,
     is_whole: bool,
 }
 
@@ -87,18 +89,18 @@ impl CopyWriter {
             copy,
             level: point.level,
             blocks: Vec::new(),
-            filled: 0,
+            pending_bytes: 0,
             is_whole: false,
         }
     }
 
-    /// Takes the next part of the rows.
+    /// Takes the next part of the rows. A part without rows marks the end.
     pub fn take(&mut self, part: BackupPart) {
         assert!(!self.is_whole, "no rows follow the end of a copy");
         if part.rows.is_empty() {
             self.is_whole = true;
         } else {
-            self.filled += part.rows.len();
+            self.pending_bytes += part.rows.len();
             self.copy.unpacked += part.rows.len() as u64;
             self.blocks.push(Block {
                 group: part.group,
@@ -107,13 +109,13 @@ impl CopyWriter {
         }
     }
 
-    /// Whether the next object is to be made.
+    /// Whether the caller must now call [`CopyWriter::pack`].
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.filled >= PART_BYTES.get() || (self.is_whole && self.filled > 0)
+        self.pending_bytes >= PART_BYTES.get() || (self.is_whole && self.pending_bytes > 0)
     }
 
-    /// Whether everything was taken.
+    /// Whether the part that marks the end was taken.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.is_whole
@@ -131,13 +133,10 @@ impl CopyWriter {
             copy: self.copy.name.clone(),
             number,
         };
-        let (content, sum) = object::write(
-            &part,
-            self.level,
-            &std::mem::take(&mut self.blocks),
-            archive.key(),
-        )?;
-        self.filled = 0;
+        let blocks = std::mem::take(&mut self.blocks);
+        let (content, sum) = object::write(&part, self.level, &blocks, archive.key())?;
+
+        self.pending_bytes = 0;
         self.copy.parts.push(sum);
         self.copy.bytes += content.len() as u64;
         Ok(Upload {
@@ -159,14 +158,13 @@ impl CopyWriter {
             self.blocks.is_empty(),
             "all rows are in objects before a copy is completed"
         );
+
         let (content, _) = object::write(&self.copy, self.level, &[], archive.key())?;
-        Ok((
-            Upload {
-                name: self.copy.object(COMPLETE),
-                content,
-            },
-            self.copy,
-        ))
+        let upload = Upload {
+            name: self.copy.object(COMPLETE),
+            content,
+        };
+        Ok((upload, self.copy))
     }
 }
 
@@ -206,21 +204,23 @@ impl Archive {
                 continue;
             };
             let object = format!("copies/{name}/{COMPLETE}");
-            if let Some(found) = self.read::<Copy>(&object).await? {
-                if found.content.name != name || found.content.cluster != self.cluster() {
-                    return Err(Problem::damaged(
-                        &self.path(&self.name(&object)),
-                        "it is that of another copy",
-                    ));
-                }
-                let key_name = found.sealed.map(|sealed| sealed.key);
-                copies.push(Copy {
-                    level: found.level,
-                    key_name,
-                    ..found.content
-                });
+            let Some(marker) = self.read::<Copy>(&object).await? else {
+                continue;
+            };
+            if marker.content.name != name || marker.content.cluster != self.cluster() {
+                return Err(Problem::damaged(
+                    &self.path(&self.name(&object)),
+                    "it is that of another copy",
+                ));
             }
+
+            copies.push(Copy {
+                level: marker.level,
+                key_name: marker.sealed.map(|sealed| sealed.key),
+                ..marker.content
+            });
         }
+
         copies.sort_by_key(|copy| (copy.after, copy.taken_ns));
         Ok(copies)
     }
@@ -230,8 +230,9 @@ impl Archive {
         self.path(&self.name(&copy.part(number)))
     }
 
-    /// The blocks of a part of a copy, which is the one that was written. Without the key of an encrypted one: none,
-    /// and only its checksum was compared.
+    /// Downloads an object of a copy, checks that it is the one that the copy lists, and returns its
+    /// blocks. If it is encrypted and there is no key, only its checksum is compared, and the result
+    /// is empty.
     pub(super) async fn part_of_copy(
         &self,
         copy: &Copy,
@@ -242,6 +243,7 @@ impl Archive {
             .read(&copy.part(number))
             .await?
             .ok_or_else(|| Problem::damaged(&path, "it is missing"))?;
+
         let sum = usize::try_from(number - 1)
             .ok()
             .and_then(|place| copy.parts.get(place));
@@ -249,6 +251,7 @@ impl Archive {
         {
             return Err(Problem::damaged(&path, "it is another part of the archive"));
         }
+
         if part.sealed.is_some() && self.key().is_none() {
             Ok(Vec::new())
         } else {
@@ -260,19 +263,20 @@ impl Archive {
     pub(super) async fn remove_copy(&self, folder: &str) -> Result<(), Problem> {
         let complete = self.name(&format!("copies/{folder}/{COMPLETE}"));
         self.delete(&complete).await?;
+
         // A store that acknowledges a delete and loses it would be left with a copy that counts and has no rows.
-        if self
+        let size = self
             .store
             .size(&complete)
             .await
-            .map_err(|error| self.failed(&complete, &error))?
-            .is_some()
-        {
+            .map_err(|error| self.failed(&complete, &error))?;
+        if size.is_some() {
             return Err(self.failed(
                 &complete,
                 &StoreError::Failed("it was deleted, and is still there".into()),
             ));
         }
+
         for part in self.list(&format!("copies/{folder}")).await? {
             self.delete(&part.name).await?;
         }

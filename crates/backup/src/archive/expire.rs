@@ -53,6 +53,7 @@ impl Archive {
         now_ns: i64,
     ) -> Result<Option<Expiry>, Problem> {
         let copies = self.copies().await?;
+        // The oldest copy to keep is the one from which a restore to `keep_from_ns` starts.
         let Some(first) = copies
             .iter()
             .rfind(|copy| copy.taken_ns <= keep_from_ns)
@@ -60,13 +61,15 @@ impl Archive {
         else {
             return Ok(None);
         };
+
         let complete: BTreeSet<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
         let old: BTreeSet<&str> = copies
             .iter()
             .filter(|copy| copy.taken_ns < first.taken_ns)
             .map(|copy| copy.name.as_str())
             .collect();
-        let abandoned = series::name(now_ns.saturating_sub(ABANDONED_AFTER_NS));
+        let abandoned_before = series::name(now_ns.saturating_sub(ABANDONED_AFTER_NS));
+
         let mut expiry = Expiry {
             copies: Vec::new(),
             first_part: first.after,
@@ -77,22 +80,22 @@ impl Archive {
                 continue;
             };
             // Names sort chronologically.
-            if old.contains(name) || (!complete.contains(name) && name < abandoned.as_str()) {
+            let is_abandoned = !complete.contains(name) && name < abandoned_before.as_str();
+            if old.contains(name) || is_abandoned {
                 expiry.copies.push(name.to_owned());
             }
         }
         Ok(Some(expiry))
     }
 
-    /// Removes the copies first, so that no copy that counts lacks its log.
+    /// Carries out a planned expiry. The copies go first, so that no complete copy ever lacks its log.
     pub(crate) async fn remove(&self, expiry: Expiry) -> Result<ExpiryStats, Problem> {
         for folder in &expiry.copies {
             self.remove_copy(folder).await?;
         }
-        let (copies, parts) = (
-            expiry.copies.len() as u64,
-            self.remove_parts_before(expiry.first_part).await?,
-        );
+        let copies = expiry.copies.len() as u64;
+        let parts = self.remove_parts_before(expiry.first_part).await?;
+
         sometimes!(
             copies > 0 && parts > 0,
             "archive: a full copy and its log expired"

@@ -16,8 +16,8 @@ use super::{Archive, ListEntry, PART_BYTES, Upload};
 use crate::Problem;
 use crate::manifest::checksum;
 
-/// Parts in a folder.
-const FOLDER: Knob<u64> = Knob::new("archive: log parts in a folder", 1000, &[2, 10]);
+/// How many parts of the log share a folder.
+const PARTS_PER_FOLDER: Knob<u64> = Knob::new("archive: log parts in a folder", 1000, &[2, 10]);
 
 /// How far a group is archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,17 +26,17 @@ pub struct Group {
     pub group: u32,
     /// The last index of its log.
     pub upto: u64,
-    /// The last index with a command, and the command's checksum: by these one sees whether a log is the one that was
+    /// The last index with a command. With `xxh3` it shows whether a node's log is the one that was
     /// archived.
     pub last: u64,
-    /// See `last`.
+    /// The checksum of the command at `last`.
     pub xxh3: String,
 }
 
-/// Where the log of an archive ends: what the last part says of itself.
+/// The header of a part of the log. That of the last part says where the log ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    /// Whose log it is.
+    /// The id of the archived cluster.
     pub cluster: String,
     /// The number of the part.
     pub number: u64,
@@ -80,7 +80,7 @@ pub struct Next {
 
 impl End {
     /// Begins an unbroken log behind the part with this number, with groups as a full copy has them. Its first part has
-    /// no commands: it claims the number, so that whoever begins another one does not take it for the same.
+    /// no commands: it claims the number, so that two writers cannot begin different logs under it.
     #[must_use]
     pub fn begin(cluster: &str, number: u64, groups: impl IntoIterator<Item = (u32, u64)>) -> Next {
         let groups = groups.into_iter().map(|(group, upto)| Group {
@@ -107,8 +107,8 @@ impl End {
     pub fn upto(&self, group: u32) -> Option<u64> {
         self.groups
             .iter()
-            .find(|known| known.group == group)
-            .map(|known| known.upto)
+            .find(|archived| archived.group == group)
+            .map(|archived| archived.upto)
     }
 
     /// Begins the next part.
@@ -142,6 +142,7 @@ impl Next {
         };
         let mut commands = block.commands("the server's log".as_ref())?;
         let archived = self.end.upto(group).unwrap_or_default();
+
         // Positions only rise. An error rather than an assertion, since the commands may come from another node.
         let positions = [archived]
             .into_iter()
@@ -149,33 +150,31 @@ impl Next {
         if !positions.clone().is_sorted_by(|one, next| one < next) || positions.max() > Some(upto) {
             return Err(Problem::Incomplete("its log entries are out of order"));
         }
-        let last = commands.pop();
-        let place = self
-            .end
-            .groups
+
+        // Groups are kept in the order of their numbers. A new one is inserted in its place.
+        let groups = &mut self.end.groups;
+        let slot = groups
             .iter()
-            .position(|known| known.group >= group)
-            .unwrap_or(self.end.groups.len());
-        if self
-            .end
-            .groups
-            .get(place)
-            .is_none_or(|known| known.group != group)
-        {
-            self.end.groups.insert(
-                place,
+            .position(|other| other.group >= group)
+            .unwrap_or(groups.len());
+        let is_new = groups.get(slot).is_none_or(|other| other.group != group);
+        if is_new {
+            groups.insert(
+                slot,
                 Group {
                     group,
                     ..Group::default()
                 },
             );
         }
-        if let Some(known) = self.end.groups.get_mut(place) {
-            known.upto = upto;
-            if let Some((index, command)) = last {
-                (known.last, known.xxh3) = (index, checksum_of(&command));
+        if let Some(position) = groups.get_mut(slot) {
+            position.upto = upto;
+            if let Some((index, command)) = commands.pop() {
+                position.last = index;
+                position.xxh3 = checksum_of(&command);
             }
         }
+
         if !block.rows.is_empty() {
             self.bytes += block.rows.len();
             self.blocks.push(block);
@@ -201,13 +200,14 @@ pub fn checksum_of(command: &[u8]) -> String {
     checksum(xxh3_64(command))
 }
 
+/// The name of a part of the log, below the folder of its cluster.
 pub(super) fn name(number: u64) -> String {
-    format!("log/{:06}/{number:09}", number / FOLDER.get())
+    format!("log/{:06}/{number:09}", number / PARTS_PER_FOLDER.get())
 }
 
 /// The number in the name of a part or folder.
-fn number(found: &ListEntry) -> Option<u64> {
-    found.name.rsplit('/').next()?.parse().ok()
+fn number(entry: &ListEntry) -> Option<u64> {
+    entry.name.rsplit('/').next()?.parse().ok()
 }
 
 impl Archive {
@@ -222,9 +222,10 @@ impl Archive {
         Ok(Some(self.part(last).await?.end()))
     }
 
+    /// Lists the log to find the number of its last part. `None` if it has no part.
     pub(crate) async fn last_number(&self) -> Result<Option<u64>, Problem> {
         let folders = self.list("log").await?;
-        // The last folder may be empty in a directory.
+        // In a store that is a directory, the last folder may be empty.
         for folder in folders.iter().rev().filter_map(number) {
             let parts = self.list(&format!("log/{folder:06}")).await?;
             if let Some(last) = parts.iter().filter_map(number).max() {
@@ -252,6 +253,7 @@ impl Archive {
                 .all(|block| next.end.upto(block.group).is_some()),
             "a part records the position of every group that it has commands of"
         );
+
         // Clocks of two nodes differ; the log's time never runs back.
         let taken_ns = taken_ns.max(next.end.taken_ns);
         let end = End {
@@ -259,17 +261,17 @@ impl Archive {
             is_complete,
             ..next.end
         };
+
         let (content, sum) = object::write(&end, level, &next.blocks, self.key())?;
-        Ok((
-            Upload {
-                name: name(end.number),
-                content,
-            },
-            End { sum, ..end },
-        ))
+        let upload = Upload {
+            name: name(end.number),
+            content,
+        };
+        Ok((upload, End { sum, ..end }))
     }
 
-    /// A part of the log.
+    /// Downloads a part of the log. Fails if it is missing, or has a feature level that this release
+    /// does not know.
     pub(crate) async fn part(&self, number: u64) -> Result<Object<End>, Problem> {
         let path = self.path_of_part(number);
         let (part, _) = self
@@ -290,10 +292,12 @@ impl Archive {
         &self,
         number: u64,
     ) -> Result<Option<(Object<End>, Upload)>, Problem> {
-        let (name, path) = (name(number), self.path_of_part(number));
+        let name = name(number);
+        let path = self.path_of_part(number);
         let Some(content) = self.download(&name).await? else {
             return Ok(None);
         };
+
         let part = object::read_up_to_level::<End>(&path, &content, self.key(), u32::MAX)?;
         if part.content.number != number || part.content.cluster != self.cluster {
             return Err(Problem::damaged(&path, "it is another part of the archive"));
@@ -312,32 +316,28 @@ impl Archive {
     /// If the request to the object store fails.
     pub async fn parts_from(&self, first: u64) -> Result<BTreeMap<u64, u64>, Problem> {
         let mut parts = BTreeMap::new();
-        for folder in self
-            .list("log")
-            .await?
-            .iter()
-            .filter_map(number)
-            .filter(|folder| *folder >= first / FOLDER.get())
-        {
-            let found = self.list(&format!("log/{folder:06}")).await?;
+        let folders = self.list("log").await?;
+        for folder in folders.iter().filter_map(number) {
+            if folder < first / PARTS_PER_FOLDER.get() {
+                continue;
+            }
+            let entries = self.list(&format!("log/{folder:06}")).await?;
             parts.extend(
-                found
+                entries
                     .iter()
                     .filter_map(|part| Some((number(part)?, part.bytes?))),
             );
         }
+
+        // The first folder may also have earlier parts.
         Ok(parts.split_off(&first))
     }
 
-    /// Removes the parts before a number.
+    /// Removes the parts before the number `first`, oldest first. Returns how many it removed.
     pub(crate) async fn remove_parts_before(&self, first: u64) -> Result<u64, Problem> {
         let mut removed = 0;
-        for part in self
-            .parts_from(0)
-            .await?
-            .into_keys()
-            .filter(|part| *part < first)
-        {
+        let parts = self.parts_from(0).await?;
+        for part in parts.into_keys().filter(|part| *part < first) {
             self.delete(&self.name(&name(part))).await?;
             removed += 1;
         }

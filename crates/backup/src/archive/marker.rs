@@ -13,7 +13,7 @@ use crate::Problem;
 pub const MARK: &str = "mainstay-archive";
 /// What it holds, for people who find it.
 pub(super) const MARK_TEXT: &str = "This is an archive of Mainstay clusters: `mainstay backup verify` says what it has. Change nothing here by hand.\n";
-/// What the folder of a cluster has.
+/// The subfolders by which the archive of a cluster is recognized.
 const FOLDERS: [&str; 2] = ["copies", "log"];
 /// So many folders are searched for a cluster's archive. A wrong address may have thousands.
 const SEARCHED_MAX: usize = 100;
@@ -30,6 +30,7 @@ pub fn is_in_directory(directory: &Path) -> bool {
         || fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_cluster))
 }
 
+/// The names of the folders in a listing.
 fn folders(entries: Vec<ListEntry>) -> Vec<String> {
     entries
         .into_iter()
@@ -52,7 +53,8 @@ impl Archive {
             .is_some())
     }
 
-    /// Whether the marker is there, as the first request to a store. Only the response to a read says why it failed.
+    /// As [`Archive::is_marked`], for the first request to a store. It reads the marker, because only
+    /// the response to a read says why a request failed.
     pub(super) async fn read_marker(&self) -> Result<bool, Problem> {
         match self.store.read(MARK).await {
             Ok(content) => Ok(content.is_some()),
@@ -62,6 +64,8 @@ impl Archive {
         }
     }
 
+    /// Checks that the marker is still there, and creates it again if the archive is otherwise intact.
+    ///
     /// An unmounted network share leaves an empty directory, which would accept every object and hide it once the share
     /// is mounted again.
     pub(super) async fn check_mounted(&self) -> Result<(), Problem> {
@@ -75,11 +79,12 @@ impl Archive {
     /// The clusters that have an archive at this location.
     pub(super) async fn clusters(&self) -> Result<Vec<String>, Problem> {
         let is_marked = self.read_marker().await?;
-        let found = folders(self.entries("").await?);
+        let candidates = folders(self.entries("").await?);
         if is_marked {
-            return Ok(found);
+            return Ok(candidates);
         }
-        let clusters = self.clusters_among(found).await?;
+
+        let clusters = self.clusters_among(candidates).await?;
         if clusters.is_empty() {
             Err(Problem::NoArchive(self.path("")))
         } else {
@@ -87,14 +92,15 @@ impl Archive {
         }
     }
 
+    /// Those of the first [`SEARCHED_MAX`] folders that have the layout of a cluster's archive.
     async fn clusters_among(&self, candidates: Vec<String>) -> Result<Vec<String>, Problem> {
         let mut clusters = Vec::new();
         for candidate in candidates.into_iter().take(SEARCHED_MAX) {
             let inside = folders(self.entries(&candidate).await?);
-            if FOLDERS
+            let is_cluster = FOLDERS
                 .iter()
-                .all(|folder| inside.contains(&format!("{candidate}/{folder}")))
-            {
+                .all(|folder| inside.contains(&format!("{candidate}/{folder}")));
+            if is_cluster {
                 clusters.push(candidate);
             }
         }
@@ -103,8 +109,8 @@ impl Archive {
 
     /// Marks a location that is empty, or has archives that lost their marker.
     pub(super) async fn mark_new(&self) -> Result<(), Problem> {
-        let found = self.entries("").await?;
-        if !found.is_empty() && self.clusters_among(folders(found)).await?.is_empty() {
+        let entries = self.entries("").await?;
+        if !entries.is_empty() && self.clusters_among(folders(entries)).await?.is_empty() {
             return Err(Problem::OtherFiles(self.path("")));
         }
         self.mark().await
@@ -121,6 +127,7 @@ impl Archive {
         if !self.parts_from(copy.after).await?.contains_key(&copy.after) {
             return Err(Problem::NoArchive(self.path("")));
         }
+
         self.mark().await?;
         tracing::warn!(
             component = "archive",
@@ -130,6 +137,7 @@ impl Archive {
         Ok(())
     }
 
+    /// Creates the marker, unless it exists.
     async fn mark(&self) -> Result<(), Problem> {
         match self.store.create(MARK, MARK_TEXT.into()).await {
             Ok(()) | Err(StoreError::Exists) => Ok(()),
@@ -137,6 +145,7 @@ impl Archive {
         }
     }
 
+    /// Lists a folder by its full name. An empty name is the root of the store.
     async fn entries(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
         self.store
             .list(folder)

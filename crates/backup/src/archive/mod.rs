@@ -99,8 +99,8 @@ impl Archive {
         }
     }
 
-    /// Opens the archive of a cluster to write to it. Makes it if it `is_new`. Returns also the copies that it has, and
-    /// where its log ends.
+    /// Opens the archive of a cluster for writing, and creates it if `is_new`. Also returns its
+    /// complete copies, and the end of its log.
     ///
     /// # Errors
     /// If there is something else, or another key is needed; if the store is unreachable, or ignores conditional
@@ -113,6 +113,7 @@ impl Archive {
     ) -> Result<(Self, Vec<Copy>, Option<End>), Problem> {
         let archive = Self::of(store, cluster, key);
         let failed = |error: StoreError| archive.failed("", &error);
+
         let exists = archive.read_marker().await?;
         if !exists {
             if is_new {
@@ -121,8 +122,9 @@ impl Archive {
                 archive.mark_again().await?;
             }
         }
-        // Check that the store honours conditional writes, the only fence between two writers. The text never changes,
-        // so a store that overwrites it loses nothing.
+
+        // Check that the store honours conditional writes, the only guard against a second writer.
+        // The text never changes, so a store that overwrites it loses nothing.
         match archive.store.create(MARK, MARK_TEXT.into()).await {
             Err(StoreError::Exists) => {}
             Err(error) => return Err(failed(error)),
@@ -133,7 +135,9 @@ impl Archive {
                 return Err(Problem::Replaces(archive.path("")));
             }
         }
-        let (copies, end) = (archive.copies().await?, archive.end().await?);
+
+        let copies = archive.copies().await?;
+        let end = archive.end().await?;
         let last_key = end.as_ref().and_then(|end| end.key_name.as_ref());
         let key_name = last_key.or(copies.last().and_then(|copy| copy.key_name.as_ref()));
         if let (Some(key), None) = (key_name, archive.key()) {
@@ -142,6 +146,7 @@ impl Archive {
                 key: key.clone(),
             });
         }
+
         // One archive has one spelling of its key, however each node's file has it.
         let key = key_name
             .and_then(|name| archive.key()?.named(name))
@@ -150,10 +155,10 @@ impl Archive {
         Ok((Self { key, ..archive }, copies, end))
     }
 
-    /// Opens an archive to read it. `cluster`: whose, if it has more than one.
+    /// Opens an archive for reading. `cluster` is needed only if the location has several.
     ///
     /// # Errors
-    /// If there is none, or if it must be said whose.
+    /// If there is no archive, or `cluster` does not identify exactly one of its clusters.
     pub async fn find(
         store: Arc<dyn Store>,
         cluster: Option<&str>,
@@ -162,10 +167,11 @@ impl Archive {
         let archive = Self::of(store, "", key);
         let clusters = archive.clusters().await?;
         let cluster = match (cluster, clusters.as_slice()) {
-            (Some(wanted), all) => all.iter().find(|known| *known == wanted),
+            (Some(wanted), all) => all.iter().find(|cluster| *cluster == wanted),
             (None, [only]) => Some(only),
             (None, _) => None,
         };
+
         match cluster {
             Some(cluster) => Ok(Self {
                 cluster: cluster.clone(),
@@ -179,7 +185,7 @@ impl Archive {
         }
     }
 
-    /// Whose archive it is.
+    /// The id of the archived cluster.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -194,7 +200,7 @@ impl Archive {
         PathBuf::from(self.store.address()).join(name)
     }
 
-    /// The name of something of this cluster.
+    /// The full name in the store of an object or folder of this cluster.
     pub(crate) fn name(&self, rest: &str) -> String {
         let mut name = self.cluster.clone();
         let _infallible = write!(name, "/{rest}");
@@ -205,7 +211,7 @@ impl Archive {
         error.at(self.path(name))
     }
 
-    /// What there is of this cluster in a folder.
+    /// Lists a folder of this cluster.
     async fn list(&self, folder: &str) -> Result<Vec<ListEntry>, Problem> {
         let folder = self.name(folder);
         self.store
@@ -219,12 +225,13 @@ impl Archive {
         &self,
         name: &str,
     ) -> Result<Option<Object<T>>, Problem> {
-        let content = self.download(name).await?;
-        content
-            .map(|content| object::read(&self.path(&self.name(name)), &content, self.key()))
-            .transpose()
+        let Some(content) = self.download(name).await? else {
+            return Ok(None);
+        };
+        object::read(&self.path(&self.name(name)), &content, self.key()).map(Some)
     }
 
+    /// Returns the raw bytes of an object of this cluster, or `None` if it does not exist.
     async fn download(&self, name: &str) -> Result<Option<Bytes>, Problem> {
         let name = self.name(name);
         self.store
@@ -245,6 +252,7 @@ impl Archive {
         Ok(is_ours)
     }
 
+    /// As [`Archive::create`], without checking for the marker.
     pub(crate) async fn put(&self, Upload { name, content }: &Upload) -> Result<bool, Problem> {
         let name = self.name(name);
         let failed = |error: StoreError| self.failed(&name, &error);
@@ -258,6 +266,7 @@ impl Archive {
             }
             created => created.map_err(failed)?,
         }
+
         // Read back the size: some stores acknowledge a write and lose it.
         match self.store.size(&name).await.map_err(failed)? {
             Some(bytes) if bytes == content.len() as u64 => Ok(true),
@@ -268,6 +277,7 @@ impl Archive {
         }
     }
 
+    /// Deletes an object by its full name, which includes the cluster.
     async fn delete(&self, name: &str) -> Result<(), Problem> {
         self.store
             .delete(name)

@@ -27,7 +27,8 @@ const HEAD: &str = "# mainstay archive, checksum ";
 const SIGNED: &str = "# signed ";
 /// A block has about a megabyte, or one large row.
 const BLOCK_MAX: usize = 256 << 20;
-/// Blocks of an object have numbers; the group, which has a place of its own beside them, is part of the block here.
+/// The group in the nonce of every block. Blocks are numbered across the whole object, and their
+/// real group is inside the encrypted bytes.
 const NO_GROUP: u32 = 0;
 
 /// Rows, or commands by their indexes, of one group: as [`mainstay_consensus::rows`] reads them.
@@ -35,7 +36,7 @@ const NO_GROUP: u32 = 0;
 pub struct Block {
     /// The number of the group.
     pub group: u32,
-    /// What it has.
+    /// The encoded rows or commands.
     pub rows: Bytes,
 }
 
@@ -52,7 +53,7 @@ struct Head<T> {
     content: T,
 }
 
-/// What says whether a release can read an object.
+/// The fields of a header that say whether this release can read the object.
 #[derive(Deserialize)]
 struct Version {
     format: u32,
@@ -63,7 +64,7 @@ struct Version {
 /// An object that was read. Its checksum was right.
 #[derive(Debug)]
 pub struct Object<T> {
-    /// What it is.
+    /// The part of the header that is specific to this kind of object.
     pub content: T,
     /// The feature level of what it holds.
     pub level: u32,
@@ -73,11 +74,13 @@ pub struct Object<T> {
     pub sum: String,
     /// The key that it needs.
     pub sealed: Option<KeyInfo>,
-    count: u64,
+    /// How many blocks the header announces.
+    block_count: u64,
+    /// The blocks as they are stored: compressed, and perhaps encrypted.
     blocks: Bytes,
 }
 
-/// Makes an object. Returns its checksum, too.
+/// Encodes an object with `content` in its header. Returns its bytes and its checksum.
 pub fn write(
     content: &impl Serialize,
     level: u32,
@@ -98,16 +101,12 @@ pub fn write(
     if let Some(cipher) = &cipher {
         text = format!("{SIGNED}{}\n{text}", cipher.sign(&text));
     }
-    let mut body = Vec::with_capacity(
-        text.len()
-            + 1
-            + blocks
-                .iter()
-                .map(|block| block.rows.len() / 2)
-                .sum::<usize>(),
-    );
+
+    let estimated_block_bytes: usize = blocks.iter().map(|block| block.rows.len() / 2).sum();
+    let mut body = Vec::with_capacity(text.len() + 1 + estimated_block_bytes);
     body.put_slice(text.as_bytes());
     body.put_u8(0);
+
     for (number, Block { group, rows }) in (0..).zip(blocks) {
         let plain = [&group.to_be_bytes()[..], rows].concat();
         let mut block =
@@ -115,19 +114,19 @@ pub fn write(
         if let Some(cipher) = &cipher {
             cipher.encrypt(NO_GROUP, number, &mut block)?;
         }
-        body.put_u32(
-            u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?,
-        );
+        let length =
+            u32::try_from(block.len()).map_err(|_| Problem::Incomplete("a part is too large"))?;
+        body.put_u32(length);
         body.put_slice(&block);
     }
+
     let sum = checksum(xxh3_64(&body));
-    Ok((
-        [format!("{HEAD}{sum}\n").as_bytes(), &body].concat().into(),
-        sum,
-    ))
+    let object = [format!("{HEAD}{sum}\n").as_bytes(), &body].concat();
+    Ok((object.into(), sum))
 }
 
-/// Reads what an object is. `path` names it in messages.
+/// Checks an object's checksum, and its signature if `key` is given, and decodes its header. The
+/// blocks stay encoded until [`Object::blocks`] is called. `path` names the object in errors.
 pub fn read<T: DeserializeOwned>(
     path: &Path,
     object: &Bytes,
@@ -136,7 +135,7 @@ pub fn read<T: DeserializeOwned>(
     read_up_to_level(path, object, key, features::NEWEST)
 }
 
-/// The same for a reader that accepts content up to this feature level.
+/// As [`read`], for a caller that accepts content up to the feature level `newest`.
 pub fn read_up_to_level<T: DeserializeOwned>(
     path: &Path,
     object: &Bytes,
@@ -144,20 +143,25 @@ pub fn read_up_to_level<T: DeserializeOwned>(
     newest: u32,
 ) -> Result<Object<T>, Problem> {
     let damaged = |reason: &str| Problem::damaged(path, reason);
-    let end = object
+
+    let first_line_end = object
         .iter()
         .position(|byte| *byte == b'\n')
         .ok_or_else(|| damaged("its checksum is wrong"))?;
-    let body = object.slice(end + 1..);
+    let body = object.slice(first_line_end + 1..);
     let sum = checksum(xxh3_64(&body));
-    if object.slice(..end) != format!("{HEAD}{sum}") {
+    if object.slice(..first_line_end) != format!("{HEAD}{sum}") {
         return Err(damaged("its checksum is wrong"));
     }
-    let end = body
+
+    let header_end = body
         .iter()
         .position(|byte| *byte == 0)
         .ok_or_else(|| damaged("it ends too early"))?;
-    let text = std::str::from_utf8(&body[..end]).map_err(|_| damaged("it is not valid UTF-8"))?;
+    let text =
+        std::str::from_utf8(&body[..header_end]).map_err(|_| damaged("it is not valid UTF-8"))?;
+
+    // Read the version first, because a later release may have changed the other fields.
     let unreadable = |error: toml::de::Error| Problem::damaged(path, error.message().to_owned());
     let Version {
         format,
@@ -170,8 +174,9 @@ pub fn read_up_to_level<T: DeserializeOwned>(
             release,
         });
     }
+
     let Head {
-        blocks: count,
+        blocks: block_count,
         sealed,
         content,
         ..
@@ -186,18 +191,19 @@ pub fn read_up_to_level<T: DeserializeOwned>(
             ));
         }
     }
+
     Ok(Object {
         content,
         level,
         release,
         sum,
         sealed,
-        count,
-        blocks: body.slice(end + 1..),
+        block_count,
+        blocks: body.slice(header_end + 1..),
     })
 }
 
-/// The keys of an object, if it has some and its key was given.
+/// The cipher of an object, or `None` without a key. A key for an unencrypted object is an error.
 fn cipher_of(
     path: &Path,
     sealed: Option<&KeyInfo>,
@@ -220,28 +226,30 @@ impl<T> Object<T> {
                 key: sealed.key.clone(),
             });
         }
+
         let damaged = || Problem::damaged(path, "a part of it cannot be read");
-        let (mut rest, mut blocks) = (self.blocks.clone(), Vec::new());
+        let mut rest = self.blocks.clone();
+        let mut blocks = Vec::new();
         while !rest.is_empty() {
             let length = u32::from_be_bytes(*rest.first_chunk().ok_or_else(damaged)?) as usize;
             let block = rest.get(4..4 + length).ok_or_else(damaged)?.to_vec();
             rest = rest.slice(4 + length..);
-            let block = match &cipher {
+
+            let decrypted = match &cipher {
                 Some(cipher) => cipher.decrypt(NO_GROUP, blocks.len() as u64, block),
                 None => Some(block),
             };
-            let plain = Bytes::from(
-                block
-                    .and_then(|block| write::unpack(&block, BLOCK_MAX))
-                    .ok_or_else(damaged)?,
-            );
+            let unpacked = decrypted.and_then(|block| write::unpack(&block, BLOCK_MAX));
+            let plain = Bytes::from(unpacked.ok_or_else(damaged)?);
+
             let group = u32::from_be_bytes(*plain.first_chunk().ok_or_else(damaged)?);
             blocks.push(Block {
                 group,
                 rows: plain.slice(4..),
             });
         }
-        if blocks.len() as u64 == self.count {
+
+        if blocks.len() as u64 == self.block_count {
             Ok(blocks)
         } else {
             Err(damaged())

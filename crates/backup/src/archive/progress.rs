@@ -12,7 +12,7 @@ use super::RestorePoint;
 /// Above the keys of every group.
 const KEY: &[u8] = b"\xff\xff\xffrestore";
 
-/// What a state holds of an archive.
+/// How much of an archive an unfinished restore has put into a state store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
@@ -37,17 +37,22 @@ impl Progress {
         }
     }
 
-    /// What an unfinished restore has left in a state, if a restore to this point can resume from it.
+    /// Reads the progress that an unfinished restore has left in a state. `None` if there is none, or
+    /// if a restore to `point` cannot resume from it: it is of another copy, or already past the point.
     #[must_use]
     pub fn toward(point: &RestorePoint, state: &dyn StateView) -> Option<Self> {
         let row = state.get(KEY).ok()??;
-        let found: Self = toml::from_str(str::from_utf8(&row).ok()?).ok()?;
-        let applied = found
+        let progress: Self = toml::from_str(str::from_utf8(&row).ok()?).ok()?;
+
+        let last_applied = progress
             .log_part
             .as_ref()
             .map_or(point.copy.after, |(number, _)| *number);
-        let is_past = applied + u64::from(found.is_inside_part) > point.last;
-        (found.copy == point.copy.name && !is_past).then_some(found)
+        let last_begun = last_applied + u64::from(progress.is_inside_part);
+        if progress.copy != point.copy.name || last_begun > point.last {
+            return None;
+        }
+        Some(progress)
     }
 
     pub(super) fn write(&self, state: &dyn StateStore) -> Result<(), StorageError> {

@@ -33,7 +33,8 @@ pub struct RestorePoint {
     pub taken_ns: i64,
     /// The feature level then.
     pub level: u32,
-    /// The last part that the log had when this was looked for. More of them show that the cluster has worked since.
+    /// The last part that the log had when this point was looked up. Further parts show that the
+    /// cluster has worked since.
     pub newest: u64,
 }
 
@@ -59,21 +60,11 @@ impl Archive {
                 key: key.clone(),
             });
         }
+
         let parts: Vec<u64> = self.parts_from(copy.after + 1).await?.into_keys().collect();
-        // Binary search: times rise with the part numbers.
-        let (mut reached, mut beyond) = (0, parts.len());
-        while reached < beyond {
-            let middle = usize::midpoint(reached, beyond);
-            let part = self
-                .part(parts.get(middle).copied().unwrap_or_default())
-                .await?
-                .content;
-            if part.unbroken_since == copy.unbroken_since && part.taken_ns <= at_ns {
-                reached = middle + 1;
-            } else {
-                beyond = middle;
-            }
-        }
+        let reached = self.count_parts_up_to(&parts, copy, at_ns).await?;
+
+        // Go back to the last part that completes a restore point. Without one, the copy is the point.
         let newest = parts.last().copied().unwrap_or(copy.after);
         let mut point = RestorePoint {
             copy: copy.clone(),
@@ -101,6 +92,8 @@ impl Archive {
                 break;
             }
         }
+
+        // If the log breaks right after that point, what happened up to the requested time is unknown.
         if let Some(next) = parts.get(reached)
             && self.part(*next).await?.content.unbroken_since != copy.unbroken_since
             && at_ns > point.taken_ns
@@ -115,6 +108,7 @@ impl Archive {
                 to_ns: later,
             });
         }
+
         assert!(
             (copy.after..=newest).contains(&point.last),
             "a restore point is between its copy and the last part"
@@ -124,6 +118,29 @@ impl Archive {
             "a restore point is not older than its full copy"
         );
         Ok(point)
+    }
+
+    /// Counts the leading `parts` that continue the unbroken log of `copy` and are not later than `at_ns`.
+    async fn count_parts_up_to(
+        &self,
+        parts: &[u64],
+        copy: &Copy,
+        at_ns: i64,
+    ) -> Result<usize, Problem> {
+        // Binary search: times rise with the part numbers.
+        let mut low = 0;
+        let mut high = parts.len();
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            let number = parts.get(middle).copied().unwrap_or_default();
+            let part = self.part(number).await?.content;
+            if part.unbroken_since == copy.unbroken_since && part.taken_ns <= at_ns {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
     }
 }
 
@@ -139,14 +156,19 @@ pub async fn replay(
     point: &RestorePoint,
     first: FirstNode<'_>,
 ) -> Result<u64, Problem> {
-    let (copy, rows) = (&point.copy, Replay::new(Arc::clone(&first.state)));
+    let copy = &point.copy;
+    let rows = Replay::new(Arc::clone(&first.state));
+
     let (end, applied) = match replay_log(archive, point, &rows, &Verdicts::default()).await {
         Ok(replayed) => replayed,
         Err(problem) if problem.is_interruption() => {
+            // Persist the progress, so that the next restore can resume.
             first.state.flush()?;
             return Err(problem);
         }
         Err(problem) => {
+            // This release may have applied an entry that the cluster discarded. If the log has
+            // such entries, start again and discard them too.
             let verdicts = Verdicts::read(archive, copy, point.newest)
                 .await
                 .ok_or(problem)?;
@@ -154,18 +176,20 @@ pub async fn replay(
             replay_log(archive, point, &rows, &verdicts).await?
         }
     };
+
     Progress::remove(&*first.state)?;
-    end.groups
-        .iter()
-        .try_for_each(|group| rows.shard(group.group).settle(false))?;
-    let of = RestoredRecord {
+    for group in &end.groups {
+        rows.shard(group.group).settle(false)?;
+    }
+
+    let origin = RestoredRecord {
         cluster_id: copy.cluster.clone(),
         taken_ns: point.taken_ns,
         archive: archive.store.address().to_owned(),
         archive_end: point.newest,
         ..RestoredRecord::default()
     };
-    begin_groups(first, &end.groups, of)?;
+    begin_groups(first, &end.groups, origin)?;
     Ok(applied)
 }
 
@@ -173,17 +197,17 @@ pub async fn replay(
 pub(crate) fn begin_groups(
     first: FirstNode<'_>,
     groups: &[Group],
-    mut of: RestoredRecord,
+    mut origin: RestoredRecord,
 ) -> Result<(), Problem> {
     for group in groups {
         // A leader's clock may have been ahead of that which dated the restore point.
-        of.taken_ns = of
-            .taken_ns
-            .max(Shard::new(group.group, Arc::clone(&first.state)).now()?);
+        let shard_time_ns = Shard::new(group.group, Arc::clone(&first.state)).now()?;
+        origin.taken_ns = origin.taken_ns.max(shard_time_ns);
     }
-    groups
-        .iter()
-        .try_for_each(|group| first.begin(group.group, group.upto, &of))?;
+
+    for group in groups {
+        first.begin(group.group, group.upto, &origin)?;
+    }
     Ok(first.finish()?)
 }
 
@@ -195,7 +219,8 @@ async fn replay_log(
     replay: &Replay,
     verdicts: &Verdicts,
 ) -> Result<(End, u64), Problem> {
-    let (copy, state) = (&point.copy, &*replay.state);
+    let copy = &point.copy;
+    let state = &*replay.state;
     let mut progress = Progress::toward(point, state).unwrap_or_else(|| Progress::new(point));
     // The next restore begins without verdicts, so it must not resume a replay that had some.
     let record = |progress: &Progress| {
@@ -216,19 +241,26 @@ async fn replay_log(
 
     let begin = match &progress.log_part {
         None => end_of_copy(archive, copy).await?,
-        Some((number, sum)) => Some(archive.part(*number).await?.end())
-            .filter(|end| end.sum == *sum)
-            .ok_or_else(|| {
-                Problem::damaged(
+        Some((number, sum)) => {
+            let end = archive.part(*number).await?.end();
+            if end.sum != *sum {
+                return Err(Problem::damaged(
                     &archive.path_of_part(*number),
                     "it has changed since the restore began",
-                )
-            })?,
+                ));
+            }
+            end
+        }
     };
-    let (applied, progress) = (AtomicU64::new(progress.commands), Mutex::new(progress));
+
+    // Both callbacks below update the progress.
+    let applied = AtomicU64::new(progress.commands);
+    let progress = Mutex::new(progress);
     let apply = async |group: u32, commands: &[(u64, Bytes)]| {
         let mut progress = lock(&progress);
-        if !std::mem::replace(&mut progress.is_inside_part, true) {
+        // Record that a part was begun before its first command changes the rows.
+        if !progress.is_inside_part {
+            progress.is_inside_part = true;
             record(&progress)?;
         }
         applied.fetch_add(commands.len() as u64, Ordering::Relaxed);
@@ -251,24 +283,30 @@ async fn replay_log(
 pub(crate) struct Verdicts(BTreeMap<u32, BTreeSet<u64>>);
 
 impl Verdicts {
-    /// Those up to the first gap or damage in the log, which may lie behind the restore point. None if there are none, or
-    /// the object store fails.
+    /// Collects the verdicts after `copy`, up to the part `last` or the first gap or damage in the log.
+    /// They may lie behind the restore point. `None` if there are none, or the object store fails.
     pub(super) async fn read(archive: &Archive, copy: &Copy, last: u64) -> Option<Self> {
-        let mut found = Self::default();
+        let mut verdicts = Self::default();
         let read = read_log(archive, copy, last, async |group, commands| {
-            found.add(group, commands);
+            verdicts.add(group, commands);
             Ok(())
         });
         let is_interrupted = read.await.is_err_and(|problem| problem.is_interruption());
-        (!is_interrupted && !found.0.is_empty()).then_some(found)
+
+        if is_interrupted || verdicts.0.is_empty() {
+            return None;
+        }
+        Some(verdicts)
     }
 
+    /// Records the discarded entries that these commands of a group confirm.
     pub(crate) fn add(&mut self, group: u32, commands: &[(u64, Bytes)]) {
         for index in commands.iter().flat_map(|(_, entry)| confirmed_by(entry)) {
             self.0.entry(group).or_default().insert(index);
         }
     }
 
+    /// The indexes of the entries that a group discarded.
     pub(crate) fn of(&self, group: u32) -> BTreeSet<u64> {
         self.0.get(&group).cloned().unwrap_or_default()
     }
@@ -283,7 +321,8 @@ pub(super) async fn read_rows(
     read_rows_after(archive, copy, 0, take, |_| Ok(())).await
 }
 
-/// The same without the first objects. `reached` gets the number of each object whose rows were all taken.
+/// As [`read_rows`], but skips the first `skipped` objects. `reached` gets the number of each
+/// object whose rows were all taken.
 pub(crate) async fn read_rows_after(
     archive: &Archive,
     copy: &Copy,
@@ -294,6 +333,7 @@ pub(crate) async fn read_rows_after(
     let numbers = skipped + 1..=copy.parts.len() as u64;
     let read = stream::iter(numbers.clone()).map(|number| archive.part_of_copy(copy, number));
     let mut parts = read.buffered(READ_AHEAD.get()).zip(stream::iter(numbers));
+
     while let Some((blocks, number)) = parts.next().await {
         let path = archive.path_of_part_of_copy(copy, number);
         for block in blocks? {
@@ -316,7 +356,7 @@ pub(super) async fn read_log(
     read_log_after(archive, copy, begin, last, apply, |_| Ok(())).await
 }
 
-/// How far all groups are in a full copy.
+/// The header of the log's part that precedes a full copy, with the copy's position for each group.
 pub(crate) async fn end_of_copy(archive: &Archive, copy: &Copy) -> Result<End, Problem> {
     let of_copy = |(group, upto): (&String, &u64)| {
         Some(Group {
@@ -344,6 +384,7 @@ async fn read_log_after(
     let mut parts = stream::iter(end.number + 1..=last)
         .map(|number| archive.part(number))
         .buffered(READ_AHEAD.get());
+
     while let Some(part) = parts.try_next().await? {
         let path = archive.path_of_part(part.content.number);
         if part.content.previous != end.sum {
@@ -352,6 +393,8 @@ async fn read_log_after(
                 "it does not follow the part before",
             ));
         }
+
+        // Commands that the full copy contains already are left out.
         for block in part.blocks(&path, archive.key())? {
             let mut commands = block.commands(&path)?;
             commands.retain(|(index, _)| copy.upto(block.group).is_none_or(|upto| *index > upto));
@@ -359,6 +402,7 @@ async fn read_log_after(
                 apply(block.group, batch).await?;
             }
         }
+
         end = part.end();
         reached(&end)?;
     }

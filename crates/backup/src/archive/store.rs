@@ -25,6 +25,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Converts this error into a problem with the object at `path`.
     pub(crate) fn at(&self, path: PathBuf) -> Problem {
         let reason = self.to_string();
         match self {

@@ -6,38 +6,38 @@ use crate::Problem;
 /// A recovery window: a restore can target any time in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The first one, in nanoseconds since 1970.
+    /// The earliest time, in nanoseconds since 1970.
     pub from_ns: i64,
-    /// The last one.
+    /// The latest time.
     pub to_ns: i64,
 }
 
 impl Archive {
-    /// The recovery windows, oldest first. `copies`: as [`Archive::copies`] says.
+    /// The recovery windows, oldest first. `copies` and `end` are the results of [`Archive::copies`]
+    /// and [`Archive::end`].
     ///
     /// # Errors
     /// If something cannot be read.
     pub async fn spans(&self, copies: &[Copy], end: Option<&End>) -> Result<Vec<Span>, Problem> {
         let mut spans: Vec<Span> = Vec::new();
-        for (place, copy) in copies.iter().enumerate() {
-            let mut later = copies.iter().skip(place + 1);
-            let next = later
+        for (index, copy) in copies.iter().enumerate() {
+            let mut later = copies.iter().skip(index + 1);
+            let next_in_same_log = later
                 .clone()
                 .next()
                 .filter(|next| next.unbroken_since == copy.unbroken_since);
             let is_broken = end.is_some_and(|end| end.unbroken_since != copy.unbroken_since);
-            let to_ns = match next {
+            let to_ns = match next_in_same_log {
                 Some(next) if !is_broken => next.taken_ns,
                 // A log may break before it has come up to its last copy.
                 _ => {
-                    self.last_restore_point(
-                        copy,
-                        later.find(|later| later.unbroken_since != copy.unbroken_since),
-                        end,
-                    )
-                    .await?
+                    let first_after_gap =
+                        later.find(|later| later.unbroken_since != copy.unbroken_since);
+                    self.last_restore_point(copy, first_after_gap, end).await?
                 }
             };
+
+            // Windows that touch or overlap are merged.
             match spans.last_mut().filter(|last| last.to_ns >= copy.taken_ns) {
                 Some(last) => last.to_ns = last.to_ns.max(to_ns),
                 None => spans.push(Span {
@@ -49,8 +49,8 @@ impl Archive {
         Ok(spans)
     }
 
-    /// The last restore point that is reached from a copy, whose unbroken log ends before that of `next` begins, or
-    /// goes on to the end.
+    /// The time of the last restore point that can be reached from `copy`. `next` is the first copy
+    /// after a gap in the log; without one, the search begins at `end`.
     async fn last_restore_point(
         &self,
         copy: &Copy,
@@ -62,10 +62,11 @@ impl Archive {
             (None, Some(end)) => end.number,
             (None, None) => copy.after,
         };
+
         while last > copy.after {
             let part = self.part(last).await?.content;
             if part.unbroken_since != copy.unbroken_since {
-                // Nothing was copied when that log began.
+                // This part belongs to a later unbroken log that has no full copy. Skip all of that log.
                 last = part.unbroken_since.saturating_sub(1).min(last - 1);
             } else if !copy.is_reached_by(&part) {
                 break;

@@ -16,7 +16,8 @@ pub struct ArchiveSummary {
     pub parts: usize,
     /// Bytes of all of it.
     pub bytes: u64,
-    /// Whether it was decrypted, too, or need not be.
+    /// Whether all content was decoded. False if it is encrypted and no key was given, so that only
+    /// checksums were compared.
     pub is_opened: bool,
 }
 
@@ -35,15 +36,17 @@ impl Archive {
                 .try_for_each(async |_| Ok(()))
                 .await?;
         }
+
         let first = copies.first().map_or(1, |copy| copy.after);
         let parts = self.parts_from(first).await?;
         let last = parts.keys().next_back().copied().unwrap_or_default();
-        let mut before = None;
+        let mut previous_sum = None;
         let mut is_opened =
             self.key().is_some() || copies.iter().all(|copy| copy.key_name.is_none());
         let mut read = stream::iter(first..=last)
             .map(|number| self.part(number))
             .buffered(READ_AHEAD.get());
+
         while let Some(part) = read.try_next().await? {
             let path = self.path_of_part(part.content.number);
             if part.sealed.is_none() || self.key().is_some() {
@@ -51,19 +54,21 @@ impl Archive {
             } else {
                 is_opened = false;
             }
-            let begins = part.content.unbroken_since == part.content.number;
-            if !begins
-                && before
-                    .as_ref()
-                    .is_some_and(|sum| *sum != part.content.previous)
-            {
+
+            // The first part of an unbroken log has no predecessor to match.
+            let begins_log = part.content.unbroken_since == part.content.number;
+            let breaks_chain = previous_sum
+                .as_ref()
+                .is_some_and(|sum| *sum != part.content.previous);
+            if !begins_log && breaks_chain {
                 return Err(Problem::damaged(
                     &path,
                     "it does not follow the part before",
                 ));
             }
-            before = Some(part.sum);
+            previous_sum = Some(part.sum);
         }
+
         let end = self.end().await?;
         Ok(ArchiveSummary {
             spans: self.spans(&copies, end.as_ref()).await?,

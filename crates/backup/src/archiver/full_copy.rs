@@ -43,7 +43,7 @@ impl FullCopy {
         }
     }
 
-    /// Writes them as a full copy. `end` is where the archived log ended before their restore point.
+    /// Writes the rows as a full copy. `end` is where the archived log ended before their restore point.
     pub async fn copy<R: Runtime>(
         mut self,
         Archiver { node, schedule, .. }: Archiver,
@@ -51,35 +51,46 @@ impl FullCopy {
         end: End,
         reporter: Arc<StatusReporter>,
     ) -> Result<Copy, ArchiverError> {
-        let begun = R::Instant::now();
+        let started_at = R::Instant::now();
         let mut writer = CopyWriter::new(&self.point, &end, R::random() as u64);
-        let (mut read, mut written) = (0, 0);
+        let mut bytes_read = 0;
+        let mut bytes_written = 0;
+
         while !writer.is_whole() {
             let part = self.parts.next().await.ok_or(ArchiverError::TooFewRows)??;
-            read += part.rows.len() as u64;
+            bytes_read += part.rows.len() as u64;
             writer.take(part);
             if !writer.is_full() {
                 continue;
             }
-            sometimes!(written > 0, "archive: a full copy has several objects");
-            let of = archive.clone();
-            let (back, packed) = R::disk(move || {
-                let packed = writer.pack(&of);
+            sometimes!(
+                bytes_written > 0,
+                "archive: a full copy has several objects"
+            );
+
+            // Packing is CPU-intensive, so the writer moves to a blocking thread and back.
+            let target = archive.clone();
+            let (returned_writer, packed) = R::disk(move || {
+                let packed = writer.pack(&target);
                 (writer, packed)
             })
             .await;
-            writer = back;
+            writer = returned_writer;
             let packed = packed?;
+
             create::<R>(&archive, &packed, &schedule).await?;
-            written += packed.bytes();
-            reporter.copied(written);
-            R::sleep_until(
-                begun + Duration::from_secs_f64(read as f64 / BYTES_PER_SECOND.get() as f64),
-            )
-            .await;
+            bytes_written += packed.bytes();
+            reporter.copied(bytes_written);
+
+            let time_at_rate_limit =
+                Duration::from_secs_f64(bytes_read as f64 / BYTES_PER_SECOND.get() as f64);
+            R::sleep_until(started_at + time_at_rate_limit).await;
         }
+
         let (packed, copy) = writer.complete(&archive)?;
         create::<R>(&archive, &packed, &schedule).await?;
+
+        // The copy is complete even if the cluster fails to record it.
         let backup = BackupRecord {
             taken_ns: copy.taken_ns,
             bytes: copy.bytes,
@@ -91,6 +102,7 @@ impl FullCopy {
     }
 }
 
+/// Uploads one object of a copy, in at most [`TRIES`] attempts.
 async fn create<R: Runtime>(
     archive: &Archive,
     packed: &Upload,

@@ -37,8 +37,8 @@ use log_upload::LogUploader;
 use restore_points::RestorePoints;
 use status::StatusReporter;
 
-/// How long a replica may take to have what the archive has.
-const CATCH_UP_WITHIN: Knob<Duration> =
+/// How long this node's replicas may take to catch up with the end of the archive.
+const CATCH_UP_TIMEOUT: Knob<Duration> =
     Knob::near("backup archiver: catch up within", Duration::from_secs(10));
 
 /// Opens the object store at an address, without a request to it.
@@ -49,7 +49,7 @@ pub type OpenStore = Arc<dyn Fn(&str) -> Result<Arc<dyn Store>, Problem> + Send 
 pub struct Archiver {
     /// The node.
     pub node: Arc<dyn ArchiveSource>,
-    /// How it reaches object stores.
+    /// Opens the object store at an address.
     pub open_store: OpenStore,
     /// Its intervals.
     pub schedule: Schedule,
@@ -67,12 +67,14 @@ impl Archiver {
         .await;
     }
 
+    /// Writes the archive whenever this node is the archiver, and starts over after every error.
     async fn archive_while_leader<R: Runtime>(&self) {
         loop {
             let Some(record) = self.node.archive_to_write() else {
                 R::sleep(self.schedule.poll_every).await;
                 continue;
             };
+
             let reporter = StatusReporter::new(&*self.node, &record);
             let retry = async {
                 while let Err(error) = self.archive::<R>(&record, &reporter).await {
@@ -81,23 +83,24 @@ impl Archiver {
                     R::sleep(self.schedule.reopen_after()).await;
                 }
             };
-            select2(self.is_over::<R>(&record), retry).await;
+            select2(self.wait_until_relieved::<R>(&record), retry).await;
+
             sometimes!("archive: a running node ceased to be the archiver");
             self.node.note_archived(None);
-            // The problem too, or it would hide the status of the next leader.
+            // Clear the status with its problem, or it would hide the status of the next leader.
             reporter.clear();
         }
     }
 
     /// The current settings of an archive, if this node is still to write it.
-    fn still_to_write(&self, begun: &ArchiveRecord) -> Option<ArchiveRecord> {
+    fn still_to_write(&self, original: &ArchiveRecord) -> Option<ArchiveRecord> {
         self.node
             .archive_to_write()
-            .filter(|now| now.begun_ns == begun.begun_ns)
+            .filter(|current| current.begun_ns == original.begun_ns)
     }
 
     /// Returns when this node is no longer the archiver, or the archive was stopped or replaced.
-    async fn is_over<R: Runtime>(&self, record: &ArchiveRecord) {
+    async fn wait_until_relieved<R: Runtime>(&self, record: &ArchiveRecord) {
         while self.still_to_write(record).is_some() {
             R::sleep(self.schedule.poll_every).await;
         }
@@ -108,32 +111,37 @@ impl Archiver {
         &self,
         record: &ArchiveRecord,
     ) -> Result<(Arc<dyn Store>, Option<Key>), Problem> {
-        let key = (!record.key_file.is_empty())
-            .then(|| Key::read(Path::new(&record.key_file)))
-            .transpose()?;
+        let key = if record.key_file.is_empty() {
+            None
+        } else {
+            Some(Key::read(Path::new(&record.key_file))?)
+        };
         Ok(((self.open_store)(&record.address)?, key))
     }
 
     /// Continues an archive until an error occurs.
     async fn archive<R: Runtime>(
         &self,
-        begun: &ArchiveRecord,
+        original: &ArchiveRecord,
         reporter: &Arc<StatusReporter>,
     ) -> Result<(), ArchiverError> {
         let epoch = self.node.fence().epoch;
-        // An earlier attempt may have opened it.
-        let Some(record) = self.still_to_write(begun) else {
+        // Read the settings again, since an earlier attempt may have opened the archive.
+        let Some(record) = self.still_to_write(original) else {
             return Ok(());
         };
         let (store, key) = self.store_and_key(&record)?;
         let (archive, copies, end) =
             Archive::open(store, &self.node.cluster_id(), key, !record.is_open).await?;
+
+        // A promoted standby has closed the archive. If this cluster was writing it, it is superseded.
         if let Some(successor) = end.as_ref().and_then(|end| end.successor.clone()) {
             if record.is_open {
                 self.supersede(epoch, successor.clone()).await?;
             }
             return Err(ArchiverError::Closed(successor));
         }
+
         if let Some(end) = &end {
             sometimes!(
                 !end.is_complete,
@@ -149,6 +157,7 @@ impl Archiver {
                 })
                 .await?;
         }
+
         let points = Arc::new(RestorePoints::default());
         let keep = (record.keep_s > 0).then(|| Duration::from_secs(record.keep_s));
         let every = if record.every_s == 0 {
@@ -166,7 +175,7 @@ impl Archiver {
             points.clone(),
         );
         match select2(uploader.run(), points.run::<R>(self, every, reporter)).await {
-            Select2::First(ended) => ended,
+            Select2::First(result) => result,
             Select2::Second(()) => Ok(()),
         }
     }
@@ -174,38 +183,42 @@ impl Archiver {
     /// Checks that the archived log has not diverged from the cluster's. It has if the machines were rolled back to a
     /// snapshot, or if a clone of them runs elsewhere; continuing would mix two histories.
     async fn check_not_diverged<R: Runtime>(&self, end: &End) -> Result<(), ArchiverError> {
-        let until = R::Instant::now() + CATCH_UP_WITHIN.get();
-        let is_behind = |ends: &[u64]| {
-            let place = |group: u32| ends.get(group as usize).copied().unwrap_or_default();
+        // A new leader's replicas may lag behind the archive for a moment.
+        let deadline = R::Instant::now() + CATCH_UP_TIMEOUT.get();
+        let group_behind = |log_ends: &[u64]| {
+            let log_end = |group: u32| log_ends.get(group as usize).copied().unwrap_or_default();
             end.groups
                 .iter()
-                .find(|known| place(known.group) < known.upto)
-                .map(|known| known.group)
+                .find(|archived| log_end(archived.group) < archived.upto)
+                .map(|archived| archived.group)
         };
-        while let Some(group) = is_behind(&self.node.log_ends()) {
-            if R::Instant::now() > until {
+        while let Some(group) = group_behind(&self.node.log_ends()) {
+            if R::Instant::now() > deadline {
                 return Err(ArchiverError::ArchiveAhead(group));
             }
             R::sleep(self.schedule.poll_every).await;
         }
-        for known in &end.groups {
-            let Some(before) = known.last.checked_sub(1) else {
+
+        // The last archived command of each group must be the one that the log has at its index.
+        for archived in &end.groups {
+            let Some(before) = archived.last.checked_sub(1) else {
                 continue;
             };
             let part = self
                 .node
-                .log_part(known.group, Some(before), known.last)
+                .log_part(archived.group, Some(before), archived.last)
                 .await?;
             // It may be purged, or not applied yet.
             let Some(part) = part.filter(|part| !part.commands.is_empty()) else {
                 continue;
             };
+
             sometimes!("archive: the last archived command was compared with the log");
             let command = mainstay_consensus::rows(part.commands)
                 .ok()
                 .and_then(|mut rows| rows.pop());
-            if command.is_some_and(|(_, command)| checksum_of(&command) != known.xxh3) {
-                return Err(ArchiverError::Diverged(known.group));
+            if command.is_some_and(|(_, command)| checksum_of(&command) != archived.xxh3) {
+                return Err(ArchiverError::Diverged(archived.group));
             }
         }
         Ok(())

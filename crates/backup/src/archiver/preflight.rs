@@ -13,6 +13,8 @@ use super::Archiver;
 use crate::Problem;
 use crate::archive::Archive;
 
+/// A period in which the object store denied this node's checks.
+///
 /// Denied access may affect one node or all. If it is all, the archiver must stay, since only it retains the log. So it
 /// is the last to report a denial, and the first to withdraw it.
 struct Denial {
@@ -23,29 +25,32 @@ struct Denial {
 }
 
 impl Denial {
-    /// Takes the result of a check into `known`, and returns the error to report. `delay`: how long all nodes take to
-    /// check.
+    /// Updates the `current` denial with the result of a check, and returns the error to report.
+    /// `delay` is how long all nodes take to check.
     fn weigh(
-        known: &mut Option<Self>,
-        found: Option<Problem>,
+        current: &mut Option<Self>,
+        problem: Option<Problem>,
         is_archiver: bool,
         now: Duration,
         delay: Duration,
     ) -> Option<String> {
-        match found {
+        match problem {
             Some(denied @ Problem::Denied { .. }) => {
-                let first = known.as_ref().map_or(now, |denial| denial.first);
-                let denial = known.insert(Self {
+                let first = current.as_ref().map_or(now, |denial| denial.first);
+                let denial = current.insert(Self {
                     reason: denied.to_string(),
                     first,
                     last: now,
                 });
-                (!is_archiver || now >= first + delay).then(|| denial.reason.clone())
+                if is_archiver && now < first + delay {
+                    return None;
+                }
+                Some(denial.reason.clone())
             }
             Some(problem) => Some(problem.to_string()),
             None => {
-                known.take_if(|denial| is_archiver || now >= denial.last + delay);
-                known.as_ref().map(|denial| denial.reason.clone())
+                current.take_if(|denial| is_archiver || now >= denial.last + delay);
+                current.as_ref().map(|denial| denial.reason.clone())
             }
         }
     }
@@ -56,28 +61,31 @@ pub async fn watch<R: Runtime>(archiver: &Archiver) {
     let Archiver { node, schedule, .. } = archiver;
     // Until the archive is open, only the leader reports on it, and `backup start` waits for that.
     let current = || node.archive_record().filter(|record| record.is_open);
-    let (begun, mut denial) = (R::Instant::now(), None);
+    let started_at = R::Instant::now();
+    let mut denial = None;
+
     loop {
         let record = current();
-        let found = match &record {
-            Some(record) => find(archiver, record).await,
+        let problem = match &record {
+            Some(record) => check(archiver, record).await,
             None => None,
         };
-        let (now, delay) = (R::Instant::now() - begun, schedule.all_checked_within());
-        denial = denial.filter(|_| record.is_some());
-        let error = Denial::weigh(
-            &mut denial,
-            found,
-            node.archive_to_write().is_some(),
-            now,
-            delay,
-        );
+
+        let now = R::Instant::now() - started_at;
+        let delay = schedule.all_checked_within();
+        if record.is_none() {
+            denial = None;
+        }
+        let is_archiver = node.archive_to_write().is_some();
+        let error = Denial::weigh(&mut denial, problem, is_archiver, now, delay);
         let pause = if error.is_some() || denial.is_some() {
             schedule.reopen_after()
         } else {
             schedule.preflight_every
         };
         node.note_archive_preflight_error(error);
+
+        // A change of the settings ends the pause.
         let changed = async {
             while current() == record {
                 R::sleep(schedule.poll_every).await;
@@ -87,11 +95,13 @@ pub async fn watch<R: Runtime>(archiver: &Archiver) {
     }
 }
 
-async fn find(archiver: &Archiver, record: &ArchiveRecord) -> Option<Problem> {
+/// Tries to read the archive. Returns only problems that may be specific to this node.
+async fn check(archiver: &Archiver, record: &ArchiveRecord) -> Option<Problem> {
     let (store, key) = match archiver.store_and_key(record) {
         Ok(both) => both,
         Err(problem) => return Some(problem),
     };
+
     let cluster = archiver.node.cluster_id();
     let read = async {
         Archive::find(store, Some(&cluster), key)
@@ -99,7 +109,7 @@ async fn find(archiver: &Archiver, record: &ArchiveRecord) -> Option<Problem> {
             .copies()
             .await
     };
-    // The first one is a directory that this machine has for itself, as when a share is not mounted.
+    // `NoArchive` means a directory that this machine has for itself, as when a share is not mounted.
     read.await.err().filter(|problem| {
         matches!(
             problem,

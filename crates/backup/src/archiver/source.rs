@@ -41,7 +41,7 @@ pub trait ArchiveSource: Send + Sync {
     fn replace_fence(&self, epoch: u64, new: FenceRecord) -> BoxFuture<'_, Result<(), Error>>;
     /// Whether the node is held until it knows that no standby was promoted.
     fn awaits_promotion_check(&self) -> bool;
-    /// Ends that hold.
+    /// Ends the hold that [`ArchiveSource::awaits_promotion_check`] reports.
     fn note_promotion_checked(&self);
     /// How long the node has run. Leases are counted in this time.
     fn uptime(&self) -> Duration;
@@ -164,11 +164,12 @@ impl<R: Runtime> ArchiveSource for Node<R> {
     }
 
     fn back_up(&self) -> BoxFuture<'_, Result<BackupParts, Error>> {
-        // Of any service: what is known of this one hides from the compiler that its future is `Send`.
-        fn of<S: Service>(node: &S) -> BoxFuture<'_, Result<BackupParts, Error>> {
+        // Called on `Node` itself, the compiler cannot prove that the future is `Send`. It can for a
+        // generic `Service`.
+        fn boxed<S: Service>(node: &S) -> BoxFuture<'_, Result<BackupParts, Error>> {
             Box::pin(node.back_up())
         }
-        of(self)
+        boxed(self)
     }
 
     fn report_backup(&self, backup: BackupRecord) -> BoxFuture<'_, Result<(), Error>> {

@@ -15,45 +15,48 @@ use crate::archive::Span;
 pub struct StatusReporter {
     status: ArchiveNote,
     /// Why there is no new full copy, if one is due.
-    of_copy: Mutex<String>,
+    copy_problem: Mutex<String>,
     /// Whether a full copy leads to the end of the log. Without one, what is in the archive is of no use.
-    is_reached: AtomicBool,
+    is_restorable: AtomicBool,
 }
 
 impl StatusReporter {
-    /// For this archive. Its earlier status stays until there is a new one.
+    /// Creates the reporter for an archive. An earlier status of the same archive stays until there is a
+    /// new one; that of another archive is reset.
     pub fn new(node: &dyn ArchiveSource, record: &ArchiveRecord) -> Arc<Self> {
         let status = node.archive_note();
-        let mut known = lock(&status);
-        if known
+        let mut current = lock(&status);
+        if current
             .as_ref()
-            .is_none_or(|known| known.begun_ns != record.begun_ns)
+            .is_none_or(|current| current.begun_ns != record.begun_ns)
         {
-            *known = Some(ArchiveStatus {
+            *current = Some(ArchiveStatus {
                 begun_ns: record.begun_ns,
                 ..ArchiveStatus::default()
             });
         }
-        drop(known);
+        drop(current);
+
         Arc::new(Self {
             status,
-            of_copy: Mutex::default(),
-            is_reached: AtomicBool::new(false),
+            copy_problem: Mutex::default(),
+            is_restorable: AtomicBool::new(false),
         })
     }
 
+    /// Changes the status, unless it was cleared.
     fn change(&self, change: impl FnOnce(&mut ArchiveStatus)) {
         if let Some(status) = lock(&self.status).as_mut() {
             change(status);
         }
     }
 
-    /// This node is no longer the archiver.
+    /// Removes the status, because this node is no longer the archiver.
     pub fn clear(&self) {
         *lock(&self.status) = None;
     }
 
-    /// Something is wrong.
+    /// Reports a problem to operators. It is logged unless it is the current one.
     pub fn problem(&self, sentence: String) {
         self.change(|status| {
             if status.problem != sentence {
@@ -63,49 +66,50 @@ impl StatusReporter {
         });
     }
 
-    /// Uploads work again. A problem with the full copy stays.
+    /// Clears the problem after a successful upload. A problem with the full copy stays.
     pub fn upload_succeeded(&self) {
-        let of_copy = lock(&self.of_copy).clone();
-        self.change(|status| status.problem = of_copy);
+        let copy_problem = lock(&self.copy_problem).clone();
+        self.change(|status| status.problem = copy_problem);
     }
 
-    /// There is no new full copy, for this reason, until there is one.
+    /// Reports why there is no new full copy. This problem returns after other ones until a copy succeeds.
     pub fn copy_problem(&self, sentence: String) {
-        lock(&self.of_copy).clone_from(&sentence);
+        lock(&self.copy_problem).clone_from(&sentence);
         self.problem(sentence);
     }
 
-    /// There is a new full copy.
+    /// Clears all problems and the copy's progress after a full copy was completed.
     pub fn copy_succeeded(&self) {
-        lock(&self.of_copy).clear();
+        lock(&self.copy_problem).clear();
         self.copied(0);
         self.upload_succeeded();
     }
 
-    /// The log ends at this restore point. It can be restored if the last full copy `leads` there.
-    pub fn reaches(&self, point_ns: i64, leads: bool) {
-        self.is_reached.store(leads, Ordering::Relaxed);
+    /// Records that the log ends at this restore point. It can be restored only if the last full copy
+    /// leads there.
+    pub fn reaches(&self, point_ns: i64, has_full_copy: bool) {
+        self.is_restorable.store(has_full_copy, Ordering::Relaxed);
         self.complete(point_ns);
         self.change(|status| {
-            if let Some(last) = status.spans.last_mut().filter(|_| leads) {
+            if has_full_copy && let Some(last) = status.spans.last_mut() {
                 last.to_ns = last.to_ns.max(point_ns);
             }
         });
     }
 
-    /// Nothing happened between the end of the log and this time.
+    /// Records that nothing happened between the end of the log and this time.
     pub fn complete(&self, until_ns: i64) {
-        if self.is_reached.load(Ordering::Relaxed) {
+        if self.is_restorable.load(Ordering::Relaxed) {
             self.change(|status| status.complete_ns = status.complete_ns.max(until_ns));
         }
     }
 
-    /// The archive has everything up to the fence with this epoch.
+    /// Records that the archive has everything up to the fence with this epoch.
     pub fn fenced(&self, epoch: u64) {
         self.change(|status| status.fenced_epoch = epoch);
     }
 
-    /// The time ranges that can be restored.
+    /// Sets the time ranges that can be restored.
     pub fn spans(&self, spans: &[Span]) {
         let spans = spans
             .iter()
@@ -117,7 +121,7 @@ impl StatusReporter {
         self.change(|status| status.spans = spans);
     }
 
-    /// The bytes that the running full copy has written; 0 if none is running.
+    /// Sets the bytes that the running full copy has written; 0 if none is running.
     pub fn copied(&self, bytes: u64) {
         self.change(|status| status.base_bytes = bytes);
     }

@@ -19,23 +19,23 @@ impl<T: Send + 'static> Task<T> {
         let (sender, outcome) = oneshot::channel();
         let (work, abort) = abortable(work);
         R::spawn_supervised("archive upkeep", async move {
-            if let Ok(ended) = work.await {
-                let _unwanted = sender.send(ended);
+            if let Ok(result) = work.await {
+                let _unwanted = sender.send(result);
             }
         });
         Self { abort, outcome }
     }
 
-    /// How it ended. None: it is still running.
+    /// Takes the task's outcome without waiting. `None` while it is running.
     pub fn try_join(&mut self) -> Option<Result<T, ArchiverError>> {
         match self.outcome.try_recv() {
-            Ok(ended) => Some(ended),
+            Ok(result) => Some(result),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Closed) => Some(Err(ArchiverError::Abandoned)),
         }
     }
 
-    /// Cancels it, and waits until it has ended.
+    /// Cancels the task, and waits until it has stopped.
     pub async fn cancel(mut self) {
         self.abort.abort();
         let _ended = (&mut self.outcome).await;

@@ -14,6 +14,7 @@ use crate::Problem;
 use crate::archive::End;
 use crate::archive::restore::BATCH;
 
+/// How many jobs [`in_parallel`] runs at once.
 const THREADS: usize = 8;
 
 /// Runs blocking work side by side. All of it has ended when this returns, also after an error.
@@ -24,37 +25,40 @@ pub(super) async fn in_parallel<R: Runtime>(
         .into_iter()
         .map(|work| async { R::disk(work).await })
         .collect();
-    stream::iter(running)
-        .buffered(THREADS)
-        .collect::<Vec<_>>()
-        .await
-        .into_iter()
-        .collect()
+
+    // Collect all results first: stopping at an error would leave other jobs running.
+    let results: Vec<_> = stream::iter(running).buffered(THREADS).collect().await;
+    results.into_iter().collect()
 }
 
 impl Standby {
+    /// Applies the backlog up to its last complete restore point. Fails afterwards if the backlog has
+    /// a part that only a later release can apply.
     pub(super) async fn apply<R: Runtime>(&mut self) -> Result<(), StandbyError> {
         while self.backlog.has_restore_point() {
             self.apply_next_part::<R>().await?;
             self.backlog.pop();
             self.report();
         }
-        let too_new = |release| Problem::TooNew {
-            path: self.archive.path_of_part(self.last_part().0),
-            release,
-        };
-        self.backlog
-            .later_release
-            .clone()
-            .map_or(Ok(()), |release| Err(too_new(release).into()))
+
+        if let Some(release) = &self.backlog.later_release {
+            return Err(Problem::TooNew {
+                path: self.archive.path_of_part(self.last_part().0),
+                release: release.clone(),
+            }
+            .into());
+        }
+        Ok(())
     }
 
+    /// Applies the next part from the spool, and records the new position in the rows.
     async fn apply_next_part<R: Runtime>(&mut self) -> Result<(), StandbyError> {
-        let (position, number) = (&self.position, self.position.part.0 + 1);
-        let (part, path) = (
-            self.spool.part(number).await?,
-            self.spool.path_of_part(number),
-        );
+        let position = &self.position;
+        let number = position.part.0 + 1;
+        let part = self.spool.part(number).await?;
+        let path = self.spool.path_of_part(number);
+
+        // Leave out the commands that the full copy contains already.
         let mut by_group: BTreeMap<u32, Vec<(u64, Bytes)>> = BTreeMap::new();
         for block in part.blocks(&path, self.spool.key())? {
             let copied = position.copy.upto(block.group);
@@ -64,13 +68,15 @@ impl Standby {
                 .filter(|(index, _)| Some(*index) > copied);
             by_group.entry(block.group).or_default().extend(commands);
         }
+
         let apply = if position.forced.is_some() {
             Replay::force
         } else {
             Replay::apply
         };
         let work = by_group.into_iter().map(|(group, commands)| {
-            let (rows, discarded) = (self.rows.clone(), self.backlog.verdicts.of(group));
+            let rows = self.rows.clone();
+            let discarded = self.backlog.verdicts.of(group);
             sometimes!(
                 !discarded.is_empty(),
                 "standby: verdict known before its entry is applied"
@@ -87,7 +93,8 @@ impl Standby {
         });
         in_parallel::<R>(work.collect()).await?;
 
-        let (position, end) = (&mut self.position, part.end());
+        let position = &mut self.position;
+        let end = part.end();
         position.part = (number, end.sum.clone());
         // Parts behind a full copy may be of earlier restore points.
         if end.is_complete && position.copy.is_reached_by(&end) {

@@ -13,21 +13,27 @@ use crate::archive::object::Object;
 use crate::archive::restore::{Verdicts, end_of_copy, read_rows_after};
 use crate::archive::{Copy, End};
 
-/// Downloaded before it is applied.
+/// How many bytes of the log are downloaded before they are applied.
 const STEP_BYTES: Knob<u64> = Knob::new("standby: bytes of a download", 16 << 20, &[1, 16 << 10]);
 /// A standby that cannot apply stops downloading here. Only a single restore point may be larger.
 const BACKLOG_BYTES_MAX: Knob<u64> =
     Knob::new("standby: bytes of the backlog", 4 << 30, &[32 << 10]);
-/// A file takes at least so much.
+/// The least disk space that a file takes. Smaller parts count as this large.
 const BLOCK_BYTES: u64 = 4 << 10;
+
+/// A part of the log that waits in the spool.
+struct SpooledPart {
+    bytes: u64,
+    /// Whether it completes a restore point that this release can apply.
+    completes_restore_point: bool,
+}
 
 /// The parts in the spool that are not applied yet.
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// The bytes of each, and whether it completes a restore point that this release can apply.
-    parts: VecDeque<(u64, bool)>,
+    parts: VecDeque<SpooledPart>,
     pub(super) bytes: u64,
-    /// Of the last part that was downloaded.
+    /// The header of the last part that was downloaded.
     end: Option<End>,
     pub(super) verdicts: Verdicts,
     /// The release that wrote a part of an unknown feature level.
@@ -35,16 +41,18 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    /// The cluster whose promotion closed the log, if the last downloaded part names one.
     pub(super) fn successor(&self) -> Option<&str> {
         self.end.as_ref()?.successor.as_deref()
     }
 
     pub(super) fn has_restore_point(&self) -> bool {
-        self.parts.iter().any(|(_, completes)| *completes)
+        self.parts.iter().any(|part| part.completes_restore_point)
     }
 
+    /// Forgets the oldest part, after it was applied.
     pub(super) fn pop(&mut self) {
-        self.bytes -= self.parts.pop_front().map_or(0, |(bytes, _)| bytes);
+        self.bytes -= self.parts.pop_front().map_or(0, |part| part.bytes);
         if self.parts.is_empty() {
             self.verdicts = Verdicts::default();
         }
@@ -52,7 +60,7 @@ impl Backlog {
 }
 
 impl Standby {
-    /// The number and checksum of the last part that it has.
+    /// The number and checksum of the last part that was downloaded or applied.
     pub(super) fn last_part(&self) -> (u64, &str) {
         let (number, sum) = &self.position.part;
         self.backlog
@@ -69,10 +77,10 @@ impl Standby {
             position,
             ..
         } = self;
-        let (mut copies, end) = (
-            archive.copies().await?,
-            archive.end().await?.unwrap_or_default(),
-        );
+
+        // Only a copy that the current unbroken log continues can be followed.
+        let mut copies = archive.copies().await?;
+        let end = archive.end().await?.unwrap_or_default();
         copies.retain(|copy| copy.unbroken_since == end.unbroken_since);
         let copy = copies
             .iter()
@@ -86,8 +94,9 @@ impl Standby {
             }
             .into());
         }
+
         if copy.name != position.copy.name {
-            // A part of a copy that has expired is of no use, not even for a promotion.
+            // Rows of an earlier copy that has expired are of no use, not even for a promotion.
             rows.clear()?;
             *position = Position {
                 copy: Copy {
@@ -97,18 +106,22 @@ impl Standby {
                 ..Position::default()
             };
         }
+
         let target = rows.clone();
-        let take = move |_: u32, taken: Vec<(Vec<u8>, Bytes)>| {
+        let take = move |_: u32, batch: Vec<(Vec<u8>, Bytes)>| {
             let rows = target.clone();
-            R::disk(move || Ok(rows.take(taken)?))
+            R::disk(move || Ok(rows.take(batch)?))
         };
         read_rows_after(archive, copy, position.copy_parts, take, |number| {
             position.copy_parts = number;
             Ok(position.write(&*rows.state)?)
         })
         .await?;
+
+        // The loaded copy is the first restore point.
         let end = end_of_copy(archive, copy).await?;
-        (position.part, position.level) = ((end.number, end.sum.clone()), copy.level);
+        position.part = (end.number, end.sum.clone());
+        position.level = copy.level;
         position.point = Some(End {
             taken_ns: copy.taken_ns,
             is_fenced: false,
@@ -120,6 +133,7 @@ impl Standby {
         Ok(())
     }
 
+    /// Rebuilds the backlog from the parts that an earlier process left in the spool.
     pub(super) async fn read_spool(&mut self) -> Result<(), StandbyError> {
         while self.position.point.is_some()
             && let Some((part, stored)) =
@@ -131,12 +145,17 @@ impl Standby {
         Ok(())
     }
 
-    /// Downloads the next parts. Returns whether the archive has no more. `lists`: makes sure of that.
-    pub(super) async fn download(&mut self, lists: bool) -> Result<bool, StandbyError> {
-        let mut listed = None;
+    /// Downloads the next parts into the spool. Returns whether the archive has no more.
+    ///
+    /// A missing part is taken for the end of the log. With `should_list`, the log is also listed, which
+    /// reveals a part that is missing because it has expired.
+    pub(super) async fn download(&mut self, should_list: bool) -> Result<bool, StandbyError> {
+        let mut newest_listed = None;
         let limit = BACKLOG_BYTES_MAX
             .get()
             .min(self.backlog.bytes + STEP_BYTES.get());
+
+        // A restore point is applied only when all its parts are there, so it may exceed the limit.
         while self.backlog.bytes < limit
             || !(self.backlog.has_restore_point() || self.backlog.later_release.is_some())
         {
@@ -145,13 +164,15 @@ impl Standby {
                 self.check(&part)?;
                 self.spool.put(&stored).await?;
                 self.enqueue(&part, stored.bytes());
-            } else if listed > Some(last) {
+            } else if newest_listed > Some(last) {
+                // The listing came before this read, so the part is not merely still unwritten.
                 return Err(StandbyError::Gap(last));
-            } else if listed.is_some() || !lists {
+            } else if newest_listed.is_some() || !should_list {
                 return Ok(true);
             } else {
                 let newest = self.archive.last_number().await?;
-                listed = Some(newest.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?);
+                newest_listed =
+                    Some(newest.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?);
             }
         }
         Ok(false)
@@ -159,10 +180,8 @@ impl Standby {
 
     /// Checks that a part is the next one and can be read, and notes its verdicts.
     fn check(&mut self, part: &Object<End>) -> Result<(), StandbyError> {
-        let ((last, sum), path) = (
-            self.last_part(),
-            self.archive.path_of_part(part.content.number),
-        );
+        let (last, sum) = self.last_part();
+        let path = self.archive.path_of_part(part.content.number);
         if part.content.unbroken_since != self.position.copy.unbroken_since {
             sometimes!("standby: the log has a gap");
             return Err(StandbyError::Gap(last));
@@ -170,6 +189,7 @@ impl Standby {
         if part.content.previous != sum {
             return Err(Problem::damaged(&path, "it does not follow the part before").into());
         }
+
         for block in part.blocks(&path, self.archive.key())? {
             self.backlog
                 .verdicts
@@ -178,15 +198,18 @@ impl Standby {
         Ok(())
     }
 
+    /// Adds a part that is in the spool to the backlog.
     fn enqueue(&mut self, part: &Object<End>, bytes: u64) {
-        let (backlog, bytes) = (&mut self.backlog, bytes.max(BLOCK_BYTES));
+        let backlog = &mut self.backlog;
+        let bytes = bytes.max(BLOCK_BYTES);
         if part.level > features::NEWEST {
             backlog.later_release = Some(part.release.clone());
         }
-        backlog.parts.push_back((
+
+        backlog.parts.push_back(SpooledPart {
             bytes,
-            part.content.is_complete && backlog.later_release.is_none(),
-        ));
+            completes_restore_point: part.content.is_complete && backlog.later_release.is_none(),
+        });
         backlog.bytes += bytes;
         backlog.end = Some(part.end());
         self.report();

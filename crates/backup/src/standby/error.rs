@@ -64,7 +64,8 @@ impl From<StorageError> for StandbyError {
 }
 
 impl StandbyError {
-    /// A store that has failed must be opened again, and another key needs another command line.
+    /// Whether a retry in this process cannot help: a failed state store must be opened again, and a
+    /// missing or wrong key needs another command line.
     pub(super) fn is_fatal(&self) -> bool {
         matches!(
             self,

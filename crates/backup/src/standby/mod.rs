@@ -40,7 +40,7 @@ const FLUSH_EVERY: Knob<Duration> = Knob::new(
     &[Duration::from_millis(500), Duration::from_secs(3)],
 );
 
-/// How far a standby is. Times are in nanoseconds since 1970.
+/// The progress of a standby. Times are in nanoseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandbyStatus {
@@ -50,22 +50,32 @@ pub struct StandbyStatus {
     pub is_fenced: bool,
     /// When the archive was last seen to have nothing newer.
     pub caught_up_ns: Option<i64>,
-    /// Of the parts that are downloaded and not applied.
+    /// The size of the parts that are downloaded and not applied.
     pub backlog_bytes: u64,
     /// Whether it follows a replica of the archive, through which no promotion can fence the primary.
     pub is_replica: bool,
-    /// Why it does not go on.
+    /// The error of the last attempt to follow the archive, if it failed.
     pub problem: Option<String>,
+}
+
+/// How far one round of downloading and applying has come.
+enum StepOutcome {
+    /// The archive had no further part.
+    CaughtUp,
+    /// The download stopped at its limit, so the archive may have more.
+    Behind,
 }
 
 /// The standby of one archive.
 pub struct Standby {
     archive: Archive,
+    /// The local copies of downloaded parts of the log, stored like an archive.
     spool: Archive,
     rows: Replay,
     position: Position,
     backlog: Backlog,
     status: Arc<Mutex<StandbyStatus>>,
+    /// Whether a promotion may go ahead although the archive is a replica.
     allows_replica: bool,
 }
 
@@ -84,6 +94,7 @@ impl Standby {
         if position.point.is_some() && position.copy.cluster != archive.cluster() {
             return Err(StandbyError::OtherCluster(position.copy.cluster));
         }
+
         let mut standby = Self {
             archive,
             spool,
@@ -111,57 +122,77 @@ impl Standby {
             Ok(_) => return StandbyError::PromotionBegun,
             Err(problem) => return problem.into(),
         }
-        let (mut list_at, mut flush_at) =
-            (R::Instant::now(), R::Instant::now() + FLUSH_EVERY.get());
-        let mut flushed = 0;
+
+        let mut list_at = R::Instant::now();
+        let mut flush_at = R::Instant::now() + FLUSH_EVERY.get();
+        let mut flushed_part = 0;
         let mut is_store_checked = false;
+
         loop {
-            let begun = R::Instant::now();
-            let mut stepped = self.step::<R>(begun >= list_at).await;
-            if stepped.is_err() {
-                list_at = begun;
-            } else if begun >= list_at && matches!(stepped, Ok(true)) {
-                list_at = begun + LIST_EVERY.get();
+            let started_at = R::Instant::now();
+            let is_listing_due = started_at >= list_at;
+            let mut outcome = self.step::<R>(is_listing_due).await;
+            let is_caught_up = matches!(outcome, Ok(StepOutcome::CaughtUp));
+
+            // After an error, list the log again, so that a gap is not mistaken for its end.
+            if outcome.is_err() {
+                list_at = started_at;
+            } else if is_listing_due && is_caught_up {
+                list_at = started_at + LIST_EVERY.get();
             }
-            if !is_store_checked && matches!(stepped, Ok(true)) {
+
+            if !is_store_checked && is_caught_up {
                 is_store_checked = self.report_replica().await.is_ok();
             }
-            if R::Instant::now() >= flush_at && flushed != self.position.part.0 {
-                stepped = self.flush::<R>().await.and(stepped);
-                (flushed, flush_at) = (self.position.part.0, R::Instant::now() + FLUSH_EVERY.get());
+
+            if R::Instant::now() >= flush_at && flushed_part != self.position.part.0 {
+                outcome = self.flush::<R>().await.and(outcome);
+                flushed_part = self.position.part.0;
+                flush_at = R::Instant::now() + FLUSH_EVERY.get();
             }
-            let problem = stepped.as_ref().err().map(ToString::to_string);
-            if let (None, Some(problem)) = (
-                std::mem::replace(&mut lock(&self.status).problem, problem.clone()),
-                problem,
-            ) {
-                tracing::warn!(component = "standby", "{problem}");
-            }
-            match stepped {
+
+            self.report_problem(outcome.as_ref().err());
+            match outcome {
                 Err(error) if error.is_fatal() => return error,
                 Err(_) => R::sleep(POLL_EVERY.get() * 4).await,
-                Ok(true) => R::sleep_until(begun + POLL_EVERY.get()).await,
-                Ok(false) => {}
+                Ok(StepOutcome::CaughtUp) => R::sleep_until(started_at + POLL_EVERY.get()).await,
+                Ok(StepOutcome::Behind) => {}
             }
         }
     }
 
-    /// Downloads and applies some of the log. Returns whether it has reached the end.
-    async fn step<R: Runtime>(&mut self, lists: bool) -> Result<bool, StandbyError> {
+    /// Sets or clears the problem in the status. Only the first of consecutive errors is logged.
+    fn report_problem(&self, error: Option<&StandbyError>) {
+        let problem = error.map(ToString::to_string);
+        let previous = std::mem::replace(&mut lock(&self.status).problem, problem.clone());
+        if previous.is_none()
+            && let Some(problem) = problem
+        {
+            tracing::warn!(component = "standby", "{problem}");
+        }
+    }
+
+    /// Downloads and applies some of the log, after loading the full copy if that is still needed.
+    /// `should_list` is as for [`Standby::download`].
+    async fn step<R: Runtime>(&mut self, should_list: bool) -> Result<StepOutcome, StandbyError> {
         if self.position.point.is_none() {
             self.load_copy::<R>().await?;
         }
-        let asked_ns = R::wall_clock().as_nanos();
-        let downloaded = self.download(lists).await;
+
+        // What is in the spool is applied even if the download fails.
+        let requested_ns = R::wall_clock().as_nanos();
+        let downloaded = self.download(should_list).await;
         self.apply::<R>().await?;
         if let Some(successor) = self.backlog.successor() {
             return Err(StandbyError::Closed(successor.to_owned()));
         }
+
         let is_at_end = downloaded?;
-        if is_at_end {
-            lock(&self.status).caught_up_ns = Some(asked_ns);
+        if !is_at_end {
+            return Ok(StepOutcome::Behind);
         }
-        Ok(is_at_end)
+        lock(&self.status).caught_up_ns = Some(requested_ns);
+        Ok(StepOutcome::CaughtUp)
     }
 
     /// Makes the rows durable, and removes their parts from the spool.
@@ -177,7 +208,7 @@ impl Standby {
         Ok(())
     }
 
-    /// Tells the operator of a replica long before a promotion would.
+    /// Warns if the archive is a replica, so that the operator learns it long before a promotion.
     async fn report_replica(&self) -> Result<(), Problem> {
         if self.archive.is_replica().await? {
             tracing::warn!(component = "standby", "{}", self.replica_error());
@@ -190,8 +221,10 @@ impl Standby {
         StandbyError::Replica(self.archive.store.address().to_owned())
     }
 
+    /// Copies the restore point and the size of the backlog into the shared status.
     fn report(&self) {
-        let (mut status, point) = (lock(&self.status), self.position.point.as_ref());
+        let mut status = lock(&self.status);
+        let point = self.position.point.as_ref();
         status.restore_point_ns = point.map(|point| point.taken_ns);
         status.is_fenced = point.is_some_and(|point| point.is_fenced);
         status.backlog_bytes = self.backlog.bytes;

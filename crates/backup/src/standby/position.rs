@@ -8,6 +8,7 @@ use crate::archive::{Copy, End};
 /// Above the keys of every group.
 const KEY: &[u8] = b"\xff\xff\xffstandby";
 
+/// How much of the archive the rows of a standby contain.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The full copy that it began with, without the checksums of its objects.
@@ -25,6 +26,7 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// Reads the position from the rows. A new standby gets the default.
     pub(super) fn read(state: &dyn StateStore) -> Result<Self, StorageError> {
         let Some(row) = state.get(KEY)? else {
             return Ok(Self::default());
@@ -34,14 +36,11 @@ impl Position {
         })
     }
 
+    /// Writes the position to the rows. It becomes durable with their next flush.
     pub(super) fn write(&self, state: &dyn StateStore) -> Result<(), StorageError> {
+        let text = toml::to_string(self).map_err(|error| StorageError::Io(error.to_string()))?;
         let mut batch = StateBatch::new();
-        batch.put(
-            KEY,
-            toml::to_string(self)
-                .map_err(|error| StorageError::Io(error.to_string()))?
-                .into_bytes(),
-        );
+        batch.put(KEY, text.into_bytes());
         state.write(batch)
     }
 
