@@ -22,12 +22,16 @@ use crate::{Migration, Result};
 
 const KIND: &str = "standalone activity";
 const END_IT: &str = "let it end, or terminate it";
-type Activity = (
-    ActivityExecutionInfo,
-    api::DescribeActivityExecutionResponse,
-);
+
+/// An open standalone activity.
+struct Activity {
+    info: ActivityExecutionInfo,
+    /// The rest of its description, from which `info` was taken out.
+    description: api::DescribeActivityExecutionResponse,
+}
 
 impl Server {
+    /// Calls `work` with the id of each running or paused standalone activity, several at a time.
     async fn for_each_activity<'a>(
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
@@ -57,10 +61,11 @@ impl Server {
         )
         .await;
         Ok(found(described)?
-            .and_then(|it| it.info)
+            .and_then(|description| description.info)
             .is_some_and(|info| info.links.contains(original)))
     }
 
+    /// Describes the latest run of an activity, with its input. `None` unless it is running or paused.
     async fn open_activity(&self, id: &str) -> Result<Option<Activity>> {
         let described = found(
             call!(
@@ -78,13 +83,19 @@ impl Server {
                 ActivityExecutionStatus::Running | ActivityExecutionStatus::Paused
             )
         };
-        Ok(described.and_then(|mut it| Some((it.info.take().filter(is_open)?, it))))
+        let Some(mut description) = described else {
+            return Ok(None);
+        };
+        let info = description.info.take().filter(is_open);
+        Ok(info.map(|info| Activity { info, description }))
     }
 }
 
 impl Migration {
+    /// Deletes the copies of activities that have ended at the source, and copies those that are open.
     pub(crate) async fn copy_activities(&self) -> Result<()> {
         lock(&self.report).standalone_activities = 0;
+
         let remove_if_gone = |id: String| async move {
             if self.source.open_activity(&id).await?.is_none() {
                 self.remove_activity(&id).await
@@ -97,13 +108,15 @@ impl Migration {
                 .for_each_activity(&|id| remove_if_gone(id).boxed())
                 .await?;
         }
+
         self.source
             .for_each_activity(&|id| self.copy_activity(id).boxed())
             .await
     }
 
+    /// Deletes the target's open run of an activity, if it has one.
     async fn remove_activity(&self, id: &str) -> Result<()> {
-        let Some((copy, _)) = self.target.open_activity(id).await? else {
+        let Some(Activity { info: copy, .. }) = self.target.open_activity(id).await? else {
             return Ok(());
         };
         found(
@@ -119,33 +132,45 @@ impl Migration {
         .map(drop)
     }
 
+    /// Starts an open activity of the source at the target. Repeating this changes nothing, because the
+    /// request id is the source's run id.
     async fn copy_activity(&self, id: String) -> Result<()> {
         let Some(activity) = self.source.open_activity(&id).await? else {
             return Ok(());
         };
         lock(&self.report).standalone_activities += 1;
-        self.note_queues([activity.0.task_queue.clone()].into())
+        self.note_queues([activity.info.task_queue.clone()].into())
             .await?;
-        let Some(start) = self.start_of(activity).filter(|_| !self.options.is_dry_run) else {
+
+        // A dry run gets this far, so that it reports the same blockers.
+        let Some(start) = self.start_request_or_block(activity) else {
             return Ok(());
         };
+        if self.options.is_dry_run {
+            return Ok(());
+        }
+
         let mut started = self.target.call(&start).await;
         if started
             .as_ref()
             .is_err_and(|error| error.is(&[Code::AlreadyExists]))
         {
-            // The copy of an earlier run.
+            // The copy of an earlier run is in the way.
             self.remove_activity(&id).await?;
             started = self.target.call(&start).await;
         }
         self.block_if_refused(KIND, &id, started)
     }
 
-    fn start_of(&self, (info, described): Activity) -> Option<api::StartActivityExecutionRequest> {
-        if info.run_state() != PendingActivityState::Scheduled
-            || info.attempt > 1
-            || !described.callbacks.is_empty()
-        {
+    /// Builds the request that starts an activity at the target. Reports a blocker and returns `None` if a
+    /// new start would lose some of its state.
+    fn start_request_or_block(
+        &self,
+        activity: Activity,
+    ) -> Option<api::StartActivityExecutionRequest> {
+        let Activity { info, description } = activity;
+        let is_untouched = info.run_state() == PendingActivityState::Scheduled && info.attempt <= 1;
+        if !is_untouched || !description.callbacks.is_empty() {
             self.block(
                 KIND,
                 &info.activity_id,
@@ -154,11 +179,14 @@ impl Migration {
             );
             return None;
         }
+
+        // Only what is left of the start delay applies at the target.
         let due_ns =
             time_ns(info.schedule_time.as_ref()).saturating_add(nanos(info.start_delay.as_ref()));
         let delay_ns = due_ns
             .saturating_sub(self.now_ns())
             .min(nanos(info.start_delay.as_ref()));
+
         let original = (info.links.len() < LINKS_MAX).then(|| self.link_to(&info));
         Some(api::StartActivityExecutionRequest {
             request_id: info.run_id,
@@ -174,7 +202,7 @@ impl Migration {
             heartbeat_timeout: info.heartbeat_timeout,
             start_delay: duration(delay_ns).filter(|_| delay_ns > 0),
             retry_policy: info.retry_policy,
-            input: described.input,
+            input: description.input,
             search_attributes: info.search_attributes,
             header: info.header,
             user_metadata: info.user_metadata,
@@ -191,29 +219,30 @@ impl Migration {
 
     /// A copy has a run id of its own, so only this link tells it from another run with the same activity id.
     fn link_to(&self, original: &ActivityExecutionInfo) -> Link {
-        let (activity_id, run_id) = (original.activity_id.clone(), original.run_id.clone());
         let activity = link::Activity {
             namespace: self.options.source.clone(),
-            activity_id,
-            run_id,
+            activity_id: original.activity_id.clone(),
+            run_id: original.run_id.clone(),
         };
         Link {
             variant: Some(link::Variant::Activity(activity)),
         }
     }
 
-    /// Those that forgotten clients have started are started at the target first.
+    /// Terminates the source's standalone activities. Those that clients have started there after the
+    /// cutover are started at the target first.
     pub(crate) async fn terminate_activities(&self) -> Result<()> {
         let terminate = |activity_id: String| async move {
             let Some(activity) = self.source.open_activity(&activity_id).await? else {
                 return Ok(());
             };
             let is_late =
-                time_ns(activity.0.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
-            let original = self.link_to(&activity.0);
-            let Some(start) = self.start_of(activity) else {
+                time_ns(activity.info.schedule_time.as_ref()) > lock(&self.record).stopped_ns;
+            let original = self.link_to(&activity.info);
+            let Some(start) = self.start_request_or_block(activity) else {
                 return Ok(());
             };
+
             if is_late {
                 if let refused @ Err(_) = self.target.call(&start).await {
                     return self.block_if_refused(KIND, &activity_id, refused);
@@ -230,15 +259,15 @@ impl Migration {
                 );
                 return Ok(());
             }
-            let (run_id, identity, reason) = (start.request_id, IDENTITY.into(), REASON.into());
+
             found(
                 call!(
                     self.source,
                     api::TerminateActivityExecutionRequest {
                         activity_id,
-                        run_id,
-                        identity,
-                        reason,
+                        run_id: start.request_id,
+                        identity: IDENTITY.into(),
+                        reason: REASON.into(),
                         request_id: self.new_id()
                     }
                 )
@@ -251,6 +280,7 @@ impl Migration {
             .await
     }
 
+    /// Reports running standalone Nexus operations and batch jobs as blockers, since they cannot be copied.
     pub(crate) async fn check_jobs(&self) -> Result<()> {
         let source = &self.source;
         let mut operations = source.list_if_supported(request!(
@@ -267,6 +297,7 @@ impl Migration {
                 END_IT,
             );
         }
+
         let mut jobs =
             source.list_if_supported(request!(source, api::ListBatchOperationsRequest {}));
         while let Some(job) = jobs.try_next().await? {

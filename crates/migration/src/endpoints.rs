@@ -14,10 +14,11 @@ use crate::settings::NOT_MAINSTAY;
 use crate::{Migration, Result};
 
 const KIND: &str = "Nexus endpoint";
-/// Temporal answers NOT_FOUND where Nexus is turned off.
+/// The status codes of a server that does not show its endpoints. Temporal answers NOT_FOUND where
+/// Nexus is turned off.
 const UNREADABLE: [Code; 3] = [Code::PermissionDenied, Code::Unimplemented, Code::NotFound];
 
-/// None for an external one.
+/// The namespace that an endpoint leads to. `None` for an external one.
 fn namespace_of(spec: &mut EndpointSpec) -> Option<&mut String> {
     match spec.target.as_mut()?.variant.as_mut()? {
         Variant::Worker(worker) => Some(&mut worker.namespace),
@@ -35,6 +36,7 @@ fn has_redacted_url(spec: &EndpointSpec) -> bool {
 }
 
 impl Server {
+    /// Looks up an endpoint by its name. `None` if there is none, or the server does not show its endpoints.
     async fn endpoint(&self, name: &str) -> Result<Option<Endpoint>> {
         let first = self
             .list(ListNexusEndpointsRequest {
@@ -48,6 +50,7 @@ impl Server {
 }
 
 impl Migration {
+    /// Copies the source's endpoints that lead into this namespace or to an external address.
     pub(crate) async fn copy_endpoints(&self) -> Result<()> {
         let mut listed = self
             .source
@@ -69,6 +72,8 @@ impl Migration {
         }
     }
 
+    /// Creates an endpoint at the target, unless it belongs to another namespace. One that the target has
+    /// already is never changed, apart from its allowed callers.
     async fn copy_endpoint(&self, mut spec: EndpointSpec) -> Result<()> {
         let name = spec.name.clone();
         if has_redacted_url(&spec) {
@@ -98,7 +103,13 @@ impl Migration {
             }
             None => {}
         }
-        match self.target.endpoint(&name).await?.and_then(|it| it.spec) {
+
+        match self
+            .target
+            .endpoint(&name)
+            .await?
+            .and_then(|endpoint| endpoint.spec)
+        {
             Some(stored) if stored.target != spec.target && !has_redacted_url(&stored) => {
                 self.warn(
                     KIND,
@@ -118,14 +129,22 @@ impl Migration {
                 self.block_if_refused(KIND, &name, unless(created, &[Code::AlreadyExists]))?;
             }
         }
-        let asked = GetNexusCallersRequest {
+
+        self.copy_allowed_callers(name).await
+    }
+
+    /// If the source is Mainstay and restricts the callers of an endpoint, restricts them at the target to
+    /// those that move.
+    async fn copy_allowed_callers(&self, name: String) -> Result<()> {
+        let request = GetNexusCallersRequest {
             endpoint: name.clone(),
         };
         let callers =
-            unless(self.source.call(&asked).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
+            unless(self.source.call(&request).await, &NOT_MAINSTAY)?.filter(|callers| !callers.all);
+
         // A list that the target has already may serve other namespaces.
         if let Some(mut callers) = callers
-            && self.target.call(&asked).await?.all
+            && self.target.call(&request).await?.all
         {
             callers
                 .namespaces
@@ -140,7 +159,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Whether an endpoint that an open run has called will be there for it.
+    /// Checks an endpoint that an open run has called. Returns false, and reports a blocker, if the target
+    /// lacks it and it leads to a namespace that stays at the source.
     pub(crate) async fn check_endpoint(&self, name: &str) -> Result<bool> {
         if self.target.endpoint(name).await?.is_some() {
             return Ok(true);
@@ -153,11 +173,12 @@ impl Migration {
         else {
             return Ok(true);
         };
-        let Some(staying) =
-            namespace_of(&mut spec).filter(|it| !self.options.namespaces.contains(it))
+        let Some(staying) = namespace_of(&mut spec)
+            .filter(|namespace| !self.options.namespaces.contains(namespace))
         else {
             return Ok(true);
         };
+
         let remedy = format!(
             "add -n {staying}, or run at the target: temporal operator nexus endpoint create --name {name} \
              --target-url http://SOURCE:7243/nexus/endpoints/{id}/services"
@@ -171,7 +192,7 @@ impl Migration {
         Ok(false)
     }
 
-    /// A namespace cannot be deleted while one leads into it.
+    /// Deletes the target's endpoints that lead into the namespace, which cannot be deleted before them.
     pub(crate) async fn delete_endpoints(&self) -> Result<()> {
         let mut listed = self
             .target
@@ -181,7 +202,7 @@ impl Migration {
         }) = listed.try_next().await?
         {
             if namespace_of(&mut spec.unwrap_or_default())
-                .is_some_and(|it| *it == self.options.target)
+                .is_some_and(|namespace| *namespace == self.options.target)
             {
                 unless(
                     self.target

@@ -21,16 +21,19 @@ const SHORT_TIMEOUTS_MAX: usize = 20;
 const SLOW_FROM_ATTEMPT: i32 = 5;
 const BLOCKS_FROM_ATTEMPT: i32 = 9;
 
-/// A pass over the open runs.
+/// The duration of a pass over the open runs, and how many calls it sent to the source.
 pub(crate) struct Sample {
     pub(crate) took: Duration,
     pub(crate) calls: u64,
 }
 
 impl Migration {
+    /// Estimates how long the final pass will take, and warns of activities that would time out meanwhile.
     pub(crate) async fn estimate_pause(&self, sample: Sample) -> Result<()> {
         let closed = self.source.count(self.recently_closed()).await?;
-        let (report, queues) = (self.report(), lock(&self.record).task_queues.len() as u64);
+        let report = self.report();
+        let queues = lock(&self.record).task_queues.len() as u64;
+
         // As if each open run had changed, and needed its description and its history.
         let calls =
             sample.calls.max(2 * report.open_runs) + closed + 5 * report.schedules + 6 * queues;
@@ -40,8 +43,10 @@ impl Migration {
             sample.took.as_secs_f64() / sample.calls as f64
         };
         let per_call = measured.max(1.0 / f64::from(self.options.rate.get()));
+
         let seconds = calls as f64 * per_call + (LIST_LAG.get() + TASK_TIMEOUT.get()).as_secs_f64();
         lock(&self.report).estimated_pause_seconds = Some(seconds);
+
         for (_, id) in lock(&self.short_timeouts)
             .iter()
             .filter(|(ns, _)| (*ns as f64) < seconds * 1e9)
@@ -57,6 +62,7 @@ impl Migration {
         Ok(())
     }
 
+    /// Reports a run whose workflow task keeps failing, since the final pass must wait for its timeout.
     pub(crate) fn note_failing_task(&self, run: &Run) {
         let attempt = run
             .description
@@ -67,44 +73,45 @@ impl Migration {
             let problem = format!(
                 "its workflow task keeps failing, and the pause would last until attempt {attempt} times out"
             );
-            let add = if attempt >= BLOCKS_FROM_ATTEMPT {
-                Self::block
+            let remedy = "fix, pause or reset it, or leave it behind with --skip";
+            if attempt >= BLOCKS_FROM_ATTEMPT {
+                self.block("workflow", &run.id.workflow_id, &problem, remedy);
             } else {
-                Self::warn
-            };
-            add(
-                self,
-                "workflow",
-                &run.id.workflow_id,
-                &problem,
-                "fix, pause or reset it, or leave it behind with --skip",
-            );
+                self.warn("workflow", &run.id.workflow_id, &problem, remedy);
+            }
         }
     }
 
+    /// Remembers the shortest timeouts of an open run's activities that have only one attempt, for
+    /// [`Self::estimate_pause`].
     pub(crate) fn note_short_timeouts(&self, run: &Run) {
         let mut shortest = lock(&self.short_timeouts);
-        for activity in run
-            .description
-            .pending_activities
-            .iter()
-            .filter(|it| it.maximum_attempts == 1 && run.is_open())
-        {
-            let Some(it) = &activity.activity_options else {
+        if !run.is_open() {
+            return;
+        }
+
+        for activity in &run.description.pending_activities {
+            if activity.maximum_attempts != 1 {
+                continue;
+            }
+            let Some(options) = &activity.activity_options else {
                 continue;
             };
+
             let timeouts = [
-                it.schedule_to_close_timeout,
-                it.schedule_to_start_timeout,
-                it.start_to_close_timeout,
-                it.heartbeat_timeout,
+                options.schedule_to_close_timeout,
+                options.schedule_to_start_timeout,
+                options.start_to_close_timeout,
+                options.heartbeat_timeout,
             ];
             let timeout_ns = timeouts
                 .iter()
-                .map(|it| nanos(it.as_ref()))
+                .map(|timeout| nanos(timeout.as_ref()))
                 .filter(|ns| *ns > 0)
                 .min();
-            shortest.extend(timeout_ns.map(|ns| (ns, run.id.workflow_id.clone())));
+            if let Some(timeout_ns) = timeout_ns {
+                shortest.insert((timeout_ns, run.id.workflow_id.clone()));
+            }
             if shortest.len() > SHORT_TIMEOUTS_MAX {
                 shortest.pop_last();
             }

@@ -18,16 +18,19 @@ use mainstay_base::sometimes;
 use mainstay_base::sync::lock;
 use mainstay_nexus::operation_token;
 
-use crate::passes::{LIST_LAG, RunList, SETTLE_WITHIN};
+use crate::passes::{LIST_LAG, RunList, SETTLE_TIMEOUT};
 use crate::run_checks::author;
 use crate::runs::{Run, decoded, execution};
 use crate::server::{call, found, request};
 use crate::{Migration, Result};
 
+/// The reason that terminations at the source, and imports at the target, record.
 pub(crate) const REASON: &str = "moved to Mainstay";
+/// The remedy of most blockers of this step.
 const COMPARE: &str = "compare its histories at the source and the target";
 /// More than Temporal lets a history have.
 const HISTORY_BYTES_MAX: usize = 3 * IMPORT_SIZE_MAX;
+/// The events by which a run acts on another workflow or a service.
 const ASKS_OTHERS: [EventType; 4] = [
     EventType::StartChildWorkflowExecutionInitiated,
     EventType::SignalExternalWorkflowExecutionInitiated,
@@ -36,30 +39,37 @@ const ASKS_OTHERS: [EventType; 4] = [
 ];
 
 impl Migration {
+    /// Ends all work at the source, except that of skipped workflows, and passes on to the target what
+    /// has reached only the source.
     pub(crate) async fn drain_source(&self) -> Result<()> {
         let leaves_work = !lock(&self.record).skipped_roots.is_empty();
         if !leaves_work {
-            // First, or a signal-with-start would replace each terminated run.
+            // Deprecate the namespace first, or a signal-with-start would replace each terminated run.
             call!(self.source, api::DeprecateNamespaceRequest {}).await?;
         }
-        self.fence_schedules().await?;
+
+        self.pause_schedules().await?;
         let has_ended = self.terminate_runs().await?;
         self.terminate_activities().await?;
+
         let closed = RunList::ClosedSince(self.last_pass_ns());
         self.for_each_run(closed, &|info| {
             self.reconcile(info.execution.unwrap_or_default()).boxed()
         })
         .await?;
+
+        // The skipped workflows stay at the source, and need their activities to run again.
         if leaves_work && has_ended {
-            self.unfence_queues().await
+            self.resume_queues().await
         } else {
             Ok(())
         }
     }
 
-    /// Returns whether the lists have come to show them all as closed.
+    /// Terminates the source's open runs until its lists show none. Returns false, and reports a blocker,
+    /// if they still show some after [`SETTLE_TIMEOUT`].
     async fn terminate_runs(&self) -> Result<bool> {
-        let (is_listed, mut deadline, mut empty_rounds) = (&AtomicBool::new(false), None, 0);
+        let has_listed_run = &AtomicBool::new(false);
         let terminate = |id: WorkflowExecution| async move {
             let may_be_skipped = !lock(&self.record).skipped_roots.is_empty();
             if may_be_skipped
@@ -71,38 +81,45 @@ impl Migration {
             {
                 return Ok(());
             }
-            is_listed.store(true, Ordering::Relaxed);
-            let (workflow_execution, identity, reason) = (Some(id), IDENTITY.into(), REASON.into());
-            let terminated = found(
-                call!(
-                    self.source,
-                    api::TerminateWorkflowExecutionRequest {
-                        workflow_execution,
-                        identity,
-                        reason
-                    }
-                )
-                .await,
-            )?;
-            lock(&self.report).terminated_runs += u64::from(terminated.is_some());
+
+            has_listed_run.store(true, Ordering::Relaxed);
+            let response = call!(
+                self.source,
+                api::TerminateWorkflowExecutionRequest {
+                    workflow_execution: Some(id),
+                    identity: IDENTITY.into(),
+                    reason: REASON.into()
+                }
+            )
+            .await;
+            if found(response)?.is_some() {
+                lock(&self.report).terminated_runs += 1;
+            }
             Ok(())
         };
+
+        // Lists lag, so only two empty rounds in a row count. The timeout begins after the first round.
+        let mut deadline = None;
+        let mut empty_rounds = 0;
         while deadline.is_none_or(|deadline| self.host.uptime() < deadline) {
             self.for_each_run(RunList::Open, &|info| {
                 terminate(info.execution.unwrap_or_default()).boxed()
             })
             .await?;
-            empty_rounds = if is_listed.swap(false, Ordering::Relaxed) {
-                0
+
+            if has_listed_run.swap(false, Ordering::Relaxed) {
+                empty_rounds = 0;
             } else {
-                empty_rounds + 1
-            };
+                empty_rounds += 1;
+            }
             if empty_rounds == 2 {
                 return Ok(true);
             }
-            deadline.get_or_insert(self.host.uptime() + SETTLE_WITHIN.get());
+
+            deadline.get_or_insert(self.host.uptime() + SETTLE_TIMEOUT.get());
             self.host.sleep(LIST_LAG.get()).await;
         }
+
         self.block(
             "namespace",
             &self.options.source,
@@ -112,6 +129,8 @@ impl Migration {
         Ok(false)
     }
 
+    /// Compares a closed run of the source with its copy. What a client or worker has caused only at the
+    /// source is delivered to the target if possible, and is a blocker otherwise.
     async fn reconcile(&self, id: WorkflowExecution) -> Result<()> {
         let Some(run) = self
             .source
@@ -121,15 +140,12 @@ impl Migration {
         else {
             return Ok(());
         };
-        let _memory = self
-            .histories
-            .reserve(
-                "",
-                run.info
-                    .history_size_bytes
-                    .clamp(0, HISTORY_BYTES_MAX as i64) as usize,
-            )
-            .await;
+
+        let history_bytes = run
+            .info
+            .history_size_bytes
+            .clamp(0, HISTORY_BYTES_MAX as i64) as usize;
+        let _memory = self.histories.reserve("", history_bytes).await;
         let Some(events) = found(self.source.history(&run, HISTORY_BYTES_MAX).await)? else {
             return Ok(());
         };
@@ -141,11 +157,13 @@ impl Migration {
                 COMPARE,
             );
         }
-        let known = match found(self.common_prefix(&id, &events).await)? {
+
+        let settled_events = match found(self.common_prefix(&id, &events).await)? {
             Some(length) => length,
             None => self.adopt(&run, &events).await?,
         };
-        for event in decoded(events.get(known..).unwrap_or_default()) {
+
+        for event in decoded(events.get(settled_events..).unwrap_or_default()) {
             let Some(author) = author(&event).map(str::to_owned) else {
                 continue;
             };
@@ -155,6 +173,7 @@ impl Migration {
                 id.run_id,
                 event.event_type()
             );
+
             match self.deliver(&id, event).await {
                 Ok(true) => lock(&self.report).delivered_requests += 1,
                 Ok(false) => self.block(
@@ -170,6 +189,7 @@ impl Migration {
                     COMPARE,
                 ),
             }
+
             // What follows a reset has been applied again.
             if author == mainstay_engine::RESETTER {
                 break;
@@ -178,6 +198,8 @@ impl Migration {
         Ok(())
     }
 
+    /// Counts the leading `events` that the target's history of this run has too. Fails with NOT_FOUND if
+    /// the target does not have the run.
     async fn common_prefix(&self, id: &WorkflowExecution, events: &[Bytes]) -> Result<usize> {
         let mut copied = self.target.list(request!(
             self.target,
@@ -196,23 +218,31 @@ impl Migration {
         Ok(length)
     }
 
-    /// Deals with a run that the target does not know. Returns how many of its events need nothing more.
+    /// Handles a run of the source that the target does not have. Returns how many of its leading events
+    /// need no delivery.
+    ///
+    /// A run that a client started after the cutover, and that this step has terminated, is started again
+    /// at the target.
     async fn adopt(&self, run: &Run, events: &[Bytes]) -> Result<usize> {
-        let (id, stopped_ns) = (&run.id.workflow_id, lock(&self.record).stopped_ns);
-        let earlier = decoded(events)
+        let id = &run.id.workflow_id;
+        let stopped_ns = lock(&self.record).stopped_ns;
+        let events_before_cutover = decoded(events)
             .take_while(|event| time_ns(event.event_time.as_ref()) <= stopped_ns)
             .count();
+
+        // Only a run that the migration itself has terminated was still open.
         let last = decoded(&events[events.len().saturating_sub(1)..])
             .next()
             .and_then(|event| event.attributes);
         let was_open = matches!(last, Some(A::WorkflowExecutionTerminatedEventAttributes(a)) if a.identity == IDENTITY);
-        let Some(first) = decoded(events)
-            .next()
-            .filter(|first| was_open && (earlier > 0 || author(first).is_some()))
-        else {
-            return Ok(earlier);
+        let Some(first) = decoded(events).next() else {
+            return Ok(events_before_cutover);
         };
-        if earlier > 0 {
+        if !was_open {
+            return Ok(events_before_cutover);
+        }
+
+        if events_before_cutover > 0 {
             let problem = format!(
                 "its run {} was open at the source, and the target does not have it",
                 run.id.run_id
@@ -223,14 +253,33 @@ impl Migration {
                 &problem,
                 "nothing, if it has closed and been deleted there; else use `mainstay workflow import`",
             );
-            return Ok(earlier);
+            return Ok(events_before_cutover);
         }
+
+        // A child, or the successor of another run, was not started by a client.
+        if author(&first).is_none() {
+            return Ok(0);
+        }
+        self.repeat_late_start(run, first, events).await
+    }
+
+    /// Repeats at the target a run that a client started at the source after the cutover. If a worker has
+    /// run it, its history is imported; otherwise only its start is sent. Returns how many of its leading
+    /// events need no delivery.
+    async fn repeat_late_start(
+        &self,
+        run: &Run,
+        first: HistoryEvent,
+        events: &[Bytes],
+    ) -> Result<usize> {
         sometimes!("migration: late start passed on");
+        let id = &run.id.workflow_id;
         let has_worked =
             decoded(events).any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
-        let adopted = match has_worked {
+
+        if has_worked {
             // Its children were terminated with it, and its requests have reached only the source.
-            true if decoded(events).any(|event| ASKS_OTHERS.contains(&event.event_type())) => {
+            if decoded(events).any(|event| ASKS_OTHERS.contains(&event.event_type())) {
                 let problem = format!(
                     "a worker has run it at the source as run {}, where it has started a child or sent a request to another workflow or service",
                     run.id.run_id
@@ -243,12 +292,13 @@ impl Migration {
                 );
                 return Ok(events.len());
             }
-            true if self
+
+            let is_id_taken = self
                 .target
                 .describe(&execution(id, ""))
                 .await?
-                .is_some_and(|it| it.info.first_run_id != run.id.run_id) =>
-            {
+                .is_some_and(|current| current.info.first_run_id != run.id.run_id);
+            if is_id_taken {
                 self.block(
                     "workflow",
                     id,
@@ -260,35 +310,32 @@ impl Migration {
                 );
                 return Ok(events.len());
             }
-            true => {
-                let history = Some(RawHistory {
-                    events: events[..events.len() - 1].to_vec(),
-                });
-                let (workflow_id, request_id, identity, reason) = (
-                    id.clone(),
-                    run.id.run_id.clone(),
-                    IDENTITY.into(),
-                    REASON.into(),
-                );
-                call!(
-                    self.target,
-                    ImportWorkflowRequest {
-                        workflow_id,
-                        history,
-                        request_id,
-                        identity,
-                        reason
-                    }
-                )
-                .await
-                .map(drop)
-            }
-            false => self
-                .target
+        }
+
+        let adopted = if has_worked {
+            // The last event is the termination by this step.
+            let history = Some(RawHistory {
+                events: events[..events.len() - 1].to_vec(),
+            });
+            call!(
+                self.target,
+                ImportWorkflowRequest {
+                    workflow_id: id.clone(),
+                    history,
+                    request_id: run.id.run_id.clone(),
+                    identity: IDENTITY.into(),
+                    reason: REASON.into()
+                }
+            )
+            .await
+            .map(drop)
+        } else {
+            self.target
                 .call(&self.start_request(run, first))
                 .await
-                .map(drop),
+                .map(drop)
         };
+
         match adopted {
             Ok(()) => lock(&self.report).delivered_requests += 1,
             Err(error) => self.block(
@@ -304,21 +351,28 @@ impl Migration {
         Ok(if has_worked { events.len() } else { 1 })
     }
 
+    /// Rebuilds the request that started a run from its first event, for the target.
     fn start_request(&self, run: &Run, first: HistoryEvent) -> api::StartWorkflowExecutionRequest {
         let Some(A::WorkflowExecutionStartedEventAttributes(a)) = first.attributes else {
             return Default::default();
         };
-        let of_start = run
+
+        // With the original request id, the target deduplicates a start that the client has repeated there.
+        let original_request = run
             .extended
             .request_id_infos
             .iter()
-            .find(|(_, it)| it.event_type() == EventType::WorkflowExecutionStarted);
+            .find(|(_, request)| request.event_type() == EventType::WorkflowExecutionStarted);
+        // Only what is left of the start delay.
         let delay_ns = time_ns(run.info.execution_time.as_ref())
             .saturating_sub(self.now_ns())
             .min(nanos(a.first_workflow_task_backoff.as_ref()));
+
         api::StartWorkflowExecutionRequest {
-            request_id: of_start.map_or(&run.id.run_id, |(id, _)| id).clone(),
-            // No event has its policy, and this one runs nothing twice.
+            request_id: original_request
+                .map_or(&run.id.run_id, |(id, _)| id)
+                .clone(),
+            // No event records the original policy, and this one runs nothing twice.
             workflow_id_reuse_policy: WorkflowIdReusePolicy::RejectDuplicate as i32,
             workflow_start_delay: duration(delay_ns)
                 .filter(|_| delay_ns > 0 && a.cron_schedule.is_empty()),
@@ -350,10 +404,10 @@ impl Migration {
 
     /// Sends a signal or a cancel request to the workflow's current run. Returns whether the event is one.
     async fn deliver(&self, run: &WorkflowExecution, event: HistoryEvent) -> Result<bool> {
-        let (workflow_execution, request_id) = (
-            Some(execution(&run.workflow_id, "")),
-            format!("{}:{}", run.run_id, event.event_id),
-        );
+        let workflow_execution = Some(execution(&run.workflow_id, ""));
+        // The same event always gets the same id, so repeating this step delivers nothing twice.
+        let request_id = format!("{}:{}", run.run_id, event.event_id);
+
         match event.attributes {
             Some(A::WorkflowExecutionSignaledEventAttributes(a)) => {
                 sometimes!("migration: late signal passed on");
@@ -377,20 +431,17 @@ impl Migration {
                 };
                 self.target.call(&signal).await.map(|_| true)
             }
-            Some(A::WorkflowExecutionCancelRequestedEventAttributes(a)) => {
-                let (identity, reason) = (a.identity, a.cause);
-                call!(
-                    self.target,
-                    api::RequestCancelWorkflowExecutionRequest {
-                        workflow_execution,
-                        request_id,
-                        identity,
-                        reason
-                    }
-                )
-                .await
-                .map(|_| true)
-            }
+            Some(A::WorkflowExecutionCancelRequestedEventAttributes(a)) => call!(
+                self.target,
+                api::RequestCancelWorkflowExecutionRequest {
+                    workflow_execution,
+                    request_id,
+                    identity: a.identity,
+                    reason: a.cause
+                }
+            )
+            .await
+            .map(|_| true),
             _ => Ok(false),
         }
     }

@@ -11,28 +11,28 @@ use tonic::{Code, Request, Status};
 /// One of the two clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Where the namespace is.
+    /// The cluster that the namespace leaves.
     Source,
-    /// Where it goes.
+    /// The cluster that the namespace moves to.
     Target,
 }
 
-/// How far a long step is.
+/// The progress of a pass over a list of runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress<'a> {
-    /// At the source.
+    /// The name of the namespace at the source.
     pub namespace: &'a str,
-    /// Such as "open runs".
+    /// What is being listed, such as "open runs".
     pub subject: &'static str,
-    /// So many were looked at.
+    /// How many runs were taken up so far.
     pub done: u64,
-    /// As the source counted them at the beginning.
+    /// How many runs the source counted at the beginning.
     pub total: u64,
-    /// An estimate.
+    /// An estimate, from the rate so far.
     pub time_left: Duration,
 }
 
-/// The command or the simulator.
+/// The network, clocks and display that a migration uses. The command and the simulator implement it.
 pub trait Host: Send + Sync {
     /// One unary call, which ends by the request's timeout. A broken connection is UNAVAILABLE.
     fn send(
@@ -47,9 +47,9 @@ pub trait Host: Send + Sync {
     fn uptime(&self) -> Duration;
     /// The wall clock.
     fn now(&self) -> Timestamp;
-    /// For ids.
+    /// A random number, for ids.
     fn random(&self) -> u128;
-    /// Called for each run.
+    /// Shows progress to the user. It is called for each run.
     fn show(&self, progress: Progress<'_>);
 }
 
@@ -59,9 +59,9 @@ pub enum Error {
     /// A call has failed for good, or for longer than it is retried.
     #[error("{method} at the {side:?} failed: {}", status.message())]
     Call {
-        /// Who was called.
+        /// The cluster that was called.
         side: Side,
-        /// Its name.
+        /// The name of the gRPC method.
         method: &'static str,
         /// The last response.
         status: Status,
@@ -72,11 +72,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a call has failed with one of these status codes.
     pub(crate) fn is(&self, codes: &[Code]) -> bool {
         matches!(self, Self::Call { status, .. } if codes.contains(&status.code()))
     }
 
-    /// Why a server has refused a request for what is in it. Any other error is passed on.
+    /// Returns the server's message if it has refused a request for its content, and any other error
+    /// unchanged.
     pub(crate) fn refusal(self) -> Result<String, Self> {
         let is_refusal = self.is(&[
             Code::InvalidArgument,

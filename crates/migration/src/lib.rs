@@ -1,7 +1,8 @@
 //! Moves a namespace from a Temporal or Mainstay cluster, the *source*, to a Mainstay cluster, the *target*. It is a client of both.
 //!
-//! Its state is in the target's namespace and in the reasons of the source's fences, so every step can be killed and repeated. Its memory does
-//! not grow with the number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
+//! Its state is in the target's namespace, and in the reasons with which it pauses the source's task
+//! queues and schedules, so every step can be killed and repeated. Its memory does not grow with the
+//! number of runs. Read `steps` first. (Design: docs/internals/migration.md.)
 
 mod activities;
 mod endpoints;

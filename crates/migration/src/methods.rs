@@ -7,9 +7,12 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_api::temporal::{activity, batch, nexus, rules, schedule, workflow};
 use prost::Message;
 
+/// A unary gRPC method. It is implemented by the type of its request.
 pub(crate) trait Method: Message {
     type Response: Message + Default;
+    /// The full name of the gRPC service.
     const SERVICE: &'static str;
+    /// The name of the request's type. Without the suffix `Request` it is the name of the method.
     const REQUEST: &'static str;
 }
 
@@ -17,7 +20,7 @@ pub(crate) trait Method: Message {
 pub(crate) trait PagedMethod: Method + Clone {
     type Item: Send;
 
-    /// Takes a page, and returns the request for the next one.
+    /// Splits a response into its items and the request for the next page, if there is one.
     fn advance(self, page: Self::Response) -> (Vec<Self::Item>, Option<Self>);
 }
 

@@ -27,19 +27,21 @@ const OVERLAP: Knob<Duration> = Knob::near(
     "migration: overlap of closed runs",
     Duration::from_secs(300),
 );
-/// Longer than the longest workflow task timeout.
-pub(crate) const SETTLE_WITHIN: Knob<Duration> =
+/// How long to wait for the source to come to rest. Longer than the longest workflow task timeout.
+pub(crate) const SETTLE_TIMEOUT: Knob<Duration> =
     Knob::near("migration: settle within", Duration::from_secs(130));
 const PAGE_SIZE: Knob<i32> = Knob::new("migration: runs in a page", 200, &[1, 3]);
 const BUCKETS: Knob<usize> = Knob::new("migration: buckets of a digest", 1 << 14, &[1, 2]);
+/// How often the final pass lists the source again while it finds new workflows.
 const ROUNDS_MAX: usize = 10;
 pub(crate) const RUNNING: &str = "ExecutionStatus = 'Running'";
 pub(crate) const PAUSED: &str = "ExecutionStatus = 'Paused'";
 
-/// Some runs of a namespace.
+/// Which runs of a namespace to list.
 #[derive(Clone, Copy)]
 pub(crate) enum RunList {
     Open,
+    /// Those that closed at or after this time, in nanoseconds since 1970.
     ClosedSince(i64),
 }
 
@@ -59,6 +61,7 @@ impl RunList {
 }
 
 impl Server {
+    /// Lists runs. The open ones include those that are paused.
     pub(crate) fn runs(&self, list: RunList) -> Items<'_, WorkflowExecutionInfo> {
         let matching = |query| {
             self.list(request!(
@@ -72,28 +75,29 @@ impl Server {
         let RunList::Open = list else {
             return matching(list.query());
         };
-        // Older servers do not know this status.
+
+        // Older servers do not know the status `Paused`, and reject the query.
         let paused = matching(PAUSED.into())
             .filter_map(|item| async { unless(item, &[Code::InvalidArgument]).transpose() });
         matching(list.query()).chain(paused).boxed()
     }
 
+    /// Counts runs. Unlike [`Server::runs`], it leaves paused runs out of the open ones.
     pub(crate) async fn count(&self, list: RunList) -> Result<u64> {
-        Ok(call!(
+        let response = call!(
             self,
             api::CountWorkflowExecutionsRequest {
                 query: list.query()
             }
         )
-        .await?
-        .count
-        .max(0)
-        .unsigned_abs())
+        .await?;
+        Ok(response.count.max(0).unsigned_abs())
     }
 
     /// For each bucket, the sum of the hashes of its open runs.
     async fn digest(&self) -> Result<Vec<u64>> {
-        let (mut sums, mut listed) = (vec![0_u64; BUCKETS.get()], self.runs(RunList::Open));
+        let mut sums = vec![0_u64; BUCKETS.get()];
+        let mut listed = self.runs(RunList::Open);
         while let Some(info) = listed.try_next().await? {
             let (bucket, hash) = bucket_of(&info.execution.unwrap_or_default());
             sums[bucket] = sums[bucket].wrapping_add(hash);
@@ -102,13 +106,15 @@ impl Server {
     }
 }
 
+/// The bucket of a run in a digest, and the hash that it adds there.
 fn bucket_of(run: &WorkflowExecution) -> (usize, u64) {
     let hash = xxh3_64(run.run_id.as_bytes());
     (hash as usize % BUCKETS.get(), hash)
 }
 
 impl Migration {
-    /// Works on the source's runs, with progress. Returns how many there were.
+    /// Calls `work` for the source's runs, several at a time, and shows the progress. Returns how many
+    /// runs there were.
     pub(crate) async fn for_each_run<'a>(
         &'a self,
         list: RunList,
@@ -119,14 +125,13 @@ impl Migration {
         } else {
             "closed runs"
         };
-        let (total, began, count) = (
-            self.source.count(list).await?,
-            self.host.uptime(),
-            AtomicU64::new(0),
-        );
+        let total = self.source.count(list).await?;
+        let started_at = self.host.uptime();
+        let count = AtomicU64::new(0);
+
         for_each(self.source.runs(list), &|info| {
             let done = count.fetch_add(1, Ordering::Relaxed);
-            let seconds = (self.host.uptime() - began).as_secs_f64()
+            let seconds = (self.host.uptime() - started_at).as_secs_f64()
                 * total.saturating_sub(done) as f64
                 / done.max(1) as f64;
             let time_left = Duration::try_from_secs_f64(seconds).unwrap_or_default();
@@ -150,40 +155,54 @@ impl Migration {
             .saturating_sub(OVERLAP.get().as_nanos() as i64)
     }
 
+    /// The closed runs that the user wants, and that earlier passes may have missed.
     pub(crate) fn recently_closed(&self) -> RunList {
         RunList::ClosedSince(self.last_pass_ns().max(lock(&self.record).closed_since_ns))
     }
 
+    /// Copies runs while the source still works. Returns how long the open runs took, for the estimate of
+    /// the pause.
     pub(crate) async fn copy_runs_ahead(&self) -> Result<Sample> {
         let listed_until_ns = self.source_time().await?;
         if !self.options.is_dry_run {
             self.copy_closed(Pass::Ahead).await?;
         }
-        // Last, so that as few as possible change until the final pass.
-        let (began, calls) = (self.host.uptime(), self.source.calls());
+
+        // Open runs come last, so that as few as possible change until the final pass.
+        let started_at = self.host.uptime();
+        let calls_before = self.source.calls();
         self.copy_open(Pass::Ahead).await?;
         let sample = Sample {
-            took: self.host.uptime() - began,
-            calls: self.source.calls() - calls,
+            took: self.host.uptime() - started_at,
+            calls: self.source.calls() - calls_before,
         };
-        self.end_pass(listed_until_ns).await.map(|()| sample)
+
+        self.end_pass(listed_until_ns).await?;
+        Ok(sample)
     }
 
+    /// Copies the runs of the stopped source, and lists it again until no new workflow appears.
     pub(crate) async fn copy_runs_finally(&self) -> Result<()> {
-        let (listed_until_ns, began) = (self.source_time().await?, self.host.uptime());
-        let pass = Pass::Final(began + SETTLE_WITHIN.get());
+        let listed_until_ns = self.source_time().await?;
+        let started_at = self.host.uptime();
+        let pass = Pass::Final(started_at + SETTLE_TIMEOUT.get());
         self.copy_open(pass).await?;
+
+        // Give the lists time to show the last changes before the source was stopped.
         self.host
-            .sleep((began + LIST_LAG.get()).saturating_sub(self.host.uptime()))
+            .sleep((started_at + LIST_LAG.get()).saturating_sub(self.host.uptime()))
             .await;
+
         for _ in 0..ROUNDS_MAX {
-            let has_news = self.copy_differences(pass).await? | self.copy_closed(pass).await?;
-            if !has_news || self.is_blocked() {
+            let has_new_open = self.copy_differences(pass).await?;
+            let has_new_closed = self.copy_closed(pass).await?;
+            if !(has_new_open || has_new_closed) || self.is_blocked() {
                 return self.end_pass(listed_until_ns).await;
             }
             sometimes!("migration: lists are read once more");
             self.host.sleep(LIST_LAG.get()).await;
         }
+
         self.block(
             "namespace",
             &self.options.source,
@@ -195,34 +214,35 @@ impl Migration {
 
     /// A time that the source's clock has reached, although it may be behind ours.
     async fn source_time(&self) -> Result<i64> {
-        let (now_ns, mut latest_ns) = (self.now_ns(), 0);
+        let now_ns = self.now_ns();
+        let mut latest_ns = 0;
         for list in [RunList::Open, self.recently_closed()] {
             let newest = self.source.runs(list).try_next().await?;
-            latest_ns = latest_ns.max(time_ns(
-                newest
-                    .and_then(|info| info.close_time.or(info.start_time))
-                    .as_ref(),
-            ));
+            let newest_time = newest.and_then(|info| info.close_time.or(info.start_time));
+            latest_ns = latest_ns.max(time_ns(newest_time.as_ref()));
         }
         Ok(latest_ns.min(now_ns))
     }
 
+    /// Counts the closed runs for the report, and persists that those up to `listed_until_ns` were listed.
     async fn end_pass(&self, listed_until_ns: i64) -> Result<()> {
         let all_closed = RunList::ClosedSince(lock(&self.record).closed_since_ns);
         let closed = self.source.count(all_closed).await?;
         lock(&self.report).closed_runs = closed;
+
+        // After a blocker, the next pass must list the same closed runs again.
         if self.is_blocked() && !self.options.is_dry_run {
-            Ok(())
-        } else {
-            self.update(&|record| record.closed_until_ns = listed_until_ns)
-                .await
+            return Ok(());
         }
+        self.update(&|record| record.closed_until_ns = listed_until_ns)
+            .await
     }
 
+    /// Brings the copy of every open run of the source up to date.
     async fn copy_open(&self, pass: Pass) -> Result<()> {
         let copy = |info: WorkflowExecutionInfo| {
             self.copy_run(info.execution.unwrap_or_default(), pass)
-                .map(|it| it.map(drop))
+                .map(|result| result.map(drop))
                 .boxed()
         };
         let count = self.for_each_run(RunList::Open, &copy).await?;
@@ -230,54 +250,61 @@ impl Migration {
         Ok(())
     }
 
-    /// Returns whether a workflow was new to the target, as the next.
+    /// Copies the runs that have closed since the last pass. Returns whether a workflow was new to the
+    /// target.
     async fn copy_closed(&self, pass: Pass) -> Result<bool> {
-        let has_news = &AtomicBool::new(false);
+        let has_new_workflow = &AtomicBool::new(false);
         let copy = |info: WorkflowExecutionInfo| async move {
             let run = info.execution.unwrap_or_default();
             let latest = execution(&run.workflow_id, "");
-            let current = self
+            let closed_current = self
                 .target
                 .describe(&latest)
                 .await?
-                .filter(|it| !it.is_open());
-            if current.as_ref().is_some_and(|it| it.id == run) {
+                .filter(|current| !current.is_open());
+            if closed_current
+                .as_ref()
+                .is_some_and(|current| current.id == run)
+            {
                 return Ok(());
             }
-            if self
+
+            let lacks_closed_copy = self
                 .target
                 .describe(&run)
                 .await?
-                .is_none_or(|copy| copy.is_open())
-            {
-                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
-            } else if current.is_some_and(|it| {
-                time_ns(it.info.start_time.as_ref()) < time_ns(info.start_time.as_ref())
-            }) {
-                // It was copied while its predecessor's copy was still open.
+                .is_none_or(|copy| copy.is_open());
+            let is_current_older = closed_current.is_some_and(|current| {
+                time_ns(current.info.start_time.as_ref()) < time_ns(info.start_time.as_ref())
+            });
+            if lacks_closed_copy {
+                has_new_workflow.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+            } else if is_current_older {
+                // The run was copied while its predecessor's copy was still open, so it did not become current.
                 self.copy_run(latest, pass).await?;
             }
             Ok(())
         };
+
         self.for_each_run(self.recently_closed(), &|info| copy(info).boxed())
             .await?;
-        Ok(has_news.load(Ordering::Relaxed))
+        Ok(has_new_workflow.load(Ordering::Relaxed))
     }
 
-    /// Copies what is open on one side only. Digests find it without a set of all ids.
+    /// Copies the runs that are open on one side only. Digests find them without a set of all ids. Returns
+    /// whether a workflow was new to the target.
     async fn copy_differences(&self, pass: Pass) -> Result<bool> {
-        let (source, target, has_news) = (
-            &self.source.digest().await?,
-            &self.target.digest().await?,
-            &AtomicBool::new(false),
-        );
+        let source = &self.source.digest().await?;
+        let target = &self.target.digest().await?;
+        let has_new_workflow = &AtomicBool::new(false);
         let copy = |run: WorkflowExecution| async move {
             let (bucket, _) = bucket_of(&run);
             if source[bucket] != target[bucket] {
-                has_news.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
+                has_new_workflow.fetch_or(self.copy_run(run, pass).await?, Ordering::Relaxed);
             }
             Ok(())
         };
+
         if source != target {
             let both = self
                 .target
@@ -289,6 +316,6 @@ impl Migration {
             })
             .await?;
         }
-        Ok(has_news.load(Ordering::Relaxed))
+        Ok(has_new_workflow.load(Ordering::Relaxed))
     }
 }

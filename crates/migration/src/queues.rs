@@ -1,4 +1,5 @@
-//! Task queues: their fence, their configuration, and who still polls them. No API lists them, so they are found in open runs.
+//! Task queues: their pause at the source, their configuration, and the workers that still poll them.
+//! No API lists task queues, so they are found in open runs.
 
 use std::collections::BTreeSet;
 
@@ -20,33 +21,45 @@ use tonic::Code;
 use crate::server::{Server, call, for_each, unless};
 use crate::{Migration, Result};
 
-/// The reason of a fence is this, the rate before or "none", a colon, and the reason before.
-const FENCE: &str = "fenced by mainstay migrate; the limit was ";
+/// The migration pauses a queue by a rate limit of zero. The reason of that limit is this prefix, the
+/// earlier rate or "none", a colon, and the earlier reason.
+const PAUSE_PREFIX: &str = "fenced by mainstay migrate; the limit was ";
 const QUEUES_MAX: usize = 1_000;
 
-/// A limit as it was before the fence, and whether there is a fence.
-fn unfenced(config: Option<RateLimitConfig>) -> (RateLimitUpdate, bool) {
+/// A queue's rate limit as the user has set it.
+struct UserLimit {
+    limit: RateLimitUpdate,
+    /// Whether the migration's pause has replaced it.
+    is_paused: bool,
+}
+
+/// Recovers the user's limit from a queue's configuration, whether or not the migration has paused it.
+fn user_limit(config: Option<RateLimitConfig>) -> UserLimit {
     let RateLimitConfig {
         rate_limit,
         metadata,
     } = config.unwrap_or_default();
     let reason = metadata.unwrap_or_default().reason;
     let Some((rate, before)) = reason
-        .strip_prefix(FENCE)
+        .strip_prefix(PAUSE_PREFIX)
         .and_then(|rest| rest.split_once(':'))
     else {
-        return (RateLimitUpdate { rate_limit, reason }, false);
+        return UserLimit {
+            limit: RateLimitUpdate { rate_limit, reason },
+            is_paused: false,
+        };
     };
+
     let rate_limit = rate.parse().ok().map(|requests_per_second| RateLimit {
         requests_per_second,
     });
-    (
-        RateLimitUpdate {
+    UserLimit {
+        limit: RateLimitUpdate {
             rate_limit,
             reason: before.into(),
         },
-        true,
-    )
+        is_paused: true,
+    }
 }
 
 impl Server {
@@ -78,14 +91,20 @@ impl Server {
             .unwrap_or_default())
     }
 
+    /// Reads the user's rate limit of an activity task queue.
+    async fn activity_limit(&self, name: &str) -> Result<UserLimit> {
+        let config = self.queue_config(name, TaskQueueType::Activity).await?;
+        Ok(user_limit(config.queue_rate_limit))
+    }
+
+    /// Sets the rate limit of an activity task queue.
     async fn limit_activities(&self, task_queue: String, limit: RateLimitUpdate) -> Result<()> {
-        let (identity, task_queue_type) = (IDENTITY.into(), TaskQueueType::Activity as i32);
         call!(
             self,
             api::UpdateTaskQueueConfigRequest {
-                identity,
+                identity: IDENTITY.into(),
                 task_queue,
-                task_queue_type,
+                task_queue_type: TaskQueueType::Activity as i32,
                 update_queue_rate_limit: Some(limit)
             }
         )
@@ -95,6 +114,7 @@ impl Server {
 }
 
 impl Migration {
+    /// Adds task queues to the sorted list in the record. Those for which it has no room cause a warning.
     pub(crate) async fn note_queues(&self, mut names: BTreeSet<String>) -> Result<()> {
         names.retain(|name| {
             !name.is_empty() && lock(&self.record).task_queues.binary_search(name).is_err()
@@ -102,15 +122,17 @@ impl Migration {
         if names.is_empty() {
             return Ok(());
         }
+
         self.update(&|record| {
             for name in &names {
                 let Err(at) = record.task_queues.binary_search(name) else {
                     continue;
                 };
-                // The rest of the record is for skipped workflows.
-                if record.task_queues.len() < QUEUES_MAX
-                    && record.encoded_len() + name.len() <= MIGRATION_SIZE_MAX / 2
-                {
+
+                // The other half of the record is for skipped workflows.
+                let has_room = record.task_queues.len() < QUEUES_MAX
+                    && record.encoded_len() + name.len() <= MIGRATION_SIZE_MAX / 2;
+                if has_room {
                     record.task_queues.insert(at, name.clone());
                 } else {
                     let problem = format!(
@@ -129,6 +151,7 @@ impl Migration {
         .await
     }
 
+    /// Calls `work` for each task queue in the record, several at a time.
     async fn for_each_queue<'a>(
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
@@ -137,37 +160,36 @@ impl Migration {
         for_each(stream::iter(names).map(Ok).boxed(), work).await
     }
 
-    pub(crate) async fn fence_queues(&self) -> Result<()> {
-        self.for_each_queue(&|name| self.fence_queue(name).boxed())
+    /// Stops the source from dispatching activities on all known task queues.
+    pub(crate) async fn pause_queues(&self) -> Result<()> {
+        self.for_each_queue(&|name| self.pause_queue(name).boxed())
             .await
     }
 
-    async fn fence_queue(&self, name: String) -> Result<()> {
-        let (before, false) = unfenced(
-            self.source
-                .queue_config(&name, TaskQueueType::Activity)
-                .await?
-                .queue_rate_limit,
-        ) else {
+    async fn pause_queue(&self, name: String) -> Result<()> {
+        // Pausing it twice would record the pause as the user's limit.
+        let UserLimit {
+            limit: before,
+            is_paused,
+        } = self.source.activity_limit(&name).await?;
+        if is_paused {
             return Ok(());
-        };
+        }
+
         let rate = before
             .rate_limit
-            .map_or("none".into(), |it| it.requests_per_second.to_string());
-        let mut reason = format!("{FENCE}{rate}:{}", before.reason);
+            .map_or("none".into(), |limit| limit.requests_per_second.to_string());
+        let mut reason = format!("{PAUSE_PREFIX}{rate}:{}", before.reason);
         reason.truncate(reason.floor_char_boundary(ID_LENGTH_MAX));
-        let fence = RateLimitUpdate {
+        let pause = RateLimitUpdate {
             rate_limit: Some(RateLimit {
                 requests_per_second: 0.0,
             }),
             reason,
         };
-        if unless(
-            self.source.limit_activities(name, fence).await,
-            &[Code::Unimplemented],
-        )?
-        .is_none()
-        {
+
+        let response = self.source.limit_activities(name, pause).await;
+        if unless(response, &[Code::Unimplemented])?.is_none() {
             let problem = "the source cannot limit task queues, so activities are not fenced";
             self.warn(
                 "namespace",
@@ -179,21 +201,19 @@ impl Migration {
         Ok(())
     }
 
-    pub(crate) async fn unfence_queues(&self) -> Result<()> {
-        let lift = |name: String| async move {
-            match unfenced(
-                self.source
-                    .queue_config(&name, TaskQueueType::Activity)
-                    .await?
-                    .queue_rate_limit,
-            ) {
-                (before, true) => self.source.limit_activities(name, before).await,
-                (_, false) => Ok(()),
+    /// Restores the user's rate limits on the source's task queues that the migration has paused.
+    pub(crate) async fn resume_queues(&self) -> Result<()> {
+        let resume = |name: String| async move {
+            let UserLimit { limit, is_paused } = self.source.activity_limit(&name).await?;
+            if !is_paused {
+                return Ok(());
             }
+            self.source.limit_activities(name, limit).await
         };
-        self.for_each_queue(&|name| lift(name).boxed()).await
+        self.for_each_queue(&|name| resume(name).boxed()).await
     }
 
+    /// Copies the rate limits and fairness weights of all known task queues, without the migration's pause.
     pub(crate) async fn copy_queue_configs(&self) -> Result<()> {
         if self.options.is_dry_run {
             return Ok(());
@@ -210,32 +230,32 @@ impl Migration {
     }
 
     async fn copy_queue_config(&self, name: String, kind: TaskQueueType) -> Result<()> {
-        let (wanted, stored) = (
-            self.source.queue_config(&name, kind).await?,
-            self.target.queue_config(&name, kind).await?,
-        );
-        let change = |wanted, stored| {
-            Some(unfenced(wanted).0).filter(|it| it.rate_limit != unfenced(stored).0.rate_limit)
+        let wanted = self.source.queue_config(&name, kind).await?;
+        let stored = self.target.queue_config(&name, kind).await?;
+
+        let update_if_changed = |wanted, stored| {
+            let wanted = user_limit(wanted).limit;
+            let is_changed = wanted.rate_limit != user_limit(stored).limit.rate_limit;
+            is_changed.then_some(wanted)
         };
-        let of_queue = change(wanted.queue_rate_limit, stored.queue_rate_limit);
-        let of_keys = change(
+        let queue_update = update_if_changed(wanted.queue_rate_limit, stored.queue_rate_limit);
+        let keys_update = update_if_changed(
             wanted.fairness_keys_rate_limit_default,
             stored.fairness_keys_rate_limit_default,
         );
-        let (weights, old_weights) = (
-            wanted.fairness_weight_overrides,
-            stored.fairness_weight_overrides,
-        );
-        if of_queue.is_none() && of_keys.is_none() && weights == old_weights {
+        let weights = wanted.fairness_weight_overrides;
+        let old_weights = stored.fairness_weight_overrides;
+        if queue_update.is_none() && keys_update.is_none() && weights == old_weights {
             return Ok(());
         }
+
         let request = api::UpdateTaskQueueConfigRequest {
             namespace: self.target.namespace.clone(),
             identity: IDENTITY.into(),
             task_queue: name.clone(),
             task_queue_type: kind as i32,
-            update_queue_rate_limit: of_queue,
-            update_fairness_key_rate_limit_default: of_keys,
+            update_queue_rate_limit: queue_update,
+            update_fairness_key_rate_limit_default: keys_update,
             unset_fairness_weight_overrides: old_weights
                 .into_keys()
                 .filter(|key| !weights.contains_key(key))
@@ -251,7 +271,7 @@ impl Migration {
     /// If a call fails.
     pub async fn name_pollers(&self) -> Result<()> {
         let opened_ns = lock(&self.record).opened_ns;
-        let look = |name: String| async move {
+        let warn_of_pollers = |name: String| async move {
             for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
                 for poller in self.source.describe_queue(&name, kind).await?.pollers {
                     if time_ns(poller.last_access_time.as_ref()) > opened_ns {
@@ -269,6 +289,7 @@ impl Migration {
             }
             Ok(())
         };
-        self.for_each_queue(&|name| look(name).boxed()).await
+        self.for_each_queue(&|name| warn_of_pollers(name).boxed())
+            .await
     }
 }

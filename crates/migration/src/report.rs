@@ -8,7 +8,7 @@ const LISTED_MAX: usize = 100;
 /// A source's texts may have any length.
 const TEXT_BYTES_MAX: usize = 2_000;
 
-/// Something that a person should know.
+/// A blocker or a warning for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Finding {
     /// What the id is of, such as "workflow".
@@ -37,9 +37,9 @@ impl Finding {
 /// A list of bounded size.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Findings {
-    /// The first ones.
+    /// The first hundred distinct findings.
     pub listed: BTreeSet<Finding>,
-    /// How many there were besides.
+    /// How many further findings were only counted.
     pub omitted: u64,
 }
 
@@ -59,7 +59,7 @@ impl Findings {
     }
 }
 
-/// Of one namespace.
+/// What the steps have found and done in one namespace.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
@@ -67,26 +67,26 @@ pub struct Report {
     pub namespace: String,
     /// "none", or the phase in lower case.
     pub phase: String,
-    /// At the source, in the last pass, as the next three.
+    /// The open runs that the last pass listed at the source.
     pub open_runs: u64,
-    /// Since `--closed-since`.
+    /// The source's runs that have closed since `--closed-since`.
     pub closed_runs: u64,
-    /// Paused or not.
+    /// The source's schedules, paused or not.
     pub schedules: u64,
-    /// Open ones.
+    /// The source's open standalone activities.
     pub standalone_activities: u64,
     /// How often this invocation has copied a run.
     pub copied_runs: u64,
-    /// By `--finish`.
+    /// The runs that `--finish` has terminated at the source.
     pub terminated_runs: u64,
     /// Starts, signals and cancel requests that `--finish` has passed on.
     pub delivered_requests: u64,
-    /// Of the fence and the final pass.
+    /// How long pausing the source and the final pass are expected to take.
     pub estimated_pause_seconds: Option<f64>,
-    /// What they took.
+    /// How long pausing the source and the final pass took.
     pub pause_seconds: Option<f64>,
     /// The next phase does not begin while there is one.
     pub blockers: Findings,
-    /// They stop nothing.
+    /// Findings that do not hold up the next phase.
     pub warnings: Findings,
 }

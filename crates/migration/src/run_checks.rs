@@ -22,17 +22,20 @@ pub(crate) const SKIP_OR_END: &str =
 /// The identity of what a server does by itself.
 pub(crate) const SERVER: &str = "history-service";
 /// A parent close policy that is not carried out after so long never will be, as after a reset.
-const POLICY_WITHIN: Knob<Duration> = Knob::near(
+const PARENT_CLOSE_POLICY_TIMEOUT: Knob<Duration> = Knob::near(
     "migration: parent close policy within",
     Duration::from_secs(60),
 );
 
+/// Why a run cannot be copied. The text is shown to the operator.
 pub(crate) enum Obstacle {
     /// The source's state is not all visible just now.
     Busy(&'static str),
+    /// Waiting does not help; the operator must act.
     Lasting(String),
 }
 
+/// Finds a lasting obstacle in a run's description. `namespace_id` is that of the source.
 #[allow(deprecated)]
 pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> {
     let Run {
@@ -48,12 +51,13 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
         || info
             .most_recent_worker_version_stamp
             .as_ref()
-            .is_some_and(|it| it.use_versioning);
-    let problem = if description
+            .is_some_and(|stamp| stamp.use_versioning);
+    let has_undelivered_callback = description
         .callbacks
         .iter()
-        .any(|callback| is_undelivered(callback.state()))
-    {
+        .any(|callback| is_undelivered(callback.state()));
+
+    let problem = if has_undelivered_callback {
         "it has a callback that is not delivered yet".into()
     } else if !run.is_open() {
         return None;
@@ -77,16 +81,21 @@ pub(crate) fn of_description(run: &Run, namespace_id: &str) -> Option<Obstacle> 
     Some(Obstacle::Lasting(problem))
 }
 
-/// Signals that arrive meanwhile are acknowledged, and not in the history.
+/// A run is busy while a worker has its workflow task: signals that arrive meanwhile are acknowledged,
+/// but not in the history yet.
 pub(crate) fn of_workflow_task(run: &Run) -> Option<Obstacle> {
     let is_started = run
         .description
         .pending_workflow_task
-        .is_some_and(|it| it.state() == PendingWorkflowTaskState::Started);
-    (is_started && run.is_open()).then_some(Obstacle::Busy("a worker has its workflow task"))
+        .is_some_and(|task| task.state() == PendingWorkflowTaskState::Started);
+    if is_started && run.is_open() {
+        return Some(Obstacle::Busy("a worker has its workflow task"));
+    }
+    None
 }
 
-/// The worker or client that has caused an event.
+/// The identity of the worker or client that has caused an event. `None` if the server, another
+/// workflow or the migration itself has.
 pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
     let identity = match event.attributes.as_ref()? {
         A::WorkflowExecutionStartedEventAttributes(a)
@@ -119,29 +128,31 @@ pub(crate) fn author(event: &HistoryEvent) -> Option<&str> {
         A::ActivityTaskCanceledEventAttributes(a) => &a.identity,
         _ => return None,
     };
+
     // Temporal closes many children by a workflow of its own.
-    let is_own = [
+    let is_internal = [
         SERVER,
         IDENTITY,
         "temporal-sys-parent-close-policy-workflow",
     ]
     .contains(&identity);
-    (!is_own).then_some(identity)
+    if is_internal { None } else { Some(identity) }
 }
 
 impl Migration {
-    /// Also notes the task queues and endpoints that the open run has used.
+    /// Finds an obstacle in the history of an open run. Also records the task queues that the run has used,
+    /// and checks its Nexus endpoints.
     pub(crate) async fn check_history(
         &self,
         run: &Run,
         events: &[Bytes],
     ) -> Result<Option<Obstacle>> {
-        let (mut queues, mut endpoints, mut unanswered) = (
-            BTreeSet::from([run.info.task_queue.clone()]),
-            BTreeSet::new(),
-            0,
-        );
+        let mut queues = BTreeSet::from([run.info.task_queue.clone()]);
+        let mut endpoints = BTreeSet::new();
+        // Signals and cancel requests to other workflows whose outcome is not recorded yet.
+        let mut unanswered = 0;
         let children = &run.description.pending_children;
+
         for event in decoded(events) {
             match event.attributes {
                 Some(A::ActivityTaskScheduledEventAttributes(a)) => {
@@ -152,7 +163,9 @@ impl Migration {
                 }
                 Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a))
                     if !["", &self.options.source].contains(&a.namespace.as_str())
-                        && children.iter().any(|it| it.initiated_id == event.event_id) =>
+                        && children
+                            .iter()
+                            .any(|child| child.initiated_id == event.event_id) =>
                 {
                     return Ok(Some(Obstacle::Lasting(format!(
                         "its child {:?} is in namespace {}",
@@ -172,16 +185,19 @@ impl Migration {
                 _ => {}
             }
         }
+
+        // An activity may have been moved to another task queue since it was scheduled.
         for activity in &run.description.pending_activities {
             queues.extend(
                 activity
                     .activity_options
                     .clone()
-                    .and_then(|it| it.task_queue)
+                    .and_then(|options| options.task_queue)
                     .map(|queue| queue.name),
             );
         }
         self.note_queues(queues).await?;
+
         for name in endpoints {
             if !self.check_endpoint(&name).await? {
                 return Ok(Some(Obstacle::Busy(
@@ -189,38 +205,50 @@ impl Migration {
                 )));
             }
         }
-        let is_asking = unanswered > 0 || children.iter().any(|child| child.run_id.is_empty());
-        Ok(of_workflow_task(run).or(is_asking.then_some(Obstacle::Busy(
-            "its request to another workflow is not answered",
-        ))))
+
+        if let Some(obstacle) = of_workflow_task(run) {
+            return Ok(Some(obstacle));
+        }
+        let is_starting_child = children.iter().any(|child| child.run_id.is_empty());
+        if unanswered > 0 || is_starting_child {
+            return Ok(Some(Obstacle::Busy(
+                "its request to another workflow is not answered",
+            )));
+        }
+        Ok(None)
     }
 
-    /// What the source is about to tell a parent or a child would be lost.
+    /// Finds an obstacle in the source's messages between a run and its children. One that is still under
+    /// way would be lost in the copy.
     pub(crate) async fn check_relations(&self, run: &Run) -> Result<Option<Obstacle>> {
         if let Some(obstacle) = of_workflow_task(run) {
             return Ok(Some(obstacle));
         }
+
         let closed_for_ns = self
             .now_ns()
             .saturating_sub(time_ns(run.info.close_time.as_ref()));
-        if !run.is_open()
-            && (closed_for_ns > POLICY_WITHIN.get().as_nanos() as i64
-                || !run.extended.reset_run_id.is_empty())
-        {
+        let is_policy_overdue = closed_for_ns > PARENT_CLOSE_POLICY_TIMEOUT.get().as_nanos() as i64;
+        let was_reset = !run.extended.reset_run_id.is_empty();
+        if !run.is_open() && (is_policy_overdue || was_reset) {
             return Ok(None);
         }
+
         for pending in &run.description.pending_children {
             if !run.is_open() && pending.parent_close_policy() == ParentClosePolicy::Abandon {
                 continue;
             }
+
             let child = self
                 .source
                 .describe(&execution(&pending.workflow_id, ""))
                 .await?;
-            let child = child.filter(|it| {
-                it.is_open() && [&it.info.first_run_id, &it.id.run_id].contains(&&pending.run_id)
+            let running_child = child.filter(|child| {
+                child.is_open()
+                    && [&child.info.first_run_id, &child.id.run_id].contains(&&pending.run_id)
             });
-            let problem = match (child, pending.parent_close_policy()) {
+
+            let problem = match (running_child, pending.parent_close_policy()) {
                 (None, _) if run.is_open() => "it waits for a child that does not run",
                 (Some(child), policy)
                     if !run.is_open() && child.info.parent_execution.as_ref() == Some(&run.id) =>
@@ -239,25 +267,30 @@ impl Migration {
         Ok(None)
     }
 
-    /// Whoever still uses this run may have changed others since they were read.
+    /// Reports a blocker if a client or worker has used this run after the source was to be stopped. It may
+    /// have changed other runs too since they were read.
     pub(crate) fn check_late_use(&self, run: &Run, copy: Option<&Run>, events: &[Bytes]) {
-        // Only news count, so that a clock that is ahead blocks once at most.
-        let news = events
+        // Only events that the copy lacks count, so that a clock that is ahead blocks once at most.
+        let new_events = events
             .get(copy.map_or(0, |copy| copy.info.history_length as usize)..)
             .unwrap_or_default();
         let stopped_ns = lock(&self.record).stopped_ns;
-        let late = decoded(news).filter(|event| time_ns(event.event_time.as_ref()) > stopped_ns);
+        let late =
+            decoded(new_events).filter(|event| time_ns(event.event_time.as_ref()) > stopped_ns);
+
         // Schedules act until they are paused.
         let mut authors = late.filter_map(|event| {
             author(&event)
-                .filter(|it| !it.starts_with("temporal-scheduler-"))
+                .filter(|identity| !identity.starts_with("temporal-scheduler-"))
                 .map(str::to_owned)
         });
         let mut activities = run.description.pending_activities.iter();
-        let beating = activities.find(|it| time_ns(it.last_heartbeat_time.as_ref()) > stopped_ns);
+        let heartbeating =
+            activities.find(|activity| time_ns(activity.last_heartbeat_time.as_ref()) > stopped_ns);
+
         if let Some(identity) = authors
             .next()
-            .or(beating.map(|it| it.last_worker_identity.clone()))
+            .or(heartbeating.map(|activity| activity.last_worker_identity.clone()))
         {
             self.block(
                 "client or worker",

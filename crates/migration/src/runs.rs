@@ -24,11 +24,13 @@ const READ_AGAIN_AFTER: Knob<Duration> = Knob::near(
     "migration: read a busy run again after",
     Duration::from_millis(500),
 );
-/// So often a busy run is read even after the pass's deadline.
+/// A busy run is read at least this many times, even after the pass's deadline.
 const READS_MIN: u32 = 4;
-/// Followed from one listed run. It bounds the stack, and a cycle in what the source says.
+/// The most relatives that are followed from one listed run. It bounds the stack, and ends a cycle in
+/// what the source says.
 const RELATIVES_MAX: usize = 10_000;
 
+/// Names a run. An empty run id means the workflow's current run.
 pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
     WorkflowExecution {
         workflow_id: workflow_id.into(),
@@ -36,7 +38,8 @@ pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
     }
 }
 
-/// A description, with the parts that are always needed taken out of their options.
+/// A run as DescribeWorkflowExecution shows it, with the parts that are always needed taken out of
+/// their options.
 pub(crate) struct Run {
     pub(crate) id: WorkflowExecution,
     pub(crate) info: WorkflowExecutionInfo,
@@ -49,6 +52,8 @@ impl Run {
         matches!(self.info.status(), Status::Running | Status::Paused)
     }
 
+    /// The id of the workflow at the root of the run's family. If the server does not record it, that of
+    /// the parent, or else the run's own.
     pub(crate) fn root_id(&self) -> &str {
         let root = self
             .info
@@ -69,7 +74,7 @@ impl Run {
             .iter()
             .filter(|_| self.is_open());
         let heartbeat_ns = pending
-            .map(|it| mainstay_api::time::time_ns(it.last_heartbeat_time.as_ref()))
+            .map(|activity| mainstay_api::time::time_ns(activity.last_heartbeat_time.as_ref()))
             .fold(0, i64::max);
         (
             &self.id,
@@ -82,7 +87,7 @@ impl Run {
 }
 
 impl Server {
-    /// An empty run id means the current run.
+    /// Describes a run. `None` if it does not exist. An empty run id means the current run.
     pub(crate) async fn describe(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
         let description = found(
             call!(
@@ -123,11 +128,15 @@ impl Server {
                 skip_archival: true
             }
         );
-        let (mut listed, mut events, mut bytes) = (self.list(request), Vec::new(), 0);
+        let mut listed = self.list(request);
+
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while (events.len() as i64) < run.info.history_length
             && bytes <= bytes_max
             && let Some(event) = listed.try_next().await?
         {
+            // Even an empty event takes memory.
             bytes += event.len().max(size_of::<Bytes>());
             events.push(event);
         }
@@ -135,7 +144,7 @@ impl Server {
     }
 }
 
-/// Those that cannot be read are refused by the engine's check.
+/// Decodes events. Those that cannot be decoded are skipped here, and refused by the engine's check.
 pub(crate) fn decoded(events: &[Bytes]) -> impl Iterator<Item = HistoryEvent> + Send {
     events
         .iter()
@@ -151,15 +160,21 @@ pub(crate) enum Pass {
     Final(Duration),
 }
 
+/// The result of one attempt to copy a run.
 enum Outcome {
-    /// With whether it is the first run of a workflow that the target lacked.
-    Done(bool),
+    /// Nothing more is to be done for this run.
+    Done {
+        /// Whether the final pass has copied the first run of a workflow that the target lacked.
+        is_new_workflow: bool,
+    },
     /// The target still has this run of the same workflow as open.
     Behind(WorkflowExecution),
+    /// The run cannot be copied now.
     Stopped(Obstacle),
 }
 
 impl Migration {
+    /// Whether the user has chosen to leave this run's family at the source.
     pub(crate) fn is_skipped(&self, run: &Run) -> bool {
         lock(&self.record)
             .skipped_roots
@@ -167,6 +182,7 @@ impl Migration {
             .any(|root| root == run.root_id())
     }
 
+    /// Describes the target's copy of a run. A dry run has no copies.
     pub(crate) async fn copy_of(&self, run: &WorkflowExecution) -> Result<Option<Box<Run>>> {
         if self.options.is_dry_run {
             Ok(None)
@@ -175,18 +191,28 @@ impl Migration {
         }
     }
 
-    /// Returns whether a workflow was new to the target.
+    /// Brings the copy of a run up to date, and then those of its relatives that must agree with it. A run
+    /// that cannot be copied becomes a blocker. Returns whether a workflow was new to the target.
     pub(crate) async fn copy_run(&self, first: WorkflowExecution, pass: Pass) -> Result<bool> {
-        let (mut stack, mut is_new, mut followed) = (vec![(first, 1)], false, 0);
+        // The runs that are still to be copied, each with the number of its next read.
+        let mut stack = vec![(first, 1)];
+        let mut has_new_workflow = false;
+        let mut followed = 0;
+
         while let Some((run, reads)) = stack.pop() {
             let mut relatives = Vec::new();
-            let may_wait = matches!(pass, Pass::Final(deadline) if self.host.uptime() < deadline || reads < READS_MIN);
+            let may_wait = match pass {
+                Pass::Ahead => false,
+                Pass::Final(deadline) => self.host.uptime() < deadline || reads < READS_MIN,
+            };
+
             match Box::pin(self.try_copy(&run, pass, &mut relatives)).await? {
-                Outcome::Done(was_missing) => is_new |= was_missing,
+                Outcome::Done { is_new_workflow } => has_new_workflow |= is_new_workflow,
                 Outcome::Behind(stale) if reads < READS_MIN => {
                     sometimes!("migration: predecessor copied first");
                     stack.extend([(run.clone(), reads + 1), (stale, reads + 1)]);
                 }
+                // The final pass will come back to it.
                 Outcome::Behind(_) | Outcome::Stopped(Obstacle::Busy(_)) if pass == Pass::Ahead => {
                 }
                 Outcome::Behind(stale) => {
@@ -214,6 +240,7 @@ impl Migration {
                     self.block("workflow", &run.workflow_id, &problem, SKIP_OR_END)
                 }
             }
+
             followed += relatives.len();
             if followed > RELATIVES_MAX && !relatives.is_empty() {
                 self.block(
@@ -226,19 +253,21 @@ impl Migration {
                 stack.extend(relatives.into_iter().map(|relative| (relative, 1)));
             }
         }
-        Ok(is_new)
+        Ok(has_new_workflow)
     }
 
+    /// Makes one attempt to bring the copy of a run up to date. Adds to `relatives` the runs that must be
+    /// looked at because of it.
     async fn try_copy(
         &self,
-        asked: &WorkflowExecution,
+        requested: &WorkflowExecution,
         pass: Pass,
         relatives: &mut Vec<WorkflowExecution>,
     ) -> Result<Outcome> {
-        let copy = self.copy_of(asked).await?;
+        let copy = self.copy_of(requested).await?;
         let Some(run) = self
             .source
-            .describe(asked)
+            .describe(requested)
             .await?
             .filter(|run| !self.is_skipped(run))
         else {
@@ -259,14 +288,17 @@ impl Migration {
                 .remove(copy.filter(|copy| copy.is_open()).as_deref())
                 .await;
         };
+
         if let Some(obstacle) = run_checks::of_description(&run, &self.source_id) {
             return Ok(Outcome::Stopped(obstacle));
         }
+
         let is_final = pass != Pass::Ahead;
         if !is_final {
             self.note_short_timeouts(&run);
             self.note_failing_task(&run);
         }
+
         let has_changed = copy
             .as_ref()
             .is_none_or(|copy| copy.fingerprint() != run.fingerprint());
@@ -276,29 +308,35 @@ impl Migration {
         {
             return Ok(Outcome::Stopped(obstacle));
         }
+
+        let is_current = requested.run_id.is_empty();
         if has_changed
             && let Some(outcome) = self
-                .transfer(&run, copy.as_deref(), asked.run_id.is_empty(), is_final)
+                .transfer(&run, copy.as_deref(), is_current, is_final)
                 .await?
         {
             return Ok(outcome);
         }
+
+        // A run that has closed may have a successor.
         let has_closed = has_changed && !run.is_open();
-        if has_closed && (is_final || copy.is_some()) && !asked.run_id.is_empty() {
+        if has_closed && (is_final || copy.is_some()) && !is_current {
             relatives.push(execution(&run.id.workflow_id, ""));
         }
         if is_final {
-            self.add_relatives(&run, has_closed, asked.run_id.is_empty(), relatives)
+            self.add_relatives(&run, has_closed, is_current, relatives)
                 .await?;
         }
-        Ok(Outcome::Done(
-            is_final
-                && copy.is_none()
-                && run.info.first_run_id == run.id.run_id
-                && self.copy_of(&run.id).await?.is_some(),
-        ))
+
+        // A closed run may have been left out, so ask the target whether the copy has arrived.
+        let is_new_workflow = is_final
+            && copy.is_none()
+            && run.info.first_run_id == run.id.run_id
+            && self.copy_of(&run.id).await?.is_some();
+        Ok(Outcome::Done { is_new_workflow })
     }
 
+    /// Removes a copy from the target, if there is one.
     async fn remove(&self, copy: Option<&Run>) -> Result<Outcome> {
         if let Some(copy) = copy {
             sometimes!("migration: copy removed");
@@ -308,7 +346,9 @@ impl Migration {
             )
             .await?;
         }
-        Ok(Outcome::Done(false))
+        Ok(Outcome::Done {
+            is_new_workflow: false,
+        })
     }
 
     /// Reads, checks and imports a history. None if that has succeeded, or a closed run was left out.
@@ -319,23 +359,20 @@ impl Migration {
         is_current: bool,
         is_final: bool,
     ) -> Result<Option<Outcome>> {
-        let (id, copy) = (&run.id.workflow_id, copy.filter(|copy| copy.id == run.id));
-        let _memory = self
-            .histories
-            .reserve(
-                "",
-                run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize,
-            )
-            .await;
+        let id = &run.id.workflow_id;
+        let copy = copy.filter(|copy| copy.id == run.id);
+
+        let history_bytes = run.info.history_size_bytes.clamp(0, IMPORT_SIZE_MAX as i64) as usize;
+        let _memory = self.histories.reserve("", history_bytes).await;
         let Some(mut events) = found(self.source.history(run, IMPORT_SIZE_MAX).await)? else {
             return Ok(Some(Outcome::Stopped(Obstacle::Busy(
                 "it is being deleted",
             ))));
         };
-        events
-            .iter_mut()
-            .take(1)
-            .for_each(|first| add_workflow_id(first, id));
+        if let Some(first) = events.first_mut() {
+            add_workflow_id(first, id);
+        }
+
         if is_final {
             self.check_late_use(run, copy, &events);
         }
@@ -344,16 +381,21 @@ impl Migration {
         {
             return Ok(Some(Outcome::Stopped(obstacle)));
         }
+
         let exact = RunCopy {
             description: run.description.encode_to_vec().into(),
             events,
             is_current,
         };
-        let problem = match self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX {
-            true => mainstay_engine::check_copy(id, &exact)
+
+        // A copy that is not sent gets the target's check here, for the same message.
+        let is_only_checked = self.options.is_dry_run || exact.encoded_len() > IMPORT_SIZE_MAX;
+        let problem = if is_only_checked {
+            mainstay_engine::check_copy(id, &exact)
                 .err()
-                .map(|error| error.to_string()),
-            false => match self.import(id, Change::Run(exact)).await {
+                .map(|error| error.to_string())
+        } else {
+            match self.import(id, Change::Run(exact)).await {
                 Ok(()) => {
                     lock(&self.report).copied_runs += 1;
                     None
@@ -368,29 +410,37 @@ impl Migration {
                     )));
                 }
                 Err(error) if error.is(&[Code::InvalidArgument]) => Some(error.refusal()?),
-                // Its entry was discarded.
+                // The target has discarded the log entry of the import.
                 Err(error) if error.is(&[Code::Internal]) => {
                     return Ok(Some(Outcome::Stopped(Obstacle::Lasting(error.to_string()))));
                 }
                 Err(error) => return Err(error),
-            },
-        };
-        match problem {
-            Some(problem) if !run.is_open() => {
-                let problem = format!("its closed run {} is left out: {problem}", run.id.run_id);
-                self.warn(
-                    "workflow",
-                    id,
-                    &problem,
-                    "save it with `temporal workflow show`; no id reuse policy will see it",
-                );
-                self.remove(copy).await.map(|_| None)
             }
-            problem => Ok(problem.map(|problem| Outcome::Stopped(Obstacle::Lasting(problem)))),
+        };
+
+        let Some(problem) = problem else {
+            return Ok(None);
+        };
+        if run.is_open() {
+            return Ok(Some(Outcome::Stopped(Obstacle::Lasting(problem))));
         }
+
+        // A closed run that cannot be imported does not hold up the migration.
+        let problem = format!("its closed run {} is left out: {problem}", run.id.run_id);
+        self.warn(
+            "workflow",
+            id,
+            &problem,
+            "save it with `temporal workflow show`; no id reuse policy will see it",
+        );
+        self.remove(copy).await?;
+        Ok(None)
     }
 
-    /// A close changes the parent and the children. Otherwise they only have to be there, since lists lag.
+    /// Adds to `relatives` the runs that the final pass must copy because of this one.
+    ///
+    /// A close changes the parent and the children. Otherwise they only have to be at the target, which
+    /// is checked here because lists lag.
     async fn add_relatives(
         &self,
         run: &Run,
@@ -398,13 +448,17 @@ impl Migration {
         is_current: bool,
         relatives: &mut Vec<WorkflowExecution>,
     ) -> Result<()> {
-        let (id, parent) = (&run.id.workflow_id, run.info.parent_execution.as_ref());
+        let id = &run.id.workflow_id;
+        let parent = run.info.parent_execution.as_ref();
+
         // A child's result reaches the present run of its parent through all that were reset.
-        let mut needed = Vec::from_iter(
-            (!run.extended.reset_run_id.is_empty())
-                .then(|| execution(id, &run.extended.reset_run_id)),
-        );
-        needed.extend(parent.filter(|_| run.is_open()).cloned());
+        let mut needed = Vec::new();
+        if !run.extended.reset_run_id.is_empty() {
+            needed.push(execution(id, &run.extended.reset_run_id));
+        }
+        if run.is_open() {
+            needed.extend(parent.cloned());
+        }
         for child in &run.description.pending_children {
             if run.is_open() {
                 needed.push(execution(&child.workflow_id, ""));
@@ -412,6 +466,7 @@ impl Migration {
                 relatives.push(execution(&child.workflow_id, ""));
             }
         }
+
         for relative in needed {
             // Also a closed copy may be stale: no list shows that a run was reset.
             if self
@@ -423,7 +478,11 @@ impl Migration {
                 relatives.push(relative);
             }
         }
-        if let Some(parent) = parent.filter(|_| is_current && !run.is_open())
+
+        // The copy of the parent must not go on waiting for a child that has closed.
+        if is_current
+            && !run.is_open()
+            && let Some(parent) = parent
             && let Some(copy) = self
                 .target
                 .describe(&execution(&parent.workflow_id, ""))
@@ -442,7 +501,7 @@ impl Migration {
     }
 }
 
-/// Older servers did not record it.
+/// Adds the workflow id to the first event of a history, where older servers did not record it.
 fn add_workflow_id(first: &mut Bytes, id: &str) {
     if let Ok(mut event) = HistoryEvent::decode(first.clone())
         && let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =

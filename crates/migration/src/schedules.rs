@@ -1,4 +1,5 @@
-//! Schedules. The note of their pause says which action was next, so whoever resumes them misses and repeats none.
+//! Schedules. The note with which the migration pauses one says which action was next, so that neither
+//! cluster misses or repeats an action when the schedule is resumed there.
 
 use std::time::Duration;
 
@@ -21,37 +22,46 @@ use crate::{Migration, Result};
 
 type Description = api::DescribeScheduleResponse;
 
-/// The note of a fence is this, the time of the next action or "none", a semicolon, and the note before.
-const FENCE: &str = "paused by mainstay migrate; the next action was at ";
+/// The note of the migration's pause is this prefix, the time of the next action or "none", a
+/// semicolon, and the earlier note.
+const PAUSE_PREFIX: &str = "paused by mainstay migrate; the next action was at ";
 const MATCHING_TIMES_MAX: usize = 100_000;
 /// A buffer holds 1,000 actions. One that is smaller than this has not dropped any lately.
 const BUFFER_NEARLY_FULL: i64 = 900;
 
-fn state(shown: &mut Description) -> &mut ScheduleState {
-    shown
+fn state(description: &mut Description) -> &mut ScheduleState {
+    description
         .schedule
         .get_or_insert_default()
         .state
         .get_or_insert_default()
 }
 
-/// Takes the fence out of a description, if it has one, and returns the time of the next action.
-fn take_fence(shown: &mut Description) -> Option<i64> {
-    let state = state(shown);
-    let (next, before) = state
-        .notes
-        .strip_prefix(FENCE)
-        .filter(|_| state.paused)?
-        .split_once(';')?;
+/// Removes the migration's pause from a description, and returns the time of the next action that it
+/// recorded, or 0 if there was none. `None` if the migration has not paused the schedule.
+fn take_pause(description: &mut Description) -> Option<i64> {
+    let state = state(description);
+    if !state.paused {
+        return None;
+    }
+    let (next, earlier_note) = state.notes.strip_prefix(PAUSE_PREFIX)?.split_once(';')?;
     let next_ns = time_ns(next.parse().ok().as_ref());
-    (state.notes, state.paused) = (before.into(), false);
+
+    state.notes = earlier_note.into();
+    state.paused = false;
     Some(next_ns)
 }
 
-fn last_action_ns(shown: &Description) -> i64 {
-    let recent = shown.info.iter().flat_map(|info| &info.recent_actions);
+/// The time of a schedule's latest action, or 0 if it has taken none.
+fn last_action_ns(description: &Description) -> i64 {
+    let recent = description
+        .info
+        .iter()
+        .flat_map(|info| &info.recent_actions);
     recent
-        .map(|it| time_ns(it.schedule_time.as_ref()).min(time_ns(it.actual_time.as_ref())))
+        .map(|action| {
+            time_ns(action.schedule_time.as_ref()).min(time_ns(action.actual_time.as_ref()))
+        })
         .max()
         .unwrap_or(0)
 }
@@ -73,18 +83,17 @@ impl Server {
     async fn matching_times(&self, id: &str, mut after_ns: i64, until_ns: i64) -> Result<Vec<i64>> {
         let mut times = Vec::new();
         while times.len() < MATCHING_TIMES_MAX && after_ns < until_ns {
-            let (schedule_id, start_time, end_time) =
-                (id.into(), time(after_ns + 1), time(until_ns));
             let page = call!(
                 self,
                 api::ListScheduleMatchingTimesRequest {
-                    schedule_id,
-                    start_time,
-                    end_time
+                    schedule_id: id.into(),
+                    start_time: time(after_ns + 1),
+                    end_time: time(until_ns)
                 }
             )
             .await?;
             times.extend(page.start_time.iter().map(|at| time_ns(Some(at))));
+
             let Some(last_ns) = times.last().copied().filter(|last_ns| *last_ns > after_ns) else {
                 break;
             };
@@ -93,6 +102,7 @@ impl Server {
         Ok(times)
     }
 
+    /// Calls `work` with the id of each schedule, several at a time.
     async fn for_each_schedule<'a>(
         &'a self,
         work: &(dyn Fn(String) -> BoxFuture<'a, Result<()>> + Sync),
@@ -108,15 +118,15 @@ impl Server {
 }
 
 impl Migration {
+    /// Patches a schedule at the source. One that was deleted meanwhile is ignored.
     async fn patch(&self, id: &str, patch: SchedulePatch) -> Result<()> {
-        let (schedule_id, identity, request_id) = (id.into(), IDENTITY.into(), self.new_id());
         found(
             call!(
                 self.source,
                 api::PatchScheduleRequest {
-                    schedule_id,
-                    identity,
-                    request_id,
+                    schedule_id: id.into(),
+                    identity: IDENTITY.into(),
+                    request_id: self.new_id(),
                     patch: Some(patch)
                 }
             )
@@ -125,17 +135,18 @@ impl Migration {
         .map(drop)
     }
 
-    pub(crate) async fn fence_schedules(&self) -> Result<()> {
+    /// Pauses all of the source's schedules that are not paused yet.
+    pub(crate) async fn pause_schedules(&self) -> Result<()> {
         self.source
-            .for_each_schedule(&|id| self.fence_schedule(id).boxed())
+            .for_each_schedule(&|id| self.pause_schedule(id).boxed())
             .await
     }
 
-    async fn fence_schedule(&self, id: String) -> Result<()> {
-        let Some(mut shown) = self.source.describe_schedule(&id).await? else {
+    async fn pause_schedule(&self, id: String) -> Result<()> {
+        let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
-        if state(&mut shown).paused {
+        if state(&mut description).paused {
             return Ok(());
         }
         if self.phase() == crate::Phase::Finishing {
@@ -146,9 +157,10 @@ impl Migration {
                 "make that change at the target",
             );
         }
-        let next = time(self.next_action_ns(&id, &shown).await?)
+
+        let next = time(self.next_action_ns(&id, &description).await?)
             .map_or("none".into(), |at| at.to_string());
-        let mut pause = format!("{FENCE}{next};{}", state(&mut shown).notes);
+        let mut pause = format!("{PAUSE_PREFIX}{next};{}", state(&mut description).notes);
         pause.truncate(pause.floor_char_boundary(ID_LENGTH_MAX));
         self.patch(
             &id,
@@ -158,18 +170,20 @@ impl Migration {
             },
         )
         .await?;
-        // Temporal takes a patch as a signal. This returns when it has been applied.
+
+        // Temporal takes a patch as a signal. The description returns only when it has been applied.
         self.source.describe_schedule(&id).await.map(drop)
     }
 
-    /// A pause drops the actions that wait for a running workflow, so the first of those counts.
-    async fn next_action_ns(&self, id: &str, shown: &Description) -> Result<i64> {
-        let info = shown.info.clone().unwrap_or_default();
+    /// The time of the first action that a schedule has not taken, or 0 if there is none. A pause drops the
+    /// buffered actions that wait for a running workflow, so the first of those counts.
+    async fn next_action_ns(&self, id: &str, description: &Description) -> Result<i64> {
+        let info = description.info.clone().unwrap_or_default();
         let next_ns = time_ns(info.future_action_times.first());
-        let policy = shown
+        let policy = description
             .schedule
             .as_ref()
-            .and_then(|it| it.policies)
+            .and_then(|schedule| schedule.policies)
             .unwrap_or_default()
             .overlap_policy();
         if info.buffer_size <= 0
@@ -178,6 +192,8 @@ impl Migration {
         {
             return Ok(next_ns);
         }
+
+        // The description has only the size of the buffer, so list the times since the last action.
         let until_ns = if next_ns > 0 {
             next_ns - 1
         } else {
@@ -185,7 +201,7 @@ impl Migration {
         };
         let due = self
             .source
-            .matching_times(id, last_action_ns(shown), until_ns)
+            .matching_times(id, last_action_ns(description), until_ns)
             .await?;
         if (due.len() as i64) < info.buffer_size {
             self.warn(
@@ -195,6 +211,7 @@ impl Migration {
                 "repeat them at the target",
             );
         }
+
         // Times that are not in the buffer are taken to have come before those in it, during a pause, or after them, when it was full.
         // `buffer_dropped` counts over the schedule's whole life, so it does not say which.
         let unbuffered = due.len().saturating_sub(info.buffer_size as usize);
@@ -213,6 +230,7 @@ impl Migration {
             );
             return Ok(next_ns);
         }
+
         // The other policies skip times all along.
         if unbuffered > 0 && policy == Overlap::BufferAll {
             let problem = "it was paused or has dropped actions, so the times of its buffered actions are estimated";
@@ -226,38 +244,33 @@ impl Migration {
         Ok(due.get(earlier).copied().unwrap_or(next_ns))
     }
 
-    pub(crate) async fn unfence_schedules(&self) -> Result<()> {
+    /// Resumes the source's schedules that the migration has paused.
+    pub(crate) async fn resume_schedules(&self) -> Result<()> {
         self.source
-            .for_each_schedule(&|id| self.unfence_schedule(id).boxed())
+            .for_each_schedule(&|id| self.resume_schedule(id).boxed())
             .await
     }
 
-    /// One patch resumes it and backfills what it has missed.
-    async fn unfence_schedule(&self, id: String) -> Result<()> {
-        let Some(mut shown) = self.source.describe_schedule(&id).await? else {
+    /// Resumes a schedule, and backfills the actions that it has missed in the same patch.
+    async fn resume_schedule(&self, id: String) -> Result<()> {
+        let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
-        let Some(next_ns) = take_fence(&mut shown) else {
+        let Some(next_ns) = take_pause(&mut description) else {
             return Ok(());
         };
-        // Actions are due at whole seconds. None must fall between the backfill's end and the patch.
-        let fraction_ns = self.now_ns().rem_euclid(SECOND);
-        if !(SECOND / 10..SECOND / 3).contains(&fraction_ns) {
-            self.host
-                .sleep(Duration::from_nanos(
-                    (SECOND / 10 - fraction_ns)
-                        .rem_euclid(SECOND)
-                        .unsigned_abs(),
-                ))
-                .await;
-        }
-        let (now_ns, schedule) = (self.now_ns(), shown.schedule.clone().unwrap_or_default());
+
+        self.wait_for_early_in_second().await;
+        let now_ns = self.now_ns();
+
+        // The backfill begins behind the last action, and within the catch-up window.
+        let schedule = description.schedule.clone().unwrap_or_default();
         let window_ns = schedule
             .policies
-            .and_then(|it| it.catchup_window)
-            .map_or(i64::MAX, |it| nanos(Some(&it)));
+            .and_then(|policies| policies.catchup_window)
+            .map_or(i64::MAX, |window| nanos(Some(&window)));
         let from_ns = next_ns
-            .max(last_action_ns(&shown).saturating_add(SECOND / 100))
+            .max(last_action_ns(&description).saturating_add(SECOND / 100))
             .max(now_ns.saturating_sub(window_ns));
         let ScheduleState {
             notes,
@@ -265,9 +278,10 @@ impl Migration {
             ..
         } = schedule.state.unwrap_or_default();
         let has_missed = next_ns > 0 && from_ns <= now_ns;
+
         // A backfill would not count against the limit, and finds actions by their times without jitter.
         let is_exact =
-            !limited_actions && nanos(schedule.spec.and_then(|it| it.jitter).as_ref()) == 0;
+            !limited_actions && nanos(schedule.spec.and_then(|spec| spec.jitter).as_ref()) == 0;
         if has_missed && !is_exact {
             let problem = format!(
                 "it has missed its actions from {} on",
@@ -280,20 +294,21 @@ impl Migration {
                 "use `temporal schedule backfill`",
             );
         }
-        let missed = BackfillRequest {
-            start_time: time(from_ns.saturating_sub(1)),
-            end_time: time(now_ns),
-            ..<_>::default()
-        };
+
+        let mut backfill_request = Vec::new();
+        if has_missed && is_exact {
+            backfill_request.push(BackfillRequest {
+                start_time: time(from_ns.saturating_sub(1)),
+                end_time: time(now_ns),
+                ..<_>::default()
+            });
+        }
+        // An empty note would mean that the patch does not unpause.
         let unpause = if notes.is_empty() {
             "resumed by mainstay migrate".into()
         } else {
             notes
         };
-        let backfill_request = (has_missed && is_exact)
-            .then_some(missed)
-            .into_iter()
-            .collect();
         self.patch(
             &id,
             SchedulePatch {
@@ -305,12 +320,26 @@ impl Migration {
         .await
     }
 
-    /// After the runs, since a schedule is linked to those that are open at the target.
+    /// Waits until the wall clock is early in a second. Actions are due at whole seconds, and none must fall
+    /// between the end of a backfill and the patch that carries it.
+    async fn wait_for_early_in_second(&self) {
+        let fraction_ns = self.now_ns().rem_euclid(SECOND);
+        if !(SECOND / 10..SECOND / 3).contains(&fraction_ns) {
+            let wait_ns = (SECOND / 10 - fraction_ns).rem_euclid(SECOND);
+            self.host
+                .sleep(Duration::from_nanos(wait_ns.unsigned_abs()))
+                .await;
+        }
+    }
+
+    /// Copies the source's schedules. The final pass also deletes the copies of those that are gone. Call it
+    /// after the runs are copied, since a schedule is linked to those that are open at the target.
     pub(crate) async fn copy_schedules(&self, is_final: bool) -> Result<()> {
         lock(&self.report).schedules = 0;
         self.source
             .for_each_schedule(&|id| self.copy_schedule(id, is_final).boxed())
             .await?;
+
         let remove_if_gone = |schedule_id: String| async move {
             if self.source.describe_schedule(&schedule_id).await?.is_none() {
                 found(
@@ -336,11 +365,11 @@ impl Migration {
     }
 
     async fn copy_schedule(&self, id: String, is_final: bool) -> Result<()> {
-        let Some(mut shown) = self.source.describe_schedule(&id).await? else {
+        let Some(mut description) = self.source.describe_schedule(&id).await? else {
             return Ok(());
         };
         lock(&self.report).schedules += 1;
-        if is_final && !state(&mut shown).paused {
+        if is_final && !state(&mut description).paused {
             self.block(
                 "schedule",
                 &id,
@@ -348,11 +377,12 @@ impl Migration {
                 "repeat the command",
             );
         }
-        let next_action_ns = take_fence(&mut shown).unwrap_or(0);
-        if let Some(Action::StartWorkflow(workflow)) = shown
+
+        let next_action_ns = take_pause(&mut description).unwrap_or(0);
+        if let Some(Action::StartWorkflow(workflow)) = description
             .schedule
             .as_ref()
-            .and_then(|it| it.action.as_ref()?.action.as_ref())
+            .and_then(|schedule| schedule.action.as_ref()?.action.as_ref())
         {
             self.note_queues(
                 workflow
@@ -363,9 +393,10 @@ impl Migration {
             )
             .await?;
         }
+
         let copy = ScheduleCopy {
             schedule_id: id.clone(),
-            description: shown.encode_to_vec().into(),
+            description: description.encode_to_vec().into(),
             next_action_ns,
             run_id: self.new_id(),
         };

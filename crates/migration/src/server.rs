@@ -18,11 +18,12 @@ use crate::methods::{Method, PagedMethod};
 use crate::{Error, Host, Result, Side};
 
 const CALL_TIMEOUT: Knob<Duration> = Knob::near("migration: call timeout", Duration::from_secs(20));
-/// Long enough for a failover or a restart.
-const RETRY_FOR: Knob<Duration> = Knob::near("migration: retry for", Duration::from_secs(60));
+/// How long a failing call is retried: long enough for a failover or a restart.
+const RETRY_TIMEOUT: Knob<Duration> = Knob::near("migration: retry for", Duration::from_secs(60));
 const FIRST_BACKOFF: Knob<Duration> =
     Knob::near("migration: first backoff", Duration::from_millis(100));
 const CONCURRENCY: Knob<usize> = Knob::new("migration: concurrent runs", 32, &[1, 2]);
+/// The status codes after which a call is retried.
 const RETRIED: [Code; 5] = [
     Code::Unavailable,
     Code::DeadlineExceeded,
@@ -41,18 +42,20 @@ macro_rules! request {
 }
 pub(crate) use request;
 
-/// Sends such a request.
+/// Builds a request as [`request!`] does, and sends it to the server.
 macro_rules! call {
     ($server:expr, $($request:tt)*) => { $server.call(&$crate::server::request!($server, $($request)*)) };
 }
 pub(crate) use call;
 
+/// A client for one namespace of the source or the target.
 pub(crate) struct Server {
     host: Arc<dyn Host>,
     side: Side,
     pub(crate) namespace: String,
     /// The least time between two calls.
     interval: Duration,
+    /// The earliest uptime at which the next call may be sent.
     next_call: Mutex<Duration>,
     calls: AtomicU64,
 }
@@ -74,16 +77,19 @@ impl Server {
         }
     }
 
+    /// How many calls were sent so far, including retries.
     pub(crate) fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// Every request must be idempotent.
+    /// Sends a request and decodes the response. Transient failures are retried, so the request must be
+    /// idempotent.
     pub(crate) fn call<Q: Method + 'static>(
         &self,
         request: &Q,
     ) -> BoxFuture<'_, Result<Q::Response>> {
-        let (side, method) = (self.side, Q::REQUEST.trim_end_matches("Request"));
+        let side = self.side;
+        let method = Q::REQUEST.trim_end_matches("Request");
         let decode = move |response: std::result::Result<Bytes, Status>| {
             let decoded = response.and_then(|bytes| {
                 Message::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
@@ -94,27 +100,32 @@ impl Server {
                 status,
             })
         };
+
         self.send(format!("/{}/{method}", Q::SERVICE), request.encode_to_vec())
             .map(decode)
             .boxed()
     }
 
+    /// Sends an encoded request, with backoff between attempts, until it succeeds, fails for good, or
+    /// [`RETRY_TIMEOUT`] has passed.
     async fn send(&self, path: String, encoded: Vec<u8>) -> std::result::Result<Bytes, Status> {
-        let (mut backoff, mut deadline) = (
-            Backoff::new(FIRST_BACKOFF.get(), 20 * FIRST_BACKOFF.get()),
-            None,
-        );
+        let mut backoff = Backoff::new(FIRST_BACKOFF.get(), 20 * FIRST_BACKOFF.get());
+        let mut deadline = None;
+
         loop {
             self.await_turn().await;
+
             let mut request = Request::new(Frame::of_encoded(&encoded));
             request.set_timeout(CALL_TIMEOUT.get());
-            // Proxies route by it.
+            // Proxies route by this header.
             if let Ok(namespace) = self.namespace.parse() {
                 request
                     .metadata_mut()
                     .insert("temporal-namespace", namespace);
             }
-            let deadline = *deadline.get_or_insert(self.host.uptime() + RETRY_FOR.get());
+
+            // The wait for the first turn does not count against the timeout.
+            let deadline = *deadline.get_or_insert(self.host.uptime() + RETRY_TIMEOUT.get());
             match self.host.send(self.side, path.clone(), request).await {
                 Err(status)
                     if RETRIED.contains(&status.code()) && self.host.uptime() < deadline =>
@@ -126,6 +137,7 @@ impl Server {
         }
     }
 
+    /// Counts a call, and waits until the rate limit allows it.
     async fn await_turn(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
         let now = self.host.uptime();
@@ -135,6 +147,7 @@ impl Server {
             *next = turn + self.interval;
             turn
         };
+
         if turn > now {
             self.host.sleep(turn - now).await;
         }
@@ -155,7 +168,7 @@ impl Server {
             .boxed()
     }
 
-    /// The same for a feature that a server may lack or have turned off.
+    /// As [`Server::list`], for a feature that a server may lack or have turned off. Then the list is empty.
     pub(crate) fn list_if_supported<Q: PagedMethod + 'static>(
         &self,
         request: Q,
@@ -168,7 +181,7 @@ impl Server {
 
 pub(crate) type Items<'a, T> = BoxStream<'a, Result<T>>;
 
-/// None after an error with one of these codes.
+/// Turns an error with one of these status codes into `Ok(None)`.
 pub(crate) fn unless<T>(result: Result<T>, codes: &[Code]) -> Result<Option<T>> {
     match result {
         Err(error) if error.is(codes) => Ok(None),
@@ -176,7 +189,8 @@ pub(crate) fn unless<T>(result: Result<T>, codes: &[Code]) -> Result<Option<T>> 
     }
 }
 
-/// None if there is no such entity. A missing namespace has the same code, and must not pass for that.
+/// Turns NOT_FOUND for an entity into `Ok(None)`. A missing namespace has the same code, and stays an
+/// error.
 pub(crate) fn found<T>(result: Result<T>) -> Result<Option<T>> {
     match &result {
         Err(Error::Call { status, .. })

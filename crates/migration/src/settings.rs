@@ -20,6 +20,7 @@ use crate::{Migration, Result};
 pub(crate) const NOT_MAINSTAY: [Code; 2] = [Code::Unimplemented, Code::PermissionDenied];
 
 impl Server {
+    /// Describes a worker deployment. One that does not exist is empty.
     async fn deployment(&self, name: &str) -> Result<WorkerDeploymentInfo> {
         let described = found(
             call!(
@@ -31,20 +32,35 @@ impl Server {
             .await,
         )?;
         Ok(described
-            .and_then(|it| it.worker_deployment_info)
+            .and_then(|description| description.worker_deployment_info)
             .unwrap_or_default())
     }
 }
 
-/// The build ids of the current and the ramping version, and the percentage.
-fn routing(config: Option<RoutingConfig>) -> (String, String, f32) {
-    let it = config.unwrap_or_default();
-    let [current, ramping] = [it.current_deployment_version, it.ramping_deployment_version]
-        .map(|it| it.unwrap_or_default().build_id);
-    (current, ramping, it.ramping_version_percentage)
+/// Which versions of a deployment get new workflows. A build id is empty if there is no such version.
+struct Routing {
+    current_build_id: String,
+    ramping_build_id: String,
+    ramping_percentage: f32,
+}
+
+fn routing(config: Option<RoutingConfig>) -> Routing {
+    let config = config.unwrap_or_default();
+    Routing {
+        current_build_id: config
+            .current_deployment_version
+            .unwrap_or_default()
+            .build_id,
+        ramping_build_id: config
+            .ramping_deployment_version
+            .unwrap_or_default()
+            .build_id,
+        ramping_percentage: config.ramping_version_percentage,
+    }
 }
 
 impl Migration {
+    /// Registers the target's namespace with the source's retention, unless it exists.
     pub(crate) async fn register_target(&self) -> Result<()> {
         let config = call!(self.source, api::DescribeNamespaceRequest {})
             .await?
@@ -64,13 +80,14 @@ impl Migration {
         .map(drop)
     }
 
+    /// Copies the namespace's configuration, Nexus endpoints, search attributes, workflow rules, task queue
+    /// limits and worker deployments. A dry run only looks for what would not move.
     pub(crate) async fn copy_settings(&self) -> Result<()> {
         let described = call!(self.source, api::DescribeNamespaceRequest {}).await?;
-        let (info, config, name) = (
-            described.namespace_info.unwrap_or_default(),
-            described.config.unwrap_or_default(),
-            &self.options.source,
-        );
+        let info = described.namespace_info.unwrap_or_default();
+        let config = described.config.unwrap_or_default();
+        let name = &self.options.source;
+
         if config.history_archival_state() == ArchivalState::Enabled {
             self.warn(
                 "namespace",
@@ -87,10 +104,12 @@ impl Migration {
                 "see that --from is its active cluster",
             );
         }
+
         self.copy_endpoints().await?;
         if self.options.is_dry_run {
             return Ok(());
         }
+
         let update_info = Some(UpdateNamespaceInfo {
             description: info.description,
             owner_email: info.owner_email,
@@ -119,9 +138,11 @@ impl Migration {
             )
             .await,
         )?;
+
         self.copy_search_attributes().await?;
         self.copy_rules().await?;
         self.copy_queue_limits().await?;
+
         let mut deployments = self
             .source
             .list_if_supported(request!(self.source, api::ListWorkerDeploymentsRequest {}));
@@ -135,14 +156,16 @@ impl Migration {
         Ok(())
     }
 
+    /// Adds the source's custom search attributes to the target. One with another type there is a blocker.
     async fn copy_search_attributes(&self) -> Result<()> {
         let stored = call!(self.target, ListSearchAttributesRequest {})
             .await?
             .custom_attributes;
-        for (name, kind) in call!(self.source, ListSearchAttributesRequest {})
+        let wanted = call!(self.source, ListSearchAttributesRequest {})
             .await?
-            .custom_attributes
-        {
+            .custom_attributes;
+
+        for (name, kind) in wanted {
             if !stored.contains_key(&name) {
                 let added = call!(
                     self.target,
@@ -163,7 +186,9 @@ impl Migration {
         Ok(())
     }
 
+    /// Makes the target's workflow rules equal to the source's. A changed rule is deleted and created again.
     async fn copy_rules(&self) -> Result<()> {
+        // Rules leave this list when they are found at the source. The rest is deleted at the end.
         let mut stale: Vec<_> = self
             .target
             .list_if_supported(request!(self.target, api::ListWorkflowRulesRequest {}))
@@ -173,36 +198,37 @@ impl Migration {
             .source
             .list_if_supported(request!(self.source, api::ListWorkflowRulesRequest {}));
         let delete = |rule_id| call!(self.target, api::DeleteWorkflowRuleRequest { rule_id });
+
         while let Some(rule) = rules.try_next().await? {
             let id = rule.spec.clone().unwrap_or_default().id;
             let earlier = stale
                 .iter()
-                .position(|it| it.spec.as_ref().is_some_and(|spec| spec.id == id));
+                .position(|stored| stored.spec.as_ref().is_some_and(|spec| spec.id == id));
             match earlier.map(|at| stale.remove(at)) {
                 Some(earlier) if earlier.spec == rule.spec => continue,
                 Some(_) => drop(delete(id.clone()).await?),
                 None => {}
             }
-            let (spec, identity, description) =
-                (rule.spec, rule.created_by_identity, rule.description);
+
             let created = call!(
                 self.target,
                 api::CreateWorkflowRuleRequest {
-                    spec,
-                    identity,
-                    description,
+                    spec: rule.spec,
+                    identity: rule.created_by_identity,
+                    description: rule.description,
                     request_id: self.new_id()
                 }
             );
             self.block_if_refused("workflow rule", &id, created.await)?;
         }
+
         for rule in stale {
             delete(rule.spec.unwrap_or_default().id).await?;
         }
         Ok(())
     }
 
-    /// Mainstay's concurrency limits and pauses.
+    /// Copies the concurrency limits and pauses of task queues, if the source is Mainstay too.
     async fn copy_queue_limits(&self) -> Result<()> {
         let Some(listed) = unless(
             call!(self.source, ListTaskQueueLimitsRequest {}).await,
@@ -211,12 +237,14 @@ impl Migration {
         else {
             return Ok(());
         };
+
+        // A queue that has limits only at the target gets empty ones, which clear them.
         let mut wanted = listed.task_queues;
         for TaskQueueLimits { task_queue, .. } in call!(self.target, ListTaskQueueLimitsRequest {})
             .await?
             .task_queues
         {
-            if wanted.iter().all(|it| it.task_queue != task_queue) {
+            if wanted.iter().all(|limits| limits.task_queue != task_queue) {
                 wanted.insert(
                     0,
                     TaskQueueLimits {
@@ -226,6 +254,7 @@ impl Migration {
                 );
             }
         }
+
         for TaskQueueLimits {
             task_queue,
             max_running,
@@ -236,13 +265,12 @@ impl Migration {
             ..
         } in wanted
         {
-            let (namespace, paused) = (self.target.namespace.clone(), Some(paused));
             let set = SetTaskQueueLimitsRequest {
-                namespace,
+                namespace: self.target.namespace.clone(),
                 task_queue,
                 max_running,
                 max_running_per_key,
-                paused,
+                paused: Some(paused),
                 reason,
                 identity,
                 clear: true,
@@ -253,25 +281,25 @@ impl Migration {
         Ok(())
     }
 
-    /// Its other versions appear when their workers poll.
+    /// Copies a deployment's current version, ramping version and manager. Its other versions appear when
+    /// their workers poll.
     async fn copy_deployment(&self, name: &str) -> Result<()> {
-        let (wanted, stored) = (
-            self.source.deployment(name).await?,
-            self.target.deployment(name).await?,
-        );
+        let wanted = self.source.deployment(name).await?;
+        let stored = self.target.deployment(name).await?;
+
+        // If the deployment has a manager, only that identity may change it.
         let identity = if stored.manager_identity.is_empty() {
             IDENTITY
         } else {
             &stored.manager_identity
         };
-        let ((current, ramping, percentage), before) = (
-            routing(wanted.routing_config),
-            routing(stored.routing_config),
-        );
-        let is_routed = !current.is_empty() || !ramping.is_empty();
-        if current != before.0 {
+        let new = routing(wanted.routing_config);
+        let old = routing(stored.routing_config);
+        let is_routed = !new.current_build_id.is_empty() || !new.ramping_build_id.is_empty();
+
+        if new.current_build_id != old.current_build_id {
             let set = api::SetWorkerDeploymentCurrentVersionRequest {
-                build_id: current,
+                build_id: new.current_build_id,
                 ignore_missing_task_queues: true,
                 allow_no_pollers: true,
                 ..request!(
@@ -284,10 +312,13 @@ impl Migration {
             };
             self.target.call(&set).await?;
         }
-        if (&ramping, percentage) != (&before.1, before.2) {
+
+        if new.ramping_build_id != old.ramping_build_id
+            || new.ramping_percentage != old.ramping_percentage
+        {
             let set = api::SetWorkerDeploymentRampingVersionRequest {
-                build_id: ramping,
-                percentage,
+                build_id: new.ramping_build_id,
+                percentage: new.ramping_percentage,
                 ignore_missing_task_queues: true,
                 allow_no_pollers: true,
                 ..request!(
@@ -300,15 +331,15 @@ impl Migration {
             };
             self.target.call(&set).await?;
         }
+
         if is_routed && wanted.manager_identity != stored.manager_identity {
             let new_manager_identity =
                 Some(NewManagerIdentity::ManagerIdentity(wanted.manager_identity));
-            let (deployment_name, identity) = (name.into(), identity.into());
             call!(
                 self.target,
                 api::SetWorkerDeploymentManagerRequest {
-                    deployment_name,
-                    identity,
+                    deployment_name: name.into(),
+                    identity: identity.into(),
                     new_manager_identity
                 }
             )

@@ -25,20 +25,20 @@ const HISTORY_QUOTA_BYTES: Knob<usize> = Knob::new(
     &[8 << 10],
 );
 
-/// What the user has asked for.
+/// The user's options for the migration of one namespace.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The namespace at the source.
     pub source: String,
     /// The namespace at the target.
     pub target: String,
-    /// All that move together, by their names at the source.
+    /// All namespaces that move together, by their names at the source.
     pub namespaces: Vec<String>,
-    /// Calls to the source in a second.
+    /// The rate limit for calls to the source, per second.
     pub rate: NonZeroU32,
     /// Runs that closed earlier are left out. None: as in the last invocation, at first none are.
     pub closed_since: Option<Timestamp>,
-    /// Nothing is written.
+    /// Whether to only look for blockers, and write nothing.
     pub is_dry_run: bool,
 }
 
@@ -48,13 +48,18 @@ pub struct Migration {
     pub(crate) options: Options,
     pub(crate) source: Server,
     pub(crate) target: Server,
+    /// The id of the namespace at the source.
     pub(crate) source_id: String,
-    /// Empty while there is no such namespace.
+    /// The id of the namespace at the target. Empty while it does not exist.
     pub(crate) target_id: String,
+    /// Whether the target's namespace has workflows, schedules or activities of its own.
     pub(crate) is_target_occupied: bool,
+    /// The root workflows that [`Self::skip`] has named, and that [`Self::begin`] persists.
     pub(crate) newly_skipped: Vec<String>,
+    /// The cached record of the target. Change it only with [`Self::update`].
     pub(crate) record: Mutex<MigrationRecord>,
     pub(crate) report: Mutex<Report>,
+    /// Bounds the memory of the histories that are being copied or compared.
     pub(crate) histories: Quota,
     /// The shortest timeouts of activities that have no attempt left, in nanoseconds, with their workflows.
     pub(crate) short_timeouts: Mutex<BTreeSet<(i64, String)>>,
@@ -63,7 +68,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// Reads how far it is.
+    /// Reads the state of the migration from the target. Writes nothing.
     ///
     /// # Errors
     /// If a call fails, or the target's namespace is not for this source.
@@ -81,6 +86,7 @@ impl Migration {
             options.target.clone(),
             Duration::ZERO,
         );
+
         let source_id = call!(source, api::DescribeNamespaceRequest {})
             .await?
             .namespace_info
@@ -96,6 +102,7 @@ impl Migration {
                 "the source and the target must be different clusters".into(),
             ));
         }
+
         let record = stored.migration.unwrap_or(MigrationRecord {
             source_namespace_id: source_id.clone(),
             ..<_>::default()
@@ -106,6 +113,7 @@ impl Migration {
                 options.target, record.source_namespace_id
             )));
         }
+
         Ok(Self {
             report: Mutex::new(Report {
                 namespace: options.source.clone(),
@@ -126,7 +134,7 @@ impl Migration {
         })
     }
 
-    /// Unspecified if it has not begun.
+    /// The current phase. `Unspecified` if the migration has not begun.
     #[must_use]
     pub fn phase(&self) -> Phase {
         lock(&self.record).phase()
@@ -151,39 +159,44 @@ impl Migration {
         !lock(&self.report).blockers.is_empty()
     }
 
+    /// Reports a problem that keeps the next phase from beginning. The current step goes on.
     pub(crate) fn block(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
         lock(&self.report)
             .blockers
             .add(Finding::new(kind, id, problem, remedy));
     }
 
+    /// Reports a problem that stops nothing.
     pub(crate) fn warn(&self, kind: &'static str, id: &str, problem: &str, remedy: &str) {
         lock(&self.report)
             .warnings
             .add(Finding::new(kind, id, problem, remedy));
     }
 
-    /// Makes a blocker of the target's refusal of a copy.
+    /// Reports a blocker if the target has refused a request for its content. Any other error, such as
+    /// a timeout, is returned.
     pub(crate) fn block_if_refused<T>(
         &self,
         kind: &'static str,
         id: &str,
         result: Result<T>,
     ) -> Result<()> {
-        if let Err(error) = result {
-            let is_off = error.is(&[Code::Unimplemented]);
-            let remedy = if is_off {
-                "give the target the source's dynamic configuration"
-            } else {
-                "change or remove it at the source"
-            };
-            self.block(
-                kind,
-                id,
-                &format!("the target refuses it: {}", error.refusal()?),
-                remedy,
-            );
-        }
+        let Err(error) = result else {
+            return Ok(());
+        };
+
+        let is_feature_off = error.is(&[Code::Unimplemented]);
+        let remedy = if is_feature_off {
+            "give the target the source's dynamic configuration"
+        } else {
+            "change or remove it at the source"
+        };
+        self.block(
+            kind,
+            id,
+            &format!("the target refuses it: {}", error.refusal()?),
+            remedy,
+        );
         Ok(())
     }
 
@@ -191,11 +204,13 @@ impl Migration {
         self.host.now().as_nanos()
     }
 
+    /// Draws a random UUID for a request or a run.
     pub(crate) fn new_id(&self) -> String {
         RunId::from_random(self.host.random()).to_string()
     }
 
-    /// Changes the record, and stores it if that made a difference.
+    /// Changes the record, and persists it at the target if that made a difference. A dry run changes
+    /// only the cached record.
     pub(crate) async fn update(
         &self,
         change: &(dyn Fn(&mut MigrationRecord) + Sync),
@@ -203,6 +218,7 @@ impl Migration {
         let _writing = self.writing.lock().await;
         let mut next = lock(&self.record).clone();
         change(&mut next);
+
         if next != *lock(&self.record) && !self.options.is_dry_run {
             next.version += 1;
             call!(
@@ -214,26 +230,31 @@ impl Migration {
             )
             .await?;
         }
+
         *lock(&self.record) = next;
         Ok(())
     }
 
+    /// Sends one change to the target's copy of the namespace, as part of the current pass. Does nothing
+    /// in a dry run.
     pub(crate) async fn import(&self, workflow_id: &str, change: Change) -> Result<()> {
-        if !self.options.is_dry_run {
-            let copy = Some(ImportCopy {
-                pass: lock(&self.record).pass,
-                change: Some(change),
-            });
-            let sent = call!(
-                self.target,
-                ImportCopyRequest {
-                    namespace_id: self.target_id.clone(),
-                    workflow_id: workflow_id.into(),
-                    copy
-                }
-            );
-            sent.await?;
+        if self.options.is_dry_run {
+            return Ok(());
         }
+
+        let copy = Some(ImportCopy {
+            pass: lock(&self.record).pass,
+            change: Some(change),
+        });
+        let response = call!(
+            self.target,
+            ImportCopyRequest {
+                namespace_id: self.target_id.clone(),
+                workflow_id: workflow_id.into(),
+                copy
+            }
+        );
+        response.await?;
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ impl Migration {
     /// # Errors
     /// If a call fails, or the phase is past copying.
     pub async fn begin(&mut self) -> Result<()> {
-        self.expect(
+        self.require_phase(
             &[Phase::Unspecified, Phase::Copying, Phase::Fenced],
             "copied",
         )?;
@@ -30,27 +30,33 @@ impl Migration {
                 "namespace {name} at the target must be empty, and has workflows, schedules or activities"
             )));
         }
+
         if self.target_id.is_empty() && !self.options.is_dry_run {
             self.register_target().await?;
             self.target_id = call!(self.target, GetMigrationRequest {})
                 .await?
                 .namespace_id;
         }
+
         self.update(&|record| {
             if record.phase() == Phase::Unspecified && !self.options.is_dry_run {
                 record.set_phase(Phase::Copying);
             }
             record.pass += 1;
+
             record.skipped_roots.extend_from_slice(&self.newly_skipped);
             record.skipped_roots.sort();
             record.skipped_roots.dedup();
+
             let since_ns = self
                 .options
                 .closed_since
                 .map_or(record.closed_since_ns, |since| since.as_nanos());
-            if since_ns < std::mem::replace(&mut record.closed_since_ns, since_ns) {
+            // If older closed runs are wanted than before, they must all be listed again.
+            if since_ns < record.closed_since_ns {
                 record.closed_until_ns = 0;
             }
+            record.closed_since_ns = since_ns;
         })
         .await
     }
@@ -61,8 +67,9 @@ impl Migration {
     /// If the call fails.
     pub async fn skip(&mut self, id: &str) -> Result<bool> {
         let described = self.source.describe(&execution(id, "")).await?;
-        self.newly_skipped
-            .extend(described.as_ref().map(|run| run.root_id().to_owned()));
+        if let Some(run) = &described {
+            self.newly_skipped.push(run.root_id().to_owned());
+        }
         Ok(described.is_some())
     }
 
@@ -77,28 +84,36 @@ impl Migration {
         self.estimate_pause(sample).await
     }
 
-    /// Fences the source, whose workers and clients have been stopped, and makes the final pass.
+    /// Pauses the source's activity queues and schedules, and makes the final pass. The source's workers
+    /// and clients must have been stopped.
     ///
     /// # Errors
     /// If a call fails.
     pub async fn copy_rest(&self) -> Result<()> {
-        let (began, stopped_ns) = (self.host.uptime(), self.now_ns());
+        let started_at = self.host.uptime();
+        let stopped_ns = self.now_ns();
         self.update(&|record| {
             record.set_phase(Phase::Fenced);
-            (record.pass, record.stopped_ns) = (record.pass + 1, stopped_ns);
+            record.pass += 1;
+            record.stopped_ns = stopped_ns;
         })
         .await?;
-        self.fence_queues().await?;
-        self.fence_schedules().await?;
+
+        self.pause_queues().await?;
+        self.pause_schedules().await?;
+
         self.copy_settings().await?;
         self.copy_runs_finally().await?;
         self.copy_others(true).await?;
-        // The pass may have found more.
-        self.fence_queues().await?;
-        lock(&self.report).pause_seconds = Some((self.host.uptime() - began).as_secs_f64());
+
+        // The pass may have found further task queues.
+        self.pause_queues().await?;
+        lock(&self.report).pause_seconds = Some((self.host.uptime() - started_at).as_secs_f64());
         Ok(())
     }
 
+    /// Copies schedules, standalone activities and the configuration of task queues, and reports running
+    /// jobs as blockers.
     async fn copy_others(&self, is_final: bool) -> Result<()> {
         self.copy_schedules(is_final).await?;
         self.copy_activities().await?;
@@ -106,7 +121,7 @@ impl Migration {
         self.copy_queue_configs().await
     }
 
-    /// Lifts the target's hold.
+    /// Opens the target's namespace, which was held until now, to clients and workers.
     ///
     /// # Errors
     /// If a call fails, or this invocation has not made a final pass without blockers.
@@ -123,12 +138,12 @@ impl Migration {
         .await
     }
 
-    /// Whether [`Self::abort`] would begin.
+    /// Checks that [`Self::abort`] would begin. Changes nothing.
     ///
     /// # Errors
-    /// Why it would not.
+    /// If finishing has begun, or the target is open and the user does not accept repeated work.
     pub fn check_abort(&self, accepts_repeats: bool) -> Result<()> {
-        self.expect(
+        self.require_phase(
             &[
                 Phase::Unspecified,
                 Phase::Copying,
@@ -148,7 +163,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Lifts the source's fence. The target's namespace is deleted if it was never open, and held otherwise.
+    /// Resumes the source's task queues and schedules. The target's namespace is deleted if it was never
+    /// open, and held otherwise.
     ///
     /// # Errors
     /// If a call fails, or as [`Self::check_abort`].
@@ -157,15 +173,19 @@ impl Migration {
         if self.phase() == Phase::Unspecified {
             return Ok(());
         }
+
         // A new pass also if it was aborted before, so that all shards are known to be held.
         self.update(&|record| {
             record.set_phase(Phase::Aborted);
             record.pass += 1;
         })
         .await?;
-        self.unfence_queues().await?;
-        self.unfence_schedules().await?;
-        if lock(&self.record).opened_ns == 0 {
+
+        self.resume_queues().await?;
+        self.resume_schedules().await?;
+
+        let was_never_open = lock(&self.record).opened_ns == 0;
+        if was_never_open {
             self.delete_endpoints().await?;
             let delete = DeleteNamespaceRequest {
                 namespace_id: self.target_id.clone(),
@@ -176,12 +196,12 @@ impl Migration {
         Ok(())
     }
 
-    /// Whether [`Self::finish`] would begin.
+    /// Checks that [`Self::finish`] would begin. Changes nothing.
     ///
     /// # Errors
-    /// Why it would not.
+    /// If the target was not opened, or the migration was aborted.
     pub fn check_finish(&self) -> Result<()> {
-        self.expect(
+        self.require_phase(
             &[Phase::Open, Phase::Finishing, Phase::Finished],
             "finished",
         )
@@ -196,12 +216,14 @@ impl Migration {
         if self.phase() == Phase::Finished {
             return Ok(());
         }
+
         self.update(&|record| record.set_phase(Phase::Finishing))
             .await?;
         self.drain_source().await?;
         if self.is_blocked() {
             return Ok(());
         }
+
         self.update(&|record| {
             record.set_phase(Phase::Finished);
             record.task_queues.clear();
@@ -209,7 +231,8 @@ impl Migration {
         .await
     }
 
-    fn expect(&self, allowed: &[Phase], action: &str) -> Result<()> {
+    /// Fails unless the phase is one of `allowed`. `action` completes the message "… cannot be …".
+    fn require_phase(&self, allowed: &[Phase], action: &str) -> Result<()> {
         let state = match self.phase() {
             phase if allowed.contains(&phase) => return Ok(()),
             Phase::Unspecified | Phase::Copying | Phase::Fenced => "the target has not been opened",
