@@ -24,8 +24,10 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// None unless the URL is http or https, and has a plain host. URL parsers differ on user names, backslashes and escapes in a host, and
-    /// the client must connect to the host that was checked here.
+    /// Parses the origin of a URL. `None` unless the URL is http or https, and has a plain host.
+    ///
+    /// URL parsers differ on user names, backslashes and escapes in a host, and the client must connect
+    /// to the host that was checked here.
     #[must_use]
     pub fn of(url: &str) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
@@ -34,12 +36,14 @@ impl Origin {
             "http" => false,
             _ => return None,
         };
+
         let authority = uri.authority()?;
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
         let host = authority.host().to_ascii_lowercase();
         if host.is_empty() || !authority.as_str().chars().all(is_plain) {
             return None;
         }
+
         let port = match &authority.as_str()[host.len()..] {
             "" => default_port(has_tls),
             port => port.strip_prefix(':')?.parse().ok()?,
@@ -51,7 +55,7 @@ impl Origin {
         })
     }
 
-    /// Whether it is this machine.
+    /// Whether the host is `localhost` or a loopback address.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let host = self.host.trim_matches(['[', ']']);
@@ -91,6 +95,7 @@ pub struct AllowedAddress {
 }
 
 impl AllowedAddress {
+    /// Whether the pattern matches the origin's host and port. The caller checks the scheme.
     fn matches(&self, origin: &Origin) -> bool {
         let pattern = self.pattern.to_ascii_lowercase();
         let matches = |text: &str| mainstay_base::wildcard::matches(&pattern, text);
@@ -118,23 +123,24 @@ pub struct EndpointsAtOrigin {
 /// Checks where a callback of a namespace goes. `endpoints_at` looks up an origin for that namespace.
 ///
 /// # Errors
-/// Temporal's text.
+/// The message for the caller, in Temporal's words where it has the same check.
 pub fn check_callback(
     url: &str,
     allowed: &[AllowedAddress],
     endpoints_at: impl Fn(&Origin) -> EndpointsAtOrigin,
 ) -> Result<(), String> {
-    let wrong = |why: String| Err(format!("invalid url: {why}"));
+    let invalid = |why: String| Err(format!("invalid url: {why}"));
     if url.len() > URL_SIZE_MAX {
-        return wrong(format!(
+        return invalid(format!(
             "url length longer than max length allowed of {URL_SIZE_MAX}"
         ));
     }
     if url == SYSTEM_CALLBACK {
         return Ok(());
     }
+
     let Some(origin) = Origin::of(url) else {
-        return wrong(match url.split_once("://") {
+        return invalid(match url.split_once("://") {
             Some(("http" | "https", rest)) if rest.is_empty() || rest.starts_with('/') => {
                 "missing host".into()
             }
@@ -151,7 +157,7 @@ pub fn check_callback(
         .parse::<Uri>()
         .is_ok_and(|uri| is_completion_path(uri.path()));
     if endpoints.excludes && !is_completion_route {
-        return wrong(format!(
+        return invalid(format!(
             "{origin} is the origin of a Nexus endpoint that this namespace may not call"
         ));
     }
@@ -160,18 +166,17 @@ pub fn check_callback(
         .iter()
         .filter(|rule| rule.matches(&origin))
         .collect();
-    if endpoints.opens
-        || rules
-            .iter()
-            .any(|rule| origin.has_tls || rule.allow_insecure)
-    {
+    let is_allowed_by_rule = rules
+        .iter()
+        .any(|rule| origin.has_tls || rule.allow_insecure);
+    if endpoints.opens || is_allowed_by_rule {
         Ok(())
     } else if rules.is_empty() {
-        wrong(format!(
+        invalid(format!(
             "url does not match any configured callback address: {url}"
         ))
     } else {
-        wrong(format!(
+        invalid(format!(
             "callback address does not allow insecure connections: {url}"
         ))
     }

@@ -8,16 +8,19 @@ const FAILURES_MAX: u32 = 5;
 const OPEN_FIRST: Duration = Duration::from_secs(5);
 const OPEN_MAX: Duration = Duration::from_secs(60);
 
-/// Times are those of a monotonic clock, since any moment.
+/// The circuit breaker of one destination. All times are readings of one monotonic clock.
 #[derive(Clone, Debug, Default)]
 pub struct Breaker {
+    /// Failures in a row.
     failures: u32,
     open_until: Option<Duration>,
+    /// How long it was last opened for.
     open_for: Duration,
 }
 
 impl Breaker {
-    /// How many calls may be under way now, of at most `usual`.
+    /// How many calls may be in flight now: `usual` while the breaker is closed, none while it is open, and
+    /// one trial call once its time is over.
     #[must_use]
     pub fn calls_max(&self, usual: usize, now: Duration) -> usize {
         match self.open_until {
@@ -32,20 +35,21 @@ impl Breaker {
         self.open_until
     }
 
-    /// Whether it remembers nothing.
+    /// Whether no call has failed since the last success, so that the breaker can be dropped.
     #[must_use]
     pub fn is_clear(&self) -> bool {
         self.failures == 0
     }
 
-    /// The destination has given a final response, good or bad.
+    /// Closes the breaker, because the destination has given a final response, good or bad.
     pub fn succeeded(&mut self) {
         *self = Self::default();
     }
 
-    /// A call has failed, and will be retried. Returns whether that has opened the breaker.
+    /// Records a call that has failed and will be retried. Returns whether that has opened the breaker.
     pub fn failed(&mut self, now: Duration) -> bool {
         self.failures = self.failures.saturating_add(1);
+
         // Calls that were under way when it opened do not keep it open for longer.
         let opens =
             self.failures > FAILURES_MAX && self.open_until.is_none_or(|until| now >= until);

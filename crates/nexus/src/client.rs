@@ -19,7 +19,7 @@ use crate::lenient_json::{self, field, text};
 use crate::link::{self, SEGMENT};
 use crate::{content, result};
 
-/// The body of a 201.
+/// The body of a 201 response, with which a handler says that an operation runs asynchronously.
 #[derive(Serialize)]
 pub(crate) struct OperationInfo {
     pub(crate) token: String,
@@ -32,9 +32,12 @@ pub(crate) struct OperationInfo {
 /// Why HTTP cannot carry it.
 pub fn write_request(base: &str, request: &Request) -> Result<http::Request<Bytes>, String> {
     let mut headers = header::of_user(&request.header)?;
+
+    // The endpoint's URL keeps its query, and loses its fragment.
     let base = base.split('#').next().unwrap_or_default();
     let (base, query) = base.split_once('?').unwrap_or((base, ""));
     let mut query = form_urlencoded::Serializer::new(query.to_owned());
+
     let (path, body) = match request.variant.as_ref().ok_or("the request is empty")? {
         Variant::StartOperation(start) => {
             for (name, value) in &start.callback_header {
@@ -59,6 +62,7 @@ pub fn write_request(base: &str, request: &Request) -> Result<http::Request<Byte
             )
         }
     };
+
     let query = query.finish();
     let separator = if query.is_empty() { "" } else { "?" };
     post(
@@ -68,6 +72,7 @@ pub fn write_request(base: &str, request: &Request) -> Result<http::Request<Byte
     )
 }
 
+/// The path of an operation below its endpoint's URL, with both names escaped.
 fn path_of(service: &str, operation: &str) -> Result<String, String> {
     // No escape protects these from being resolved, which would leave the endpoint's path.
     if let Some(dots) = [service, operation]
@@ -85,6 +90,7 @@ fn path_of(service: &str, operation: &str) -> Result<String, String> {
     ))
 }
 
+/// Builds a POST request. Fails if the URL is invalid.
 pub(crate) fn post(
     url: &str,
     headers: http::HeaderMap,
@@ -99,7 +105,7 @@ pub(crate) fn post(
     Ok(request)
 }
 
-/// What the response to a start or a cancel request means.
+/// Interprets a handler's response to a start request, or to a cancel request if not `is_start`.
 #[must_use]
 pub fn read_response(response: &Response<Bytes>, is_start: bool) -> NexusResult {
     let outcome = match (response.status(), is_start) {
@@ -113,12 +119,15 @@ pub fn read_response(response: &Response<Bytes>, is_start: bool) -> NexusResult 
         (StatusCode::FAILED_DEPENDENCY, true) => return result(unsuccessful(response)),
         (StatusCode::ACCEPTED, false) => return result(Outcome::Accepted(true)),
         _ => {
-            return result(
-                handler_error_of(response)
-                    .map_or_else(call_error, failure::outcome_of_handler_error),
-            );
+            let outcome = match handler_error_of(response) {
+                Ok(error) => failure::outcome_of_handler_error(error),
+                Err(message) => call_error(message),
+            };
+            return result(outcome);
         }
     };
+
+    // Malformed links are dropped, and do not fail the operation.
     let links = link::read_headers(response.headers()).unwrap_or_default();
     NexusResult {
         result: Some(outcome),
@@ -126,6 +135,7 @@ pub fn read_response(response: &Response<Bytes>, is_start: bool) -> NexusResult 
     }
 }
 
+/// The retryable outcome of a response that should have been JSON.
 fn not_json(response: &Response<Bytes>) -> Outcome {
     call_error(format!(
         "invalid response content type: {:?}",
@@ -133,10 +143,12 @@ fn not_json(response: &Response<Bytes>) -> Outcome {
     ))
 }
 
+/// The outcome of a 201 response, whose body has the token of an asynchronous operation.
 fn started(response: &Response<Bytes>) -> Outcome {
     if !header::is_json(response.headers()) {
         return not_json(response);
     }
+
     let info = lenient_json::parse(response.body()).and_then(|json| {
         Some(OperationInfo {
             token: text(field(&json, "token"))?,
@@ -160,56 +172,64 @@ fn started(response: &Response<Bytes>) -> Outcome {
     }
 }
 
+/// The failure in a response's body. `None` if the body is not declared as JSON, or is no failure.
 fn failure_in(response: &Response<Bytes>) -> Option<JsonFailure> {
-    header::is_json(response.headers())
-        .then(|| JsonFailure::parse(response.body()))
-        .flatten()
+    if !header::is_json(response.headers()) {
+        return None;
+    }
+    JsonFailure::parse(response.body())
 }
 
+/// The outcome of a 424 response, with which a handler says that the operation has failed or was
+/// cancelled.
 fn unsuccessful(response: &Response<Bytes>) -> Outcome {
-    let Some(sent) = failure_in(response) else {
-        let is_json = header::is_json(response.headers());
-        return if is_json {
-            call_error("failed to decode Failure from response body")
-        } else {
-            not_json(response)
-        };
+    if !header::is_json(response.headers()) {
+        return not_json(response);
+    }
+    let Some(body) = JsonFailure::parse(response.body()) else {
+        return call_error("failed to decode Failure from response body");
     };
-    let state = sent.operation_state().map_or_else(
-        || header::text(response.headers(), OPERATION_STATE),
-        Into::into,
-    );
-    let (state, message) = (state.into_owned(), sent.message.clone());
-    failure::outcome_of_state(&state, sent.into_operation_failure()).unwrap_or_else(|| {
+
+    // A state in the body takes precedence over the header.
+    let state = match body.operation_state() {
+        Some(state) => state.to_owned(),
+        None => header::text(response.headers(), OPERATION_STATE).into_owned(),
+    };
+    let message = body.message.clone();
+    failure::outcome_of_state(&state, body.into_operation_failure()).unwrap_or_else(|| {
         call_error(format!(
             "invalid operation state header: {state:?}: {message}"
         ))
     })
 }
 
-/// The handler error of a response, or a text if the specification does not have its status.
+/// Reads the handler error of a response. Fails with a message if the specification has no error for
+/// its status.
 pub(crate) fn handler_error_of(response: &Response<Bytes>) -> Result<Failure, String> {
-    let sent = failure_in(response);
+    let body = failure_in(response);
     let Some(kind) = failure::type_of(response.status()) else {
-        let said = sent
-            .map(|sent| format!(": {}", sent.message))
+        let said = body
+            .map(|body| format!(": {}", body.message))
             .unwrap_or_default();
         return Err(format!(
             "unexpected response status: \"{}\"{said}",
             response.status()
         ));
     };
-    if let Some(sent) = sent.as_ref().filter(|sent| sent.kind() == HANDLER_ERROR) {
-        return Ok(sent.to_failure());
+
+    if let Some(body) = &body
+        && body.kind() == HANDLER_ERROR
+    {
+        return Ok(body.to_failure());
     }
-    let info = failure::handler_info(
-        kind,
-        header::text(response.headers(), RETRYABLE)
-            .to_lowercase()
-            .parse()
-            .ok(),
-    );
-    let cause = sent.map(|sent| Box::new(sent.to_failure()));
+
+    // In the older form, the status and a header describe the error, and the body is its cause.
+    let retry_override = header::text(response.headers(), RETRYABLE)
+        .to_lowercase()
+        .parse()
+        .ok();
+    let info = failure::handler_info(kind, retry_override);
+    let cause = body.map(|body| Box::new(body.to_failure()));
     Ok(Failure {
         cause,
         failure_info: Some(FailureInfo::NexusHandlerFailureInfo(info)),

@@ -24,7 +24,8 @@ pub const INVALID_TOKEN: &str = "invalid callback token";
 const START_TIME: &str = "nexus-operation-start-time";
 const CLOSE_TIME: &str = "nexus-operation-close-time";
 
-/// The request to a callback's URL. `given`: the callback's own headers.
+/// Builds the request that delivers a completion to a callback's URL. `given` has the callback's own
+/// headers, and `close_ns` is when the workflow closed.
 ///
 /// # Errors
 /// Why HTTP cannot carry it.
@@ -39,6 +40,7 @@ pub fn write_request(
         .outcome
         .as_ref()
         .ok_or("the workflow has no outcome")?;
+
     let (state, body) = match &outcome.result {
         Some(Outcome::Completed(payload)) => ("succeeded", content::write(payload, &mut headers)),
         Some(Outcome::Failed(failure)) => ("failed", JsonFailure::of(failure).to_bytes()),
@@ -48,6 +50,8 @@ pub fn write_request(
     if state != "succeeded" {
         header::set(&mut headers, "content-type", header::JSON)?;
     }
+
+    // The start time is an HTTP date, and the close time is RFC 3339 with milliseconds.
     let time = |ns: i64| Timestamp::from_nanosecond(ns.into()).map_err(|error| error.to_string());
     let started = DateTimePrinter::new().timestamp_to_rfc9110_string(&time(completion.started_ns)?);
     header::set(
@@ -56,40 +60,41 @@ pub fn write_request(
         &started.map_err(|error| error.to_string())?,
     )?;
     header::set(&mut headers, CLOSE_TIME, &format!("{:.3}", time(close_ns)?))?;
+
     header::set(&mut headers, OPERATION_STATE, state)?;
     header::set(&mut headers, header::USER_AGENT, header::SERVER_AGENT)?;
-    link::write_header(
-        &mut headers,
-        &outcome
-            .links
-            .iter()
-            .filter_map(link::to_url)
-            .collect::<Vec<_>>(),
-    );
+    let links: Vec<_> = outcome.links.iter().filter_map(link::to_url).collect();
+    link::write_header(&mut headers, &links);
+
     client::post(url, headers, body)
 }
 
-/// What the response means for the callback.
+/// Interprets the response to a completion: it was accepted, is retried, or has failed for good.
 #[must_use]
 pub fn read_response(response: &Response<Bytes>) -> Outcome {
     if response.status().is_success() {
         return Outcome::Accepted(true);
     }
-    client::handler_error_of(response).map_or_else(undelivered, |error| refused(&error))
+    match client::handler_error_of(response) {
+        Ok(error) => refused(&error),
+        Err(message) => undelivered(message),
+    }
 }
 
-/// A callback got no usable response, and is retried.
+/// The outcome of a callback that got no usable response, and is retried.
 #[must_use]
 pub fn undelivered(why: impl Into<String>) -> Outcome {
     Outcome::Retryable(failure::application(why, "", false))
 }
 
-/// What a handler error means for a callback.
+/// The outcome of a callback that was refused with this error. It is retried unless that is a handler
+/// error which is not retryable.
 #[must_use]
 pub fn refused(error: &Failure) -> Outcome {
     let Some(FailureInfo::NexusHandlerFailureInfo(info)) = &error.failure_info else {
         return undelivered(&error.message);
     };
+
     let separator = if error.message.is_empty() { "" } else { ": " };
     let text = format!(
         "handler error ({}){separator}{}",
@@ -118,14 +123,18 @@ pub fn read_request(headers: &HeaderMap, body: Option<Bytes>) -> Result<NexusCom
         text => http_date(text)
             .ok_or_else(|| bad_request("failed to parse operation start time header"))?,
     };
+
+    // The close time is only validated.
     let closed = header::text(headers, CLOSE_TIME);
     if !closed.is_empty() && closed.parse::<Timestamp>().is_err() {
         return Err(bad_request("failed to parse operation close time header"));
     }
+
     let links = link::read_headers(headers)
         .ok_or_else(|| bad_request("failed to decode links from request headers"))?;
     let token = header::text(headers, OPERATION_TOKEN).into_owned();
     check_token(&token).map_err(bad_request)?;
+
     let outcome = NexusResult {
         result: Some(read_outcome(headers, body)?),
         links: link::of_urls(&links),
@@ -140,7 +149,7 @@ pub fn read_request(headers: &HeaderMap, body: Option<Bytes>) -> Result<NexusCom
     })
 }
 
-/// In any of the three forms that HTTP has. The weekday is not compared with the date.
+/// Parses a date in any of the three forms that HTTP has. The weekday is not compared with the date.
 fn http_date(text: &str) -> Option<Timestamp> {
     let obsolete = |form: &&str| {
         let time = jiff::civil::DateTime::strptime(form, text.split_once(' ')?.1).ok()?;
@@ -153,6 +162,7 @@ fn http_date(text: &str) -> Option<Timestamp> {
     usual.or_else(|| ["%d-%b-%y %T GMT", "%b %e %T %Y"].iter().find_map(obsolete))
 }
 
+/// Reads the result or the failure of a completion, as its state header says.
 fn read_outcome(headers: &HeaderMap, body: Option<Bytes>) -> Result<Outcome, Refusal> {
     let state = header::text(headers, OPERATION_STATE);
     let unknown = || bad_request(format!("invalid request operation state: {state:?}"));
@@ -168,10 +178,10 @@ fn read_outcome(headers: &HeaderMap, body: Option<Bytes>) -> Result<Outcome, Ref
             header::text(headers, "content-type")
         ))),
         "failed" | "canceled" => {
-            let sent = body.and_then(|body| JsonFailure::parse(&body));
-            let sent =
-                sent.ok_or_else(|| bad_request("failed to decode Failure from request body"))?;
-            failure::outcome_of_state(&state, sent.into_operation_failure()).ok_or_else(unknown)
+            let failure = body
+                .and_then(|body| JsonFailure::parse(&body))
+                .ok_or_else(|| bad_request("failed to decode Failure from request body"))?;
+            failure::outcome_of_state(&state, failure.into_operation_failure()).ok_or_else(unknown)
         }
         _ => Err(unknown()),
     }

@@ -12,13 +12,15 @@ use crate::header::{self, CONTENT_PREFIX, JSON};
 const ENCODING: &str = "encoding";
 const MESSAGE_TYPE: &str = "messageType";
 const NULL: &str = "binary/null";
-/// The metadata of such a payload are content headers, without their prefix.
+/// The encoding of a payload whose content type is not known here. Its other metadata are the content
+/// headers, without their prefix.
 const UNKNOWN: &str = "unknown/nexus-content";
-const WHOLE: &str = "application/x-temporal-payload";
+/// The content type of a body that is an encoded `Payload` message.
+const WHOLE_PAYLOAD: &str = "application/x-temporal-payload";
 const BYTES: &str = "application/octet-stream";
 const PROTOBUF: &str = "application/x-protobuf";
 
-/// A payload of an encoding. `message_type`: empty unless it is a protobuf message.
+/// Builds a payload with this encoding. `message_type` is empty unless the data are a protobuf message.
 pub(crate) fn payload(encoding: &'static str, message_type: &str, data: Bytes) -> Payload {
     let mut metadata =
         BTreeMap::from([(ENCODING.to_owned(), Bytes::from_static(encoding.as_bytes()))]);
@@ -35,13 +37,13 @@ pub(crate) fn payload(encoding: &'static str, message_type: &str, data: Bytes) -
     }
 }
 
-/// What stands for a missing input or result.
+/// The payload that stands for a missing input or result.
 #[must_use]
 pub fn null() -> Payload {
     payload(NULL, "", Bytes::new())
 }
 
-/// The text of a payload's metadata.
+/// One value of a payload's metadata. `None` if it is missing or not UTF-8.
 pub(crate) fn metadata<'a>(payload: &'a Payload, key: &str) -> Option<&'a str> {
     payload
         .metadata
@@ -55,27 +57,31 @@ pub(crate) fn write(payload: &Payload, headers: &mut HeaderMap) -> Bytes {
         headers.extend(content);
         return payload.data.clone();
     }
+
     headers.insert(
         http::header::CONTENT_TYPE,
-        http::HeaderValue::from_static(WHOLE),
+        http::HeaderValue::from_static(WHOLE_PAYLOAD),
     );
     payload.encode_to_vec().into()
 }
 
-/// None if headers cannot say all that the payload does.
+/// The headers that describe a payload whose data are sent as the body. `None` if headers cannot
+/// express all that the payload has.
 fn content_headers(payload: &Payload) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::new();
+    if !payload.external_payloads.is_empty() {
+        return None;
+    }
+
     let is_name = |name: &&str| {
         name.chars()
             .all(|c| c.is_ascii_alphanumeric() || "._".contains(c))
     };
     let message_type = metadata(payload, MESSAGE_TYPE).filter(is_name);
-    let kind = match (
-        metadata(payload, ENCODING)?,
-        message_type,
-        payload.metadata.len(),
-    ) {
-        _ if !payload.external_payloads.is_empty() => return None,
+    let encoding = metadata(payload, ENCODING)?;
+
+    // The count of entries ensures that the content type leaves out no metadata.
+    let mut headers = HeaderMap::new();
+    let content_type = match (encoding, message_type, payload.metadata.len()) {
         (NULL, _, 1) if payload.data.is_empty() => return Some(headers),
         ("json/plain", _, 1) => JSON.to_owned(),
         ("binary/plain", _, 1) => BYTES.to_owned(),
@@ -84,37 +90,35 @@ fn content_headers(payload: &Payload) -> Option<HeaderMap> {
         }
         ("binary/protobuf", Some(name), 2) => format!("{PROTOBUF}; message-type=\"{name}\""),
         (UNKNOWN, ..) => {
-            for key in payload
-                .metadata
-                .keys()
-                .filter(|key| *key != ENCODING && !key.eq_ignore_ascii_case("length"))
-            {
-                header::set(
-                    &mut headers,
-                    &format!("{CONTENT_PREFIX}{key}"),
-                    metadata(payload, key)?,
-                )
-                .ok()?;
+            for key in payload.metadata.keys() {
+                if key == ENCODING || key.eq_ignore_ascii_case("length") {
+                    continue;
+                }
+                let value = metadata(payload, key)?;
+                header::set(&mut headers, &format!("{CONTENT_PREFIX}{key}"), value).ok()?;
             }
             return Some(headers);
         }
         _ => return None,
     };
-    header::set(&mut headers, "content-type", &kind).ok()?;
+
+    header::set(&mut headers, "content-type", &content_type).ok()?;
     Some(headers)
 }
 
-/// The payload of a body. None if it claims to be a payload message, and is none.
+/// Converts a body and its content headers into a payload. `None` if it claims to be an encoded
+/// `Payload` message, and is none.
 pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
-    let named = headers
+    let content_headers = headers
         .iter()
         .filter_map(|(name, value)| Some((name.as_str().strip_prefix(CONTENT_PREFIX)?, value)));
-    let content: BTreeMap<String, Bytes> = named
+    let content: BTreeMap<String, Bytes> = content_headers
         .filter(|(key, _)| !["length", ENCODING].contains(key))
         .map(|(key, value)| (key.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
         .collect();
-    let kind = header::text(headers, "content-type");
-    let mut parts = kind.split(';').map(str::trim);
+
+    let content_type = header::text(headers, "content-type");
+    let mut parts = content_type.split(';').map(str::trim);
     let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
     let parameters = parts
         .filter(|part| !part.is_empty())
@@ -127,32 +131,31 @@ pub(crate) fn read(headers: &HeaderMap, body: Bytes) -> Option<Payload> {
             )
         })
         .collect();
-    let (format, message_type) = (
-        parameters.get("format").copied(),
-        parameters.get("message-type").copied(),
-    );
-    Some(
-        match (
-            media_type.as_str(),
-            content.len(),
-            parameters.len(),
-            message_type,
-        ) {
-            (_, 0, ..) if body.is_empty() => null(),
-            (WHOLE, 1, ..) => mainstay_api::wire::decode_limited(body).ok()?,
-            (JSON, 1, 0, _) => payload("json/plain", "", body),
-            (BYTES, 1, 0, _) => payload("binary/plain", "", body),
-            (JSON, 1, 2, Some(name)) if format == Some("protobuf") => {
-                payload("json/protobuf", name, body)
-            }
-            (PROTOBUF, 1, 1, Some(name)) => payload("binary/protobuf", name, body),
-            _ => {
-                let mut unknown = payload(UNKNOWN, "", body);
-                unknown.metadata.extend(content);
-                unknown
-            }
-        },
-    )
+    let format = parameters.get("format").copied();
+    let message_type = parameters.get("message-type").copied();
+
+    // A known encoding fits only if there is no further content header or parameter that it would lose.
+    let decoded = match (
+        media_type.as_str(),
+        content.len(),
+        parameters.len(),
+        message_type,
+    ) {
+        (_, 0, ..) if body.is_empty() => null(),
+        (WHOLE_PAYLOAD, 1, ..) => mainstay_api::wire::decode_limited(body).ok()?,
+        (JSON, 1, 0, _) => payload("json/plain", "", body),
+        (BYTES, 1, 0, _) => payload("binary/plain", "", body),
+        (JSON, 1, 2, Some(name)) if format == Some("protobuf") => {
+            payload("json/protobuf", name, body)
+        }
+        (PROTOBUF, 1, 1, Some(name)) => payload("binary/protobuf", name, body),
+        _ => {
+            let mut unknown = payload(UNKNOWN, "", body);
+            unknown.metadata.extend(content);
+            unknown
+        }
+    };
+    Some(decoded)
 }
 
 #[cfg(test)]

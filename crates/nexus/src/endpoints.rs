@@ -25,13 +25,13 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Whether one of them is at another server.
+    /// Whether any endpoint leads to another server.
     #[must_use]
     pub fn has_external(&self) -> bool {
         !self.origins.is_empty()
     }
 
-    /// Adds or replaces one.
+    /// Adds an endpoint, or replaces the one with its id.
     pub fn put(&mut self, record: NexusEndpointRecord) {
         self.remove(&record.id);
         if let Some(origin) = Origin::of(&record.url) {
@@ -40,18 +40,20 @@ impl Endpoints {
                 .or_default()
                 .insert(record.id.clone());
         }
+
         let endpoint = Arc::new(record);
         self.by_name
             .insert(endpoint.name.clone(), Arc::clone(&endpoint));
         self.by_id.insert(endpoint.id.clone(), endpoint);
     }
 
-    /// Removes one, if it is there.
+    /// Removes the endpoint with this id, if there is one.
     pub fn remove(&mut self, id: &str) {
         let Some(removed) = self.by_id.remove(id) else {
             return;
         };
         self.by_name.remove(&removed.name);
+
         if let Some(origin) = Origin::of(&removed.url)
             && let Some(ids) = self.origins.get_mut(&origin)
         {
@@ -72,7 +74,7 @@ impl Endpoints {
         self.by_name.get(name)
     }
 
-    /// Those from an id on, in the order of their ids.
+    /// The endpoints from this id on, in the order of their ids.
     pub fn from(&self, id: &str) -> impl Iterator<Item = &Endpoint> {
         self.by_id
             .range::<str, _>((Bound::Included(id), Bound::Unbounded))
@@ -121,6 +123,7 @@ impl Endpoints {
         })
     }
 
+    /// Sums up whether the namespace may call the external endpoints at an origin.
     fn at_origin(&self, origin: &Origin, namespace_id: &str) -> EndpointsAtOrigin {
         let ids = self.origins.get(origin).into_iter().flatten();
         let mut at_origin = EndpointsAtOrigin::default();

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
 use mainstay_api::log::nexus_result::Result as Outcome;
-use mainstay_api::temporal::common::v1::Payloads;
+use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::enums::v1::NexusHandlerErrorRetryBehavior as RetryBehavior;
 use mainstay_api::temporal::failure::v1::failure::FailureInfo;
 use mainstay_api::temporal::failure::v1::{
@@ -55,7 +55,7 @@ const UNWRAP: &str = "unwrap-error";
 /// Temporal repeats a failure's causes in its details, at every level. Larger failures are sent without that, or they would grow quadratically.
 const REPEATED_SIZE_MAX: usize = 16 << 10;
 
-/// A failure as the specification has it.
+/// A failure in the JSON form of the Nexus specification.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JsonFailure {
@@ -72,30 +72,37 @@ pub(crate) struct JsonFailure {
 }
 
 impl JsonFailure {
+    /// Parses an HTTP body. `None` if it is no JSON, or a field has the wrong type.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         Self::of_json(&lenient_json::parse(body)?)
     }
 
     fn of_json(json: &Value) -> Option<Self> {
+        if !json.is_object() && !json.is_null() {
+            return None;
+        }
+
         let entry = |(key, value): (&String, &Value)| Some((key.clone(), text(value)?));
         let metadata = match field(json, "metadata") {
             Value::Null => None,
-            all => Some(all.as_object()?.iter().map(entry).collect::<Option<_>>()?),
+            entries => Some(
+                entries
+                    .as_object()?
+                    .iter()
+                    .map(entry)
+                    .collect::<Option<_>>()?,
+            ),
         };
         let cause = match field(json, "cause") {
             Value::Null => None,
             cause => Some(Box::new(Self::of_json(cause)?)),
         };
-        let (message, stack_trace) = (
-            text(field(json, "message"))?,
-            text(field(json, "stackTrace"))?,
-        );
-        let details = field(json, "details").clone();
-        (json.is_object() || json.is_null()).then_some(Self {
-            message,
-            stack_trace,
+
+        Some(Self {
+            message: text(field(json, "message"))?,
+            stack_trace: text(field(json, "stackTrace"))?,
             metadata,
-            details,
+            details: field(json, "details").clone(),
             cause,
         })
     }
@@ -105,6 +112,7 @@ impl JsonFailure {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
+    /// A failure whose metadata name its type.
     fn typed(kind: &str, message: &str, details: Value, cause: Option<Self>) -> Self {
         let metadata = Some([("type".to_owned(), kind.to_owned())].into());
         Self {
@@ -116,30 +124,33 @@ impl JsonFailure {
         }
     }
 
+    /// One value of the metadata; empty if it is missing.
     fn meta(&self, key: &str) -> &str {
         self.metadata
             .as_ref()
-            .and_then(|all| all.get(key))
+            .and_then(|metadata| metadata.get(key))
             .map_or("", String::as_str)
     }
 
+    /// The type that the metadata name, such as [`HANDLER_ERROR`]; empty if they name none.
     pub(crate) fn kind(&self) -> &str {
         self.meta("type")
     }
 
     /// The state that an operation error names.
     pub(crate) fn operation_state(&self) -> Option<&str> {
-        field(&self.details, "state")
-            .as_str()
-            .filter(|_| self.kind() == OPERATION_ERROR)
+        if self.kind() != OPERATION_ERROR {
+            return None;
+        }
+        field(&self.details, "state").as_str()
     }
 
-    /// What older SDKs answer.
+    /// Converts a failure in the form with which workers of older SDKs answer.
     pub(crate) fn of_older(failure: &nexus::Failure) -> Self {
         Self {
             message: failure.message.clone(),
             stack_trace: failure.stack_trace.clone(),
-            metadata: Some(failure.metadata.clone()).filter(|all| !all.is_empty()),
+            metadata: Some(failure.metadata.clone()).filter(|metadata| !metadata.is_empty()),
             details: lenient_json::parse(&failure.details).unwrap_or_default(),
             cause: failure
                 .cause
@@ -148,45 +159,52 @@ impl JsonFailure {
         }
     }
 
+    /// Converts a Temporal failure with its causes. A handler error has a type of its own in Nexus; any
+    /// other failure travels as protojson in the details.
     pub(crate) fn of(failure: &Failure) -> Self {
         let cause = failure.cause.as_deref().map(Self::of);
-        let own = match &failure.failure_info {
+        let converted = match &failure.failure_info {
             Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
-                let mut own = Self::handler_error(info, &failure.message, cause);
+                let mut error = Self::handler_error(info, &failure.message, cause);
                 if let Some(encoded) = failure
                     .encoded_attributes
                     .as_ref()
                     .and_then(protojson::write)
                 {
-                    own.details["encodedAttributes"] =
+                    error.details["encodedAttributes"] =
                         URL_SAFE_NO_PAD.encode(encoded.to_string()).into();
                 }
-                own
+                error
             }
             _ => {
-                let rest = Failure {
+                let repeated_cause = if failure.encoded_len() <= REPEATED_SIZE_MAX {
+                    failure.cause.clone()
+                } else {
+                    None
+                };
+                let details = Failure {
                     source: failure.source.clone(),
                     encoded_attributes: failure.encoded_attributes.clone(),
-                    cause: (failure.encoded_len() <= REPEATED_SIZE_MAX)
-                        .then(|| failure.cause.clone())
-                        .flatten(),
+                    cause: repeated_cause,
                     failure_info: failure.failure_info.clone(),
                     ..Failure::default()
                 };
                 Self::typed(
                     TEMPORAL_FAILURE,
                     &failure.message,
-                    protojson::write(&rest).unwrap_or(json!({})),
+                    protojson::write(&details).unwrap_or(json!({})),
                     cause,
                 )
             }
         };
+
         Self {
             stack_trace: failure.stack_trace.clone(),
-            ..own
+            ..converted
         }
     }
 
+    /// A handler error, whose details have its type and whether the handler overrides its retries.
     pub(crate) fn handler_error(
         info: &NexusHandlerFailureInfo,
         message: &str,
@@ -199,7 +217,7 @@ impl JsonFailure {
         Self::typed(HANDLER_ERROR, message, details, cause)
     }
 
-    /// The wrapper in which an operation's failure goes to another Temporal server.
+    /// Wraps this failure in the operation error in which it goes to another Temporal server.
     pub(crate) fn wrapping(self, state: &str) -> Self {
         let mut wrapper = Self::typed(
             OPERATION_ERROR,
@@ -214,30 +232,39 @@ impl JsonFailure {
         wrapper
     }
 
-    /// As an operation's failure: without such a wrapper.
+    /// Converts it into the Temporal failure of an operation, without the wrapper of [`Self::wrapping`].
     pub(crate) fn into_operation_failure(self) -> Failure {
-        match (self.meta(UNWRAP) == "true", &self.cause) {
-            (true, Some(cause)) => cause.to_failure(),
+        let is_wrapper = self.meta(UNWRAP) == "true";
+        match &self.cause {
+            Some(cause) if is_wrapper => cause.to_failure(),
             _ => self.to_failure(),
         }
     }
 
+    /// Converts it into a Temporal failure. Causes beyond [`FAILURE_DEPTH_MAX`] are dropped.
     pub(crate) fn to_failure(&self) -> Failure {
         self.to_failure_within(FAILURE_DEPTH_MAX)
     }
 
+    /// Converts it into a chain of at most `depth` failures.
     fn to_failure_within(&self, depth: usize) -> Failure {
         let mut failure = self.typed_part();
-        (failure.message, failure.stack_trace) = (self.message.clone(), self.stack_trace.clone());
+        failure.message.clone_from(&self.message);
+        failure.stack_trace.clone_from(&self.stack_trace);
+
         // Causes in the details count only at the top, or two chains could add up.
-        if self.cause.is_some() || depth < FAILURE_DEPTH_MAX {
-            let cause = self.cause.as_ref().filter(|_| depth > 1);
-            failure.cause = cause.map(|cause| Box::new(cause.to_failure_within(depth - 1)));
+        let is_top = depth >= FAILURE_DEPTH_MAX;
+        if self.cause.is_some() || !is_top {
+            failure.cause = match &self.cause {
+                Some(cause) if depth > 1 => Some(Box::new(cause.to_failure_within(depth - 1))),
+                _ => None,
+            };
         }
         failure
     }
 
-    /// What its metadata and details say.
+    /// The part of the Temporal failure that the metadata and details describe. The caller adds the
+    /// message, the stack trace and the cause.
     fn typed_part(&self) -> Failure {
         let with = |info| Failure {
             failure_info: Some(info),
@@ -249,18 +276,9 @@ impl JsonFailure {
             }
             HANDLER_ERROR => {
                 let kind = field(&self.details, "type").as_str().unwrap_or_default();
-                let encoded = field(&self.details, "encodedAttributes")
-                    .as_str()
-                    .and_then(|text| {
-                        // Release 0.1.2 sends the JSON itself.
-                        let json = URL_SAFE_NO_PAD
-                            .decode(text.trim_end_matches('='))
-                            .unwrap_or_else(|_| text.into());
-                        protojson::read(&lenient_json::parse(&json)?).ok()
-                    });
                 let info = handler_info(kind, field(&self.details, "retryableOverride").as_bool());
                 Failure {
-                    encoded_attributes: encoded,
+                    encoded_attributes: self.encoded_attributes(),
                     ..with(FailureInfo::NexusHandlerFailureInfo(info))
                 }
             }
@@ -277,15 +295,25 @@ impl JsonFailure {
         }
     }
 
+    /// The attributes that a payload codec has encoded, from the details of a handler error.
+    fn encoded_attributes(&self) -> Option<Payload> {
+        let text = field(&self.details, "encodedAttributes").as_str()?;
+        // It is JSON in base64. Release 0.1.2 sends the JSON itself.
+        let json = URL_SAFE_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .unwrap_or_else(|_| text.into());
+        protojson::read(&lenient_json::parse(&json)?).ok()
+    }
+
     /// Keeps the metadata and details of a failure whose type is not known.
     fn foreign(&self) -> FailureInfo {
-        let kept = Self {
+        let preserved = Self {
             metadata: self.metadata.clone(),
             details: self.details.clone(),
             ..Self::default()
         };
         let details = Some(Payloads {
-            payloads: vec![content::payload("json/plain", "", kept.to_bytes())],
+            payloads: vec![content::payload("json/plain", "", preserved.to_bytes())],
         });
         let info = ApplicationFailureInfo {
             r#type: "NexusFailure".into(),
@@ -296,6 +324,7 @@ impl JsonFailure {
     }
 }
 
+/// Describes a handler error. Without `retry_override`, its type decides whether it is retried.
 pub(crate) fn handler_info(kind: &str, retry_override: Option<bool>) -> NexusHandlerFailureInfo {
     let behavior = match retry_override {
         None => RetryBehavior::Unspecified,
@@ -308,6 +337,7 @@ pub(crate) fn handler_info(kind: &str, retry_override: Option<bool>) -> NexusHan
     }
 }
 
+/// Whether the handler has said that its error is to be retried. `None` if it leaves that to the type.
 pub(crate) fn retry_override(info: &NexusHandlerFailureInfo) -> Option<bool> {
     match info.retry_behavior() {
         RetryBehavior::Unspecified => None,
@@ -315,7 +345,7 @@ pub(crate) fn retry_override(info: &NexusHandlerFailureInfo) -> Option<bool> {
     }
 }
 
-/// The handler's word counts more than the type.
+/// Whether a handler error is retried: as the handler says, or else by its type. Unknown types are.
 pub(crate) fn is_retryable(info: &NexusHandlerFailureInfo) -> bool {
     let by_type = || {
         TYPES
@@ -326,6 +356,7 @@ pub(crate) fn is_retryable(info: &NexusHandlerFailureInfo) -> bool {
     retry_override(info).unwrap_or_else(by_type)
 }
 
+/// The HTTP status of a type of handler error; 500 for an unknown type.
 pub(crate) fn status_of(kind: &str) -> StatusCode {
     let known = TYPES.iter().find(|(known, ..)| *known == kind);
     known
@@ -333,6 +364,7 @@ pub(crate) fn status_of(kind: &str) -> StatusCode {
         .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// The type of handler error that an HTTP status stands for, if the specification has one.
 pub(crate) fn type_of(status: StatusCode) -> Option<&'static str> {
     TYPES
         .iter()
@@ -340,7 +372,7 @@ pub(crate) fn type_of(status: StatusCode) -> Option<&'static str> {
         .map(|(kind, ..)| *kind)
 }
 
-/// A handler error of one of the types above.
+/// Builds a handler error of a type such as [`BAD_REQUEST`].
 #[must_use]
 pub fn handler_error(kind: &str, message: impl Into<String>) -> Failure {
     let info = FailureInfo::NexusHandlerFailureInfo(handler_info(kind, None));
@@ -351,7 +383,8 @@ pub fn handler_error(kind: &str, message: impl Into<String>) -> Failure {
     }
 }
 
-/// What a handler error means for its call.
+/// The outcome of a call that ended with this error: a final failure if it is a handler error that is
+/// not retryable, and otherwise a retry.
 #[must_use]
 pub fn outcome_of_handler_error(failure: Failure) -> Outcome {
     match &failure.failure_info {
@@ -362,6 +395,7 @@ pub fn outcome_of_handler_error(failure: Failure) -> Outcome {
     }
 }
 
+/// Builds an application failure of the type `kind`.
 pub(crate) fn application(message: impl Into<String>, kind: &str, non_retryable: bool) -> Failure {
     let info = ApplicationFailureInfo {
         r#type: kind.into(),
@@ -376,13 +410,13 @@ pub(crate) fn application(message: impl Into<String>, kind: &str, non_retryable:
     }
 }
 
-/// A call has no usable response, and is retried.
+/// The outcome of a call that got no usable response, and is retried.
 #[must_use]
 pub fn call_error(message: impl Into<String>) -> Outcome {
     Outcome::Retryable(application(message, "CallError", false))
 }
 
-/// The same, where a retry would not help.
+/// The outcome of a call whose response is unusable in a way that a retry would not change.
 #[must_use]
 pub fn final_call_error(message: impl Into<String>) -> Outcome {
     Outcome::Failed(application(message, "CallError", true))
@@ -393,7 +427,7 @@ pub(crate) fn outcome_of_state(state: &str, mut failure: Failure) -> Option<Outc
     match state {
         "failed" => Some(Outcome::Failed(failure)),
         "canceled" => {
-            // SDKs know a cancellation by this.
+            // SDKs recognize a cancellation by the kind of its failure.
             if !is_canceled(&failure) {
                 failure.failure_info = Some(FailureInfo::CanceledFailureInfo(
                     CanceledFailureInfo::default(),

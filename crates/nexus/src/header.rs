@@ -14,13 +14,13 @@ pub const OPERATION_TOKEN: &str = "nexus-operation-token";
 /// Holds a completion token.
 pub const CALLBACK_TOKEN: &str = "temporal-callback-token";
 pub const USER_AGENT: &str = "user-agent";
-/// Handlers know Temporal's server by it.
+/// The user agent by which handlers recognize Temporal's server.
 pub const SERVER_AGENT: &str = "temporalio/server";
 pub(crate) const OPERATION_STATE: &str = "nexus-operation-state";
 pub(crate) const RETRYABLE: &str = "nexus-request-retryable";
-/// The caller reads failures in the newer form.
+/// Says that the caller reads failures in the newer form.
 pub(crate) const FAILURE_SUPPORT: &str = "temporal-nexus-failure-support";
-/// Before the headers that a handler is to send with its completion.
+/// The prefix of the headers that a handler is to send back with its completion.
 pub(crate) const CALLBACK_PREFIX: &str = "nexus-callback-";
 pub(crate) const CONTENT_PREFIX: &str = "content-";
 pub(crate) const JSON: &str = "application/json";
@@ -51,12 +51,13 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
         .unwrap_or_default()
 }
 
-/// Sets a header.
+/// Sets a header. Fails, with a message that does not quote the value, if HTTP does not allow it.
 pub(crate) fn set(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
     let invalid = || format!("header {name:?} has a name or value that HTTP does not allow");
-    let parsed = HeaderName::try_from(name).map_err(|_| invalid())?;
+    let name = HeaderName::try_from(name).map_err(|_| invalid())?;
+    let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
     headers
-        .try_insert(parsed, HeaderValue::try_from(value).map_err(|_| invalid())?)
+        .try_insert(name, value)
         .map(drop)
         .map_err(|_| invalid())
 }
@@ -82,23 +83,24 @@ pub(crate) fn is_json(headers: &HeaderMap) -> bool {
         .is_some_and(|kind| kind.trim().eq_ignore_ascii_case(JSON))
 }
 
-/// A timeout as the specification writes it.
+/// Formats a timeout as the Nexus specification writes it, in whole milliseconds.
 #[must_use]
 pub fn write_timeout(timeout: Duration) -> String {
     format!("{}ms", timeout.as_millis())
 }
 
-/// Reads `500ms`, `5s` or `1.5m`.
+/// Parses a timeout such as `500ms`, `5s` or `1.5m`.
 #[must_use]
 pub fn read_timeout(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-    let seconds = match unit {
+    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+    let (number, unit) = text.split_at(unit_start);
+    let seconds_per_unit = match unit {
         "ms" => 0.001,
         "s" => 1.0,
         "m" => 60.0,
         _ => return None,
     };
-    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()
+    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds_per_unit).ok()
 }
 
 #[cfg(test)]

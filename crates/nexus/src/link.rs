@@ -27,82 +27,97 @@ const NAMESPACES: &str = "temporal:///namespaces/";
 const TYPE_PREFIX: &str = "temporal.api.common.v1.Link.";
 const EVENT_TYPE_PREFIX: &str = "EVENT_TYPE_";
 
-/// None for kinds of links that have no URL.
+/// Converts a Temporal link into a Nexus link, which is a URL with a type. `None` for kinds of links that
+/// have no URL.
 #[must_use]
 pub fn to_url(link: &Link) -> Option<NexusLink> {
-    let (kind, namespace, collection, id, run_id, rest) = match link.variant.as_ref()? {
-        Variant::WorkflowEvent(l) => {
-            let rest = format!("/history{}", query_of(l.reference.as_ref()));
-            (
-                "WorkflowEvent",
-                &l.namespace,
+    match link.variant.as_ref()? {
+        Variant::WorkflowEvent(event) => {
+            let path = path_of_run(
+                &event.namespace,
                 "workflows",
-                &l.workflow_id,
-                &l.run_id,
-                rest,
-            )
+                &event.workflow_id,
+                &event.run_id,
+            );
+            let query = query_of(event.reference.as_ref());
+            Some(typed_link(
+                "WorkflowEvent",
+                format!("{path}/history{query}"),
+            ))
         }
-        Variant::NexusOperation(l) => (
-            "NexusOperation",
-            &l.namespace,
-            "nexus-operations",
-            &l.operation_id,
-            &l.run_id,
-            "/details".into(),
-        ),
-        Variant::Activity(l) => (
-            "Activity",
-            &l.namespace,
-            "activities",
-            &l.activity_id,
-            &l.run_id,
-            "/details".into(),
-        ),
-        Variant::Workflow(l) => (
-            "Workflow",
-            &l.namespace,
-            "workflows",
-            &l.workflow_id,
-            &l.run_id,
-            String::new(),
-        ),
-        Variant::BatchJob(_) | Variant::Callback(_) => return None,
-    };
-    let [namespace, id, run_id] =
-        [namespace, id, run_id].map(|part| utf8_percent_encode(part, SEGMENT));
-    let url = format!("{NAMESPACES}{namespace}/{collection}/{id}/{run_id}{rest}");
-    Some(NexusLink {
-        url,
-        r#type: format!("{TYPE_PREFIX}{kind}"),
-    })
+        Variant::NexusOperation(operation) => {
+            let path = path_of_run(
+                &operation.namespace,
+                "nexus-operations",
+                &operation.operation_id,
+                &operation.run_id,
+            );
+            Some(typed_link("NexusOperation", path + "/details"))
+        }
+        Variant::Activity(activity) => {
+            let path = path_of_run(
+                &activity.namespace,
+                "activities",
+                &activity.activity_id,
+                &activity.run_id,
+            );
+            Some(typed_link("Activity", path + "/details"))
+        }
+        Variant::Workflow(workflow) => {
+            let path = path_of_run(
+                &workflow.namespace,
+                "workflows",
+                &workflow.workflow_id,
+                &workflow.run_id,
+            );
+            Some(typed_link("Workflow", path))
+        }
+        Variant::BatchJob(_) | Variant::Callback(_) => None,
+    }
 }
 
+/// The URL of a run of a workflow, an activity or an operation, with the names escaped.
+fn path_of_run(namespace: &str, collection: &str, id: &str, run_id: &str) -> String {
+    let [namespace, id, run_id] =
+        [namespace, id, run_id].map(|part| utf8_percent_encode(part, SEGMENT));
+    format!("{NAMESPACES}{namespace}/{collection}/{id}/{run_id}")
+}
+
+fn typed_link(kind: &str, url: String) -> NexusLink {
+    NexusLink {
+        url,
+        r#type: format!("{TYPE_PREFIX}{kind}"),
+    }
+}
+
+/// The query, with its question mark, that names an event of a history. Empty without a reference.
 fn query_of(reference: Option<&Reference>) -> String {
     let name = |kind: EventType| camel(kind.as_str_name().trim_start_matches(EVENT_TYPE_PREFIX));
     match reference {
         None => String::new(),
-        Some(Reference::EventRef(r)) => {
-            let id = if r.event_id == 0 {
+        Some(Reference::EventRef(reference)) => {
+            let id = if reference.event_id == 0 {
                 String::new()
             } else {
-                format!("eventID={}&", r.event_id)
+                format!("eventID={}&", reference.event_id)
             };
             format!(
                 "?{id}eventType={}&referenceType=EventReference",
-                name(r.event_type())
+                name(reference.event_type())
             )
         }
-        Some(Reference::RequestIdRef(r)) => {
-            let id = utf8_percent_encode(&r.request_id, SEGMENT);
+        Some(Reference::RequestIdRef(reference)) => {
+            let id = utf8_percent_encode(&reference.request_id, SEGMENT);
             format!(
                 "?eventType={}&referenceType=RequestIdReference&requestID={id}",
-                name(r.event_type())
+                name(reference.event_type())
             )
         }
     }
 }
 
-/// The links that an event can hold. Others are left out: a link is never the reason for an operation to fail.
+/// Converts Nexus links into the Temporal links that an event can hold. Unknown, oversized and surplus
+/// ones are left out: a link is never the reason for an operation to fail.
 #[must_use]
 pub fn of_urls(links: &[NexusLink]) -> Vec<Link> {
     links
@@ -113,18 +128,20 @@ pub fn of_urls(links: &[NexusLink]) -> Vec<Link> {
         .collect()
 }
 
+/// The inverse of [`to_url`]. `None` if the type or the URL is not one of Temporal's.
 fn of_url(link: &NexusLink) -> Option<Link> {
     let (path, query) = link.url.split_once('?').unwrap_or((&link.url, ""));
     let mut parts = path.strip_prefix(NAMESPACES)?.split('/');
-    let mut next = || {
-        Some(
-            percent_decode_str(parts.next()?)
-                .decode_utf8()
-                .ok()?
-                .into_owned(),
-        )
+    let mut next_segment = || {
+        let segment = percent_decode_str(parts.next()?).decode_utf8().ok()?;
+        Some(segment.into_owned())
     };
-    let (namespace, collection, id, run_id, rest) = (next()?, next()?, next()?, next()?, next());
+    let namespace = next_segment()?;
+    let collection = next_segment()?;
+    let id = next_segment()?;
+    let run_id = next_segment()?;
+    let rest = next_segment();
+
     let variant = match (
         link.r#type.strip_prefix(TYPE_PREFIX)?,
         collection.as_str(),
@@ -164,6 +181,7 @@ fn of_url(link: &NexusLink) -> Option<Link> {
     })
 }
 
+/// The inverse of [`query_of`]. `None` if the query names no event, or is malformed.
 fn reference_of(query: &str) -> Option<Reference> {
     let pairs: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
     let event_type = event_type_of(pairs.get("eventType")?)? as i32;
@@ -186,21 +204,25 @@ fn reference_of(query: &str) -> Option<Reference> {
     }
 }
 
-/// SDKs write both `WorkflowExecutionStarted` and `EVENT_TYPE_WORKFLOW_EXECUTION_STARTED`.
+/// Parses an event type. SDKs write both `WorkflowExecutionStarted` and
+/// `EVENT_TYPE_WORKFLOW_EXECUTION_STARTED`.
 fn event_type_of(name: &str) -> Option<EventType> {
-    let spelled = || {
-        let letters = name
-            .chars()
-            .flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c]));
-        format!(
-            "EVENT_TYPE{}",
-            letters.collect::<String>().to_ascii_uppercase()
-        )
-    };
-    EventType::from_str_name(name).or_else(|| EventType::from_str_name(&spelled()))
+    if let Some(event_type) = EventType::from_str_name(name) {
+        return Some(event_type);
+    }
+
+    let mut proto_name = String::from("EVENT_TYPE");
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() {
+            proto_name.push('_');
+        }
+        proto_name.push(letter.to_ascii_uppercase());
+    }
+    EventType::from_str_name(&proto_name)
 }
 
-/// The value of a header with these links.
+/// Formats links as the value of a `nexus-link` header. Links with characters that would break its
+/// syntax are left out.
 #[must_use]
 pub fn header_value(links: &[NexusLink]) -> String {
     let is_safe = |text: &str| {
@@ -215,17 +237,16 @@ pub fn header_value(links: &[NexusLink]) -> String {
         .join(", ")
 }
 
+/// Sets the `nexus-link` header, unless no link can be written.
 pub(crate) fn write_header(headers: &mut HeaderMap, links: &[NexusLink]) {
-    if let Some(value) = header_value(links)
-        .try_into()
-        .ok()
-        .filter(|value: &http::HeaderValue| !value.is_empty())
+    if let Ok(value) = http::HeaderValue::try_from(header_value(links))
+        && !value.is_empty()
     {
         headers.insert(LINK, value);
     }
 }
 
-/// None if a header is malformed.
+/// Parses all `nexus-link` headers, each a list of `<url>; type="…"`. `None` if one is malformed.
 pub(crate) fn read_headers(headers: &HeaderMap) -> Option<Vec<NexusLink>> {
     let mut links = Vec::new();
     for value in headers.get_all(LINK) {

@@ -31,7 +31,7 @@ pub const ROUTES: [&str; 6] = [
     "POST /nexus/callback",
     "POST /namespaces/{namespace}/nexus/callback",
 ];
-/// How long a caller waits that does not say, and at most.
+/// The longest timeout of a request, and that of one without a timeout header.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Headers that a worker is not shown. The caller's credentials are for this server.
 const HIDDEN: [&str; 6] = [
@@ -43,7 +43,7 @@ const HIDDEN: [&str; 6] = [
     FAILURE_SUPPORT,
 ];
 
-/// A request is refused by the server itself, with a handler error.
+/// The handler error with which the server itself refuses a request.
 pub type Refusal = Box<Failure>;
 
 /// A refusal with the status 400.
@@ -70,8 +70,9 @@ pub fn unknown_endpoint() -> Refusal {
 /// Whose workers a request is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// By its id.
+    /// Those behind the endpoint with this id.
     Endpoint(String),
+    /// Those that poll this task queue.
     Queue {
         namespace: String,
         task_queue: String,
@@ -88,46 +89,44 @@ pub enum Route {
 }
 
 impl Route {
-    /// None if the path is not one of Nexus. It is split before it is decoded, so that names may contain a slash.
+    /// Parses a path. `None` if it is not one of Nexus. It is split before it is decoded, so that names may
+    /// contain a slash.
     #[must_use]
     pub fn of(path: &str) -> Option<Self> {
         let decoded = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
-        let all = |parts: &[&str]| parts.iter().copied().map(decoded).collect();
-        Some(
-            match path
-                .strip_prefix('/')?
-                .splitn(10, '/')
-                .collect::<Vec<_>>()
-                .as_slice()
-            {
-                ["nexus", "callback"] => Self::Callback(None),
-                ["namespaces", namespace, "nexus", "callback"] => {
-                    Self::Callback(Some(decoded(namespace)))
-                }
-                ["nexus", "endpoints", id, "services", rest @ ..] => {
-                    Self::Handler(Target::Endpoint(decoded(id)), all(rest))
-                }
-                [
-                    "namespaces",
-                    namespace,
-                    "task-queues",
-                    queue,
-                    "nexus-services",
-                    rest @ ..,
-                ] => Self::Handler(
-                    Target::Queue {
-                        namespace: decoded(namespace),
-                        task_queue: decoded(queue),
-                    },
-                    all(rest),
-                ),
-                _ => return None,
-            },
-        )
+        let all_decoded = |parts: &[&str]| parts.iter().copied().map(decoded).collect();
+
+        // The longest route has nine segments. A tenth takes all the rest, which bounds the memory.
+        let segments: Vec<_> = path.strip_prefix('/')?.splitn(10, '/').collect();
+        let route = match segments.as_slice() {
+            ["nexus", "callback"] => Self::Callback(None),
+            ["namespaces", namespace, "nexus", "callback"] => {
+                Self::Callback(Some(decoded(namespace)))
+            }
+            ["nexus", "endpoints", id, "services", rest @ ..] => {
+                Self::Handler(Target::Endpoint(decoded(id)), all_decoded(rest))
+            }
+            [
+                "namespaces",
+                namespace,
+                "task-queues",
+                queue,
+                "nexus-services",
+                rest @ ..,
+            ] => Self::Handler(
+                Target::Queue {
+                    namespace: decoded(namespace),
+                    task_queue: decoded(queue),
+                },
+                all_decoded(rest),
+            ),
+            _ => return None,
+        };
+        Some(route)
     }
 }
 
-/// Every route takes only POST.
+/// Checks that the method is POST, the only one that any route takes.
 ///
 /// # Errors
 /// For another method.
@@ -141,7 +140,8 @@ pub fn check_method(head: &Parts) -> Result<(), Refusal> {
     )))
 }
 
-/// Reads a request for a handler, and how long its caller waits. `body`: none if it is too large.
+/// Reads a request for a handler, and its timeout. `rest` is the rest of the path from
+/// [`Route::Handler`], and `body` is `None` if it is too large.
 ///
 /// # Errors
 /// If it is malformed.
@@ -155,6 +155,7 @@ pub fn read_request(
         given => header::read_timeout(given)
             .ok_or_else(|| bad_request("invalid request timeout header"))?,
     };
+
     if percent_decode_str(head.uri.path()).decode_utf8().is_err() {
         return Err(bad_request("the path is not UTF-8"));
     }
@@ -163,18 +164,8 @@ pub fn read_request(
             "the service or operation name exceeds length limit of {ID_LENGTH_MAX}"
         )));
     }
-    let mut shown = BTreeMap::new();
-    for name in head.headers.keys().map(http::HeaderName::as_str) {
-        if !HIDDEN.contains(&name)
-            && !header::is_hop_by_hop(name)
-            && !name.starts_with("xdc-redirection")
-        {
-            shown.insert(
-                name.to_owned(),
-                header::text(&head.headers, name).into_owned(),
-            );
-        }
-    }
+
+    let mut shown = headers_for_worker(head);
     let (variant, has_failure_support) = match rest {
         [service, operation] => (
             read_start(head, service, operation, body, &mut shown)?,
@@ -191,24 +182,42 @@ pub fn read_request(
         }
         _ => return Err(handler_error(NOT_FOUND, "not found").into()),
     };
+
     let capabilities = Some(request::Capabilities {
         temporal_failure_responses: has_failure_support,
     });
-    Ok((
-        Request {
-            header: shown,
-            capabilities,
-            variant: Some(variant),
-            ..Request::default()
-        },
-        timeout.min(TIMEOUT_MAX),
-    ))
+    let request = Request {
+        header: shown,
+        capabilities,
+        variant: Some(variant),
+        ..Request::default()
+    };
+    Ok((request, timeout.min(TIMEOUT_MAX)))
 }
 
+/// The headers of a request, without those that are meant for this server or the connection.
+fn headers_for_worker(head: &Parts) -> BTreeMap<String, String> {
+    let mut shown = BTreeMap::new();
+    for name in head.headers.keys().map(http::HeaderName::as_str) {
+        let is_hidden = HIDDEN.contains(&name)
+            || header::is_hop_by_hop(name)
+            || name.starts_with("xdc-redirection");
+        if !is_hidden {
+            shown.insert(
+                name.to_owned(),
+                header::text(&head.headers, name).into_owned(),
+            );
+        }
+    }
+    shown
+}
+
+/// Whether the caller reads failures in the newer form.
 fn has_failure_support(head: &Parts) -> bool {
     header::text(&head.headers, FAILURE_SUPPORT) == "true"
 }
 
+/// The first value of a query parameter; empty if there is none.
 fn query_value(head: &Parts, key: &str) -> String {
     let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
     pairs
@@ -217,7 +226,8 @@ fn query_value(head: &Parts, key: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Takes the headers of content and callback out of `shown`.
+/// Reads a request to start an operation. It removes the content and callback headers from `shown`,
+/// the headers for the worker, because the request has fields for them.
 fn read_start(
     head: &Parts,
     service: &str,
@@ -230,11 +240,13 @@ fn read_start(
     let payload = body
         .and_then(|body| content::read(&head.headers, body))
         .ok_or_else(|| bad_request("invalid input"))?;
+
     let of_callback = |(name, value): (&String, &String)| {
         Some((name.strip_prefix(CALLBACK_PREFIX)?.into(), value.clone()))
     };
     let callback_header = shown.iter().filter_map(of_callback).collect();
     shown.retain(|name, _| !name.starts_with(CALLBACK_PREFIX) && !name.starts_with(CONTENT_PREFIX));
+
     Ok(request::Variant::StartOperation(StartOperationRequest {
         service: service.into(),
         operation: operation.into(),
@@ -246,6 +258,7 @@ fn read_start(
     }))
 }
 
+/// Reads a request to cancel an operation. Its token is in a header, or else in the query.
 fn read_cancel(head: &Parts, service: &str, operation: &str) -> Result<request::Variant, Refusal> {
     let given = header::text(&head.headers, OPERATION_TOKEN);
     let token = if given.is_empty() {
@@ -253,6 +266,7 @@ fn read_cancel(head: &Parts, service: &str, operation: &str) -> Result<request::
     } else {
         given.into_owned()
     };
+
     if token.is_empty() {
         return Err(bad_request("missing operation token"));
     }
@@ -260,7 +274,8 @@ fn read_cancel(head: &Parts, service: &str, operation: &str) -> Result<request::
     Ok(cancel_request(service, operation, &token))
 }
 
-/// Asks to cancel an operation. The token has two names.
+/// Builds a request to cancel an operation. The token also goes into the deprecated `operation_id`,
+/// which older SDKs read.
 #[must_use]
 #[allow(deprecated)]
 pub fn cancel_request(service: &str, operation: &str, token: &str) -> request::Variant {
@@ -275,7 +290,7 @@ pub fn cancel_request(service: &str, operation: &str, token: &str) -> request::V
 /// Checks the length of an operation's token.
 ///
 /// # Errors
-/// Temporal's text.
+/// If it is too long, with Temporal's message.
 pub fn check_token(token: &str) -> Result<(), String> {
     match token.len() {
         ..=NEXUS_TOKEN_SIZE_MAX => Ok(()),
@@ -289,14 +304,14 @@ pub fn check_token(token: &str) -> Result<(), String> {
 #[must_use]
 #[allow(deprecated)]
 pub fn write_reply(head: &Parts, is_start: bool, reply: Option<Reply>) -> Response<Bytes> {
-    let is_newer = has_failure_support(head);
+    let has_newer_failures = has_failure_support(head);
     let mut response = match reply {
         None => write_refusal(&worker::no_reply()),
         Some(Reply::Failure(failure)) => write_refusal(&failure),
         Some(Reply::Error(error)) => {
             let cause = JsonFailure::of_older(&error.failure.clone().unwrap_or_default());
             let info = worker::info_of(&error);
-            let body = if is_newer {
+            let body = if has_newer_failures {
                 JsonFailure::handler_error(&info, "", Some(cause))
             } else {
                 cause
@@ -308,11 +323,12 @@ pub fn write_reply(head: &Parts, is_start: bool, reply: Option<Reply>) -> Respon
                 with_status(StatusCode::ACCEPTED, Bytes::new())
             }
             Some(Variant::StartOperation(response)) if is_start => {
-                write_start(response.variant, is_newer)
+                write_start(response.variant, has_newer_failures)
             }
             _ => write_refusal(&worker::empty_outcome()),
         },
     };
+
     if !response.status().is_success() {
         response.headers_mut().insert(
             "temporal-nexus-failure-source",
@@ -322,28 +338,29 @@ pub fn write_reply(head: &Parts, is_start: bool, reply: Option<Reply>) -> Respon
     response
 }
 
+/// The response for a worker's reply to a start request.
 #[allow(deprecated)]
-fn write_start(started: Option<Started>, is_newer: bool) -> Response<Bytes> {
+fn write_start(started: Option<Started>, has_newer_failures: bool) -> Response<Bytes> {
     let (is_canceled, failure) = match started {
-        Some(Started::SyncSuccess(done)) => {
+        Some(Started::SyncSuccess(success)) => {
             let mut response = Response::new(Bytes::new());
             *response.body_mut() = content::write(
-                &done.payload.unwrap_or_else(content::null),
+                &success.payload.unwrap_or_else(content::null),
                 response.headers_mut(),
             );
-            link::write_header(response.headers_mut(), &done.links);
+            link::write_header(response.headers_mut(), &success.links);
             return response;
         }
-        Some(Started::AsyncSuccess(begun)) => {
+        Some(Started::AsyncSuccess(started)) => {
             let info = OperationInfo {
-                token: worker::token_of(&begun).into(),
+                token: worker::token_of(&started).into(),
                 state: "running".into(),
             };
             let mut response = json(
                 StatusCode::CREATED,
                 serde_json::to_vec(&info).unwrap_or_default().into(),
             );
-            link::write_header(response.headers_mut(), &begun.links);
+            link::write_header(response.headers_mut(), &started.links);
             return response;
         }
         Some(Started::Failure(failure)) => {
@@ -355,8 +372,9 @@ fn write_start(started: Option<Started>, is_newer: bool) -> Response<Bytes> {
         ),
         None => return write_refusal(&worker::empty_outcome()),
     };
+
     let state = if is_canceled { "canceled" } else { "failed" };
-    let failure = if is_newer {
+    let failure = if has_newer_failures {
         failure.wrapping(state)
     } else {
         failure
@@ -368,7 +386,7 @@ fn write_start(started: Option<Started>, is_newer: bool) -> Response<Bytes> {
     response
 }
 
-/// The response for a handler error.
+/// The response for a handler error. Any other failure is sent with the status of `INTERNAL`.
 #[must_use]
 pub fn write_refusal(failure: &Failure) -> Response<Bytes> {
     match &failure.failure_info {

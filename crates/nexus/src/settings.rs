@@ -16,7 +16,7 @@ pub struct Settings {
     pub callback_template: String,
     /// Whether handlers in this cluster complete operations without HTTP.
     pub uses_system_callback: bool,
-    /// Pending operations of one run.
+    /// The most operations that one run may have pending.
     pub operations_max: u32,
     /// Whether clients may start operations without a workflow.
     pub has_standalone: bool,
@@ -41,7 +41,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Where completions for a namespace are to be sent. `own_origin`: how this node is reached over HTTP, if it is.
+    /// The URL to which handlers send the completions for a namespace. `own_origin` is how this node is
+    /// reached over HTTP. `None` if there is neither that nor a template.
     #[must_use]
     pub fn callback_url(
         &self,
@@ -70,6 +71,7 @@ impl Settings {
     }
 }
 
+/// Fills a namespace's name and id into a template in Go's syntax.
 fn fill(template: &str, name: &str, id: &str) -> String {
     template
         .replace("{{ ", "{{")

@@ -7,19 +7,19 @@ use mainstay_api::wire::{NamedMessage, decode_request};
 use crate::lenient_json::has_few_elements;
 use crate::{content, protojson};
 
-/// Its name. No other endpoint can have it.
+/// The name of the system endpoint. No other endpoint can have it.
 pub const ENDPOINT: &str = "__temporal_system";
-/// Why it cannot be called while it is switched off.
+/// The message for a call to the system endpoint while it is switched off.
 pub const DISABLED: &str =
     "signal with start from a workflow is disabled; set history.enableSignalWithStartFromWorkflow";
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const OPERATION: &str = "SignalWithStartWorkflowExecution";
 const BINARY: &str = "binary/protobuf";
 
-/// The request that an operation stands for.
+/// Decodes the request in the input of an operation of the system endpoint.
 ///
 /// # Errors
-/// Temporal's text.
+/// If the service or operation is unknown, or the input cannot be decoded, with Temporal's message.
 pub fn read_input(
     service: &str,
     operation: &str,
@@ -31,6 +31,7 @@ pub fn read_input(
     if operation != OPERATION {
         return Err(format!("operation {operation:?} not found"));
     }
+
     let decoded = match input.map(|input| (content::metadata(input, "encoding"), &input.data)) {
         Some((Some(BINARY), data)) => {
             decode_request(data.clone()).map_err(|error| error.to_string())

@@ -10,7 +10,7 @@ use mainstay_api::log::NexusOperationReference;
 use prost::Message;
 use sha2::Sha256;
 
-/// The frame is that of Temporal's tokens.
+/// The text before and after a token's base64 is that of Temporal's tokens.
 const HEAD: &str = "{\"v\":1,\"d\":\"";
 const TAIL: &str = "\"}";
 const SIGNATURE_SIZE: usize = 32;
@@ -113,7 +113,8 @@ impl From<HandlerFields> for Handler {
     }
 }
 
-/// The secret. A cluster gets it with its first endpoint; until then no token is valid.
+/// The key that signs completion tokens. A cluster gets it with its first endpoint; until then no token
+/// is valid.
 #[derive(Clone, Default)]
 pub struct SigningKey(Option<Hmac<Sha256>>);
 
@@ -125,17 +126,16 @@ impl PartialEq for SigningKey {
 }
 
 impl SigningKey {
-    /// Of the stored bytes, which are empty if there is no key.
+    /// Creates the key from the stored secret, which is empty if the cluster has no key.
     #[must_use]
     pub fn new(secret: &[u8]) -> Self {
-        Self(
-            Hmac::new_from_slice(secret)
-                .ok()
-                .filter(|_| !secret.is_empty()),
-        )
+        if secret.is_empty() {
+            return Self(None);
+        }
+        Self(Hmac::new_from_slice(secret).ok())
     }
 
-    /// Whether there is one.
+    /// Whether the cluster has a key.
     #[must_use]
     pub fn exists(&self) -> bool {
         self.0.is_some()
@@ -146,13 +146,14 @@ impl SigningKey {
     pub fn sign(&self, token: &CompletionToken) -> Option<String> {
         let mut signed = token.operation.encode_to_vec();
         signed.extend(HandlerFields::from(&token.handler).encode_to_vec());
-        signed.extend(
-            self.0
-                .clone()?
-                .chain_update(&signed)
-                .finalize()
-                .into_bytes(),
-        );
+
+        let signature = self
+            .0
+            .clone()?
+            .chain_update(&signed)
+            .finalize()
+            .into_bytes();
+        signed.extend(signature);
         Some(format!("{HEAD}{}{TAIL}", URL_SAFE_NO_PAD.encode(signed)))
     }
 
@@ -163,6 +164,7 @@ impl SigningKey {
             .decode(token.strip_prefix(HEAD)?.strip_suffix(TAIL)?)
             .ok()?;
         let (body, signature) = signed.split_last_chunk::<SIGNATURE_SIZE>()?;
+
         self.0
             .clone()?
             .chain_update(body)

@@ -35,16 +35,17 @@ pub fn has_json_details(failure: &nexus::Failure) -> bool {
         .all(|failure| is_json(&failure.details))
 }
 
-/// No worker has replied in time.
+/// The handler error for a request to which no worker has replied in time.
 pub(crate) fn no_reply() -> Failure {
     handler_error(UPSTREAM_TIMEOUT, "upstream timeout")
 }
 
-/// A reply that does not fit its request.
+/// The handler error for a reply that is empty, or does not fit its request.
 pub(crate) fn empty_outcome() -> Failure {
     handler_error(INTERNAL, "empty outcome")
 }
 
+/// The type and retry behavior of an older SDK's handler error.
 pub(crate) fn info_of(error: &HandlerError) -> NexusHandlerFailureInfo {
     NexusHandlerFailureInfo {
         r#type: error.error_type.clone(),
@@ -52,7 +53,7 @@ pub(crate) fn info_of(error: &HandlerError) -> NexusHandlerFailureInfo {
     }
 }
 
-/// A handler error of an older SDK.
+/// Converts the handler error of an older SDK into a Temporal failure.
 fn of_older_error(error: &HandlerError) -> Failure {
     let info = info_of(error);
     let cause = error
@@ -66,7 +67,8 @@ fn of_older_error(error: &HandlerError) -> Failure {
     }
 }
 
-/// The result of a call. `reply`: none if no worker has replied in time.
+/// Interprets a worker's reply to a start request, or to a cancel request if not `is_start`. `reply` is
+/// `None` if no worker has replied in time.
 #[must_use]
 #[allow(deprecated)]
 pub fn result_of(reply: Option<Reply>, is_start: bool) -> NexusResult {
@@ -74,6 +76,7 @@ pub fn result_of(reply: Option<Reply>, is_start: bool) -> NexusResult {
         result: Some(outcome),
         links: link::of_urls(links),
     };
+
     let response = match reply {
         None => return result(Outcome::Retryable(no_reply())),
         Some(Reply::Failure(failure)) => return result(outcome_of_handler_error(failure)),
@@ -82,20 +85,22 @@ pub fn result_of(reply: Option<Reply>, is_start: bool) -> NexusResult {
         }
         Some(Reply::Response(response)) => response.variant,
     };
+
     let started = match response {
         Some(Variant::CancelOperation(_)) if !is_start => return result(Outcome::Accepted(true)),
         Some(Variant::StartOperation(response)) if is_start => response.variant,
         _ => None,
     };
+
     let outcome = match started {
-        Some(Started::SyncSuccess(done)) => {
+        Some(Started::SyncSuccess(success)) => {
             return linked(
-                Outcome::Completed(done.payload.unwrap_or_else(content::null)),
-                &done.links,
+                Outcome::Completed(success.payload.unwrap_or_else(content::null)),
+                &success.links,
             );
         }
-        Some(Started::AsyncSuccess(begun)) => {
-            return linked(Outcome::Started(token_of(&begun).into()), &begun.links);
+        Some(Started::AsyncSuccess(started)) => {
+            return linked(Outcome::Started(token_of(&started).into()), &started.links);
         }
         Some(Started::Failure(failure)) if failure::is_canceled(&failure) => {
             Some(Outcome::Canceled(failure))
