@@ -24,7 +24,7 @@ pub const VERSIONS_MAX: u32 = 100;
 pub const QUEUES_MAX: u32 = 100;
 /// Versions that a task queue may be in.
 pub const VERSIONS_OF_QUEUE_MAX: u32 = 200;
-/// Bytes that people may keep with a version. Every node has them in memory.
+/// The largest metadata of a version, in bytes. Every node has all metadata in memory.
 pub const METADATA_BYTES_MAX: usize = 64 << 10;
 
 /// What becomes of the stored record.
@@ -34,11 +34,11 @@ pub enum Decision {
     Kept,
     /// It is replaced, or there is one from now on.
     Put(Box<DeploymentRecord>),
-    /// It goes.
+    /// It is deleted.
     Removed,
 }
 
-/// Whether a change is decided by the other deployments of the namespace, too.
+/// Whether [`decide`] needs the namespace's other deployments for this change, to check limits.
 #[must_use]
 pub fn needs_others(stored: Option<&DeploymentRecord>, change: &ChangeDeployment) -> bool {
     stored.is_none() || matches!(change.change, Some(Change::Poll(_)))
@@ -55,30 +55,35 @@ pub fn left_behind(deployment: &DeploymentRecord, build: &str) -> Vec<Deployment
     if current.is_empty() || build.is_empty() || current == build {
         return Vec::new();
     }
+
     let find = |build: &str| {
         deployment
             .versions
             .iter()
             .find(|version| version.build_id == build)
     };
-    let (current, next) = (find(current), find(build));
-    let queues = current.into_iter().flat_map(|version| &version.queues);
-    let pairs =
-        queues.flat_map(|queue| queue.types.iter().map(|kind| (queue.name.as_str(), *kind)));
-    let is_missing = |(name, kind): &(&str, i32)| {
-        let kind = TaskQueueType::try_from(*kind).unwrap_or_default();
-        !next.is_some_and(|next| has_queue(next, name, kind))
+    let Some(current) = find(current) else {
+        return Vec::new();
     };
-    pairs
-        .filter(is_missing)
-        .map(|(name, kind)| DeploymentPoll {
-            task_queue: name.into(),
-            r#type: kind,
-        })
-        .collect()
+    let next = find(build);
+
+    let mut missing = Vec::new();
+    for queue in &current.queues {
+        for &kind in &queue.types {
+            let queue_type = TaskQueueType::try_from(kind).unwrap_or_default();
+            if !next.is_some_and(|next| has_queue(next, &queue.name, queue_type)) {
+                missing.push(DeploymentPoll {
+                    task_queue: queue.name.clone(),
+                    r#type: kind,
+                });
+            }
+        }
+    }
+    missing
 }
 
-/// The token that a change must have, if it has one. To others it is only bytes.
+/// The opaque token for optimistic concurrency: a change that carries a token is refused unless it is
+/// this one. It includes the time of creation, so it does not fit a later deployment of the same name.
 #[must_use]
 pub fn conflict_token(deployment: &DeploymentRecord) -> Vec<u8> {
     [
@@ -88,7 +93,8 @@ pub fn conflict_token(deployment: &DeploymentRecord) -> Vec<u8> {
     .concat()
 }
 
-/// Decides about a change. `others`: the namespace's other deployments, if [`needs_others`].
+/// Applies a change to a deployment's stored record. Returns what to persist, and the reply for the
+/// caller. `others` are the namespace's other deployments, if [`needs_others`].
 ///
 /// # Errors
 /// If the change is refused. Then nothing changes.
@@ -98,58 +104,64 @@ pub fn decide(
     others: &[DeploymentRecord],
     now_ns: i64,
 ) -> Result<(Decision, DeploymentChanged), Refusal> {
-    let changing = ChangeContext {
-        asked: change,
+    let context = ChangeContext {
+        request: change,
         others,
         now_ns,
         limits: change.limits.unwrap_or_default(),
     };
     let before = stored.clone();
-    let (record, mut answer) = changing.apply(stored)?;
+    let (record, mut reply) = context.apply(stored)?;
+
     let Some(mut record) = record else {
         let decision = if before.is_some() {
             Decision::Removed
         } else {
             Decision::Kept
         };
-        return Ok((decision, answer));
+        return Ok((decision, reply));
     };
-    answer.conflict_token = conflict_token(&record).into();
+
+    reply.conflict_token = conflict_token(&record).into();
     if before.as_ref() == Some(&record) {
-        return Ok((Decision::Kept, answer));
+        return Ok((Decision::Kept, reply));
     }
+
     record.revision += 1;
     debug_assert!(
         record
             .versions
             .iter()
-            .all(|one| one.queues.is_sorted_by(|a, b| a.name < b.name)),
+            .all(|version| version.queues.is_sorted_by(|a, b| a.name < b.name)),
         "queues are searched"
     );
-    Ok((Decision::Put(Box::new(record)), answer))
+    Ok((Decision::Put(Box::new(record)), reply))
 }
 
+/// The record after a change, or `None` if the deployment does not exist then, and the reply.
 type ChangeOutcome = (Option<DeploymentRecord>, DeploymentChanged);
 
+/// One change, with all that decides it apart from the deployment's own record.
 struct ChangeContext<'a> {
-    asked: &'a ChangeDeployment,
+    request: &'a ChangeDeployment,
     others: &'a [DeploymentRecord],
     now_ns: i64,
     limits: DeploymentLimits,
 }
 
+/// The limit in force. In a change, 0 stands for the default.
 fn or_default(limit: u32, default: u32) -> u32 {
     if limit == 0 { default } else { limit }
 }
 
-fn has(record: &DeploymentRecord, build: &str) -> bool {
+fn has_version(record: &DeploymentRecord, build: &str) -> bool {
     record
         .versions
         .iter()
         .any(|version| version.build_id == build)
 }
 
-fn find<'a>(
+fn version_mut<'a>(
     record: &'a mut DeploymentRecord,
     build: &str,
 ) -> Option<&'a mut DeploymentVersionRecord> {
@@ -159,7 +171,7 @@ fn find<'a>(
         .find(|version| version.build_id == build)
 }
 
-/// Whether workflows go to a version that are not pinned.
+/// Whether a version is current or ramping, and so gets workflows that are not pinned.
 pub(crate) fn is_in_use(record: &DeploymentRecord, build: &str) -> bool {
     let Some(routing) = &record.routing else {
         return false;
@@ -180,7 +192,7 @@ fn is_draining(version: &DeploymentVersionRecord) -> bool {
 
 impl ChangeContext<'_> {
     fn apply(&self, stored: Option<DeploymentRecord>) -> Result<ChangeOutcome, Refusal> {
-        match self.asked.change.as_ref().ok_or(Refusal::Newer)? {
+        match self.request.change.as_ref().ok_or(Refusal::Newer)? {
             Change::Create(_) => self.create(stored),
             Change::CreateVersion(_) => self.create_version(self.existing(stored)?),
             Change::Poll(poll) => self.poll(stored, poll),
@@ -196,7 +208,7 @@ impl ChangeContext<'_> {
                 _ => Ok((None, DeploymentChanged::default())),
             },
             Change::Look(look) => Ok((
-                stored.map(|record| self.look(record, look)),
+                stored.map(|record| self.record_drainage_check(record, look)),
                 DeploymentChanged::default(),
             )),
             Change::Pin(_) => Ok((
@@ -206,37 +218,40 @@ impl ChangeContext<'_> {
         }
     }
 
+    /// The build id that the change names. In a change of routing, an empty one means unversioned workers.
     fn build(&self) -> &str {
-        &self.asked.build_id
+        &self.request.build_id
     }
 
     fn version(&self) -> Version {
-        Version::new(self.asked.name.clone(), self.build())
+        Version::new(self.request.name.clone(), self.build())
     }
 
     fn existing(&self, stored: Option<DeploymentRecord>) -> Result<DeploymentRecord, Refusal> {
-        stored.ok_or_else(|| Refusal::NoDeployment(self.asked.name.clone()))
+        stored.ok_or_else(|| Refusal::NoDeployment(self.request.name.clone()))
     }
 
-    /// A new deployment. The caller knows its namespace.
+    /// Creates the record of a new deployment, unless the namespace has reached its limit. The caller of
+    /// [`decide`] fills in the namespace.
     fn new_deployment(&self) -> Result<DeploymentRecord, Refusal> {
         let max = or_default(self.limits.deployments, DEPLOYMENTS_MAX);
         if self.others.len() >= max as usize {
             return Err(Refusal::TooManyDeployments(max));
         }
         Ok(DeploymentRecord {
-            name: self.asked.name.clone(),
+            name: self.request.name.clone(),
             created_ns: self.now_ns,
             routing: Some(DeploymentRouting::default()),
             ..DeploymentRecord::default()
         })
     }
 
-    /// Adds the version that the change is about. If there are too many, the oldest goes that nobody needs.
+    /// Adds the version that the change names. At the limit it first removes the oldest versions that are
+    /// not in use, not draining and not polled.
     fn add_version(&self, record: &mut DeploymentRecord) -> Result<(), Refusal> {
         let max = or_default(self.limits.versions, VERSIONS_MAX);
         while record.versions.len() >= max as usize {
-            let polled = &self.asked.polled_build_ids;
+            let polled = &self.request.polled_build_ids;
             let is_needed = |version: &DeploymentVersionRecord| {
                 is_in_use(record, &version.build_id)
                     || is_draining(version)
@@ -254,6 +269,7 @@ impl ChangeContext<'_> {
             };
             record.versions.remove(oldest);
         }
+
         record.versions.push(DeploymentVersionRecord {
             build_id: self.build().into(),
             created_ns: self.now_ns,
@@ -262,14 +278,18 @@ impl ChangeContext<'_> {
         Ok(())
     }
 
+    /// Creates a deployment. A retry with the same request id succeeds and changes nothing.
     fn create(&self, stored: Option<DeploymentRecord>) -> Result<ChangeOutcome, Refusal> {
         let Some(stored) = stored else {
             let mut record = self.new_deployment()?;
-            record.request_id = self.asked.request_id.clone();
-            record.last_modifier = self.asked.identity.clone();
+            record.request_id = self.request.request_id.clone();
+            record.last_modifier = self.request.identity.clone();
             return Ok((Some(record), DeploymentChanged::default()));
         };
-        if stored.request_id.is_empty() || stored.request_id != self.asked.request_id {
+
+        let is_retry =
+            !stored.request_id.is_empty() && stored.request_id == self.request.request_id;
+        if !is_retry {
             return Err(Refusal::DeploymentExists {
                 name: stored.name,
                 by_polls: stored.by_polls,
@@ -278,23 +298,29 @@ impl ChangeContext<'_> {
         Ok((Some(stored), DeploymentChanged::default()))
     }
 
+    /// Creates a version before its workers poll. A retry with the same request id succeeds and changes
+    /// nothing.
     fn create_version(&self, mut record: DeploymentRecord) -> Result<ChangeOutcome, Refusal> {
-        if let Some(version) = find(&mut record, self.build()) {
-            if version.request_id.is_empty() || version.request_id != self.asked.request_id {
+        if let Some(version) = version_mut(&mut record, self.build()) {
+            let is_retry =
+                !version.request_id.is_empty() && version.request_id == self.request.request_id;
+            if !is_retry {
                 return Err(Refusal::VersionExists(old_string(Some(&self.version()))));
             }
             return Ok((Some(record), DeploymentChanged::default()));
         }
+
         self.add_version(&mut record)?;
         if let Some(version) = record.versions.last_mut() {
-            version.request_id = self.asked.request_id.clone();
-            version.last_modifier = self.asked.identity.clone();
+            version.request_id = self.request.request_id.clone();
+            version.last_modifier = self.request.identity.clone();
             version.awaits_workers = true;
         }
         Ok((Some(record), DeploymentChanged::default()))
     }
 
-    /// A worker polls for a task queue for the first time.
+    /// Registers that a worker of a version polls a task queue. Creates the deployment and the version if
+    /// they are new.
     fn poll(
         &self,
         stored: Option<DeploymentRecord>,
@@ -308,18 +334,20 @@ impl ChangeContext<'_> {
             },
         };
         let queue_type = poll.r#type();
-        if !has(&record, self.build()) {
+        if !has_version(&record, self.build()) {
             self.add_version(&mut record)?;
         }
-        let everywhere = self
+
+        let all_versions = self
             .others
             .iter()
             .chain([&record])
             .flat_map(|deployment| &deployment.versions);
-        let versions = everywhere
+        let versions_with_queue = all_versions
             .filter(|version| has_queue(version, &poll.task_queue, queue_type))
             .count();
-        let Some(version) = find(&mut record, self.build()) else {
+
+        let Some(version) = version_mut(&mut record, self.build()) else {
             return Err(Refusal::NoVersion);
         };
         version.awaits_workers = false;
@@ -329,10 +357,12 @@ impl ChangeContext<'_> {
         if place.is_ok_and(|at| has_type(&version.queues[at], queue_type)) {
             return Ok((Some(record), DeploymentChanged::default()));
         }
+
         let max = or_default(self.limits.versions_of_queue, VERSIONS_OF_QUEUE_MAX);
-        if versions >= max as usize {
+        if versions_with_queue >= max as usize {
             return Err(Refusal::TooManyVersionsOfQueue(max));
         }
+
         match place {
             Ok(at) => {
                 version.queues[at].types.push(poll.r#type);
@@ -356,8 +386,9 @@ impl ChangeContext<'_> {
         Ok((Some(record), DeploymentChanged::default()))
     }
 
+    /// Refuses a change whose conflict token is stale. One without a token passes.
     fn check_token(&self, record: &DeploymentRecord) -> Result<(), Refusal> {
-        let token = &self.asked.conflict_token;
+        let token = &self.request.conflict_token;
         if token.is_empty() || **token == *conflict_token(record) {
             Ok(())
         } else {
@@ -365,8 +396,9 @@ impl ChangeContext<'_> {
         }
     }
 
+    /// Refuses a change unless the deployment has no manager, or the caller is its manager.
     fn check_manager(&self, record: &DeploymentRecord) -> Result<(), Refusal> {
-        let identity = &self.asked.identity;
+        let identity = &self.request.identity;
         if record.manager.is_empty() || record.manager == *identity {
             return Ok(());
         }
@@ -376,8 +408,8 @@ impl ChangeContext<'_> {
         })
     }
 
-    /// The deployment of a change of routing, which may make it.
-    fn routed(
+    /// The deployment whose routing is to change. It is created if `may_be_new` and the change names a build.
+    fn deployment_to_route(
         &self,
         stored: Option<DeploymentRecord>,
         may_be_new: bool,
@@ -388,9 +420,13 @@ impl ChangeContext<'_> {
         }
     }
 
-    /// Makes sure that the deployment has the version that gets workflows.
-    fn know_version(&self, record: &mut DeploymentRecord, may_be_new: bool) -> Result<(), Refusal> {
-        if self.build().is_empty() || has(record, self.build()) {
+    /// Checks that the deployment has the version that the change names, and adds it if `may_be_new`.
+    fn ensure_version(
+        &self,
+        record: &mut DeploymentRecord,
+        may_be_new: bool,
+    ) -> Result<(), Refusal> {
+        if self.build().is_empty() || has_version(record, self.build()) {
             return Ok(());
         }
         if may_be_new {
@@ -402,16 +438,18 @@ impl ChangeContext<'_> {
         })
     }
 
+    /// Refuses to give the change's version this `role` if it lacks one of the `busy` task queues of the
+    /// current version.
     fn check_queues(
         &self,
         record: &DeploymentRecord,
         busy: &[DeploymentPoll],
         role: &'static str,
     ) -> Result<(), Refusal> {
-        if left_behind(record, self.build())
+        let lacks_busy_queue = left_behind(record, self.build())
             .iter()
-            .any(|queue| busy.contains(queue))
-        {
+            .any(|queue| busy.contains(queue));
+        if lacks_busy_queue {
             return Err(Refusal::MissesQueues {
                 role,
                 version: self.version().to_string(),
@@ -420,83 +458,101 @@ impl ChangeContext<'_> {
         Ok(())
     }
 
-    /// Notes that the routing was changed, or at least by whom.
-    fn sign(&self, record: &mut DeploymentRecord) {
-        record.last_modifier = self.asked.identity.clone();
+    /// Records the caller as the last modifier, and invalidates the conflict token.
+    fn record_modifier(&self, record: &mut DeploymentRecord) {
+        record.last_modifier = self.request.identity.clone();
         record.token += 1;
     }
 
+    /// Makes the change's version current. The previous one begins to drain.
     fn set_current(
         &self,
         stored: Option<DeploymentRecord>,
         set: &SetCurrentBuild,
     ) -> Result<ChangeOutcome, Refusal> {
-        let mut record = self.routed(stored, set.may_be_new)?;
+        let mut record = self.deployment_to_route(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
         let previous = routing.current_build_id.clone();
-        let answer = DeploymentChanged {
+        let reply = DeploymentChanged {
             previous_build_id: Some(previous.clone()),
             ..DeploymentChanged::default()
         };
+
+        // A retry succeeds before its conflict token, which the first attempt made stale, is checked.
         let is_same = previous == self.build();
-        if is_same && record.last_modifier == self.asked.identity {
-            return Ok((Some(record), answer));
+        if is_same && record.last_modifier == self.request.identity {
+            return Ok((Some(record), reply));
         }
+
         self.check_token(&record)?;
-        self.know_version(&mut record, set.may_be_new)?;
+        self.ensure_version(&mut record, set.may_be_new)?;
         self.check_manager(&record)?;
         self.check_queues(&record, &set.busy_queues, "current")?;
-        self.sign(&mut record);
+
+        self.record_modifier(&mut record);
         if is_same {
-            return Ok((Some(record), answer));
+            return Ok((Some(record), reply));
         }
+
         routing.current_build_id = self.build().into();
         routing.current_changed_ns = self.now_ns;
         routing.revision += 1;
-        if routing
+
+        // A version that becomes current ends its ramp.
+        let was_ramping = routing
             .ramp
             .as_ref()
-            .is_some_and(|ramp| ramp.build_id == self.build())
-        {
+            .is_some_and(|ramp| ramp.build_id == self.build());
+        if was_ramping {
             routing.ramp = None;
-            (routing.ramp_changed_ns, routing.percentage_changed_ns) = (self.now_ns, self.now_ns);
+            routing.ramp_changed_ns = self.now_ns;
+            routing.percentage_changed_ns = self.now_ns;
         }
         record.routing = Some(routing);
+
         self.deactivate(&mut record, &previous);
         self.activate(&mut record);
-        if let Some(version) = find(&mut record, self.build()) {
+        if let Some(version) = version_mut(&mut record, self.build()) {
             version.last_current_ns = self.now_ns;
         }
-        Ok((Some(record), answer))
+        Ok((Some(record), reply))
     }
 
+    /// Begins, changes or ends the ramp. A version that stops ramping begins to drain.
     fn set_ramping(
         &self,
         stored: Option<DeploymentRecord>,
         set: &SetRampingBuild,
     ) -> Result<ChangeOutcome, Refusal> {
-        let mut record = self.routed(stored, set.may_be_new)?;
+        let mut record = self.deployment_to_route(stored, set.may_be_new)?;
         let mut routing = record.routing.clone().unwrap_or_default();
-        let ramp = DeploymentRamp {
-            build_id: self.build().into(),
-            percentage: set.percentage,
+        let before = routing.ramp.clone();
+        let ramp = if set.ends {
+            None
+        } else {
+            Some(DeploymentRamp {
+                build_id: self.build().into(),
+                percentage: set.percentage,
+            })
         };
-        let (before, ramp) = (routing.ramp.clone(), Some(ramp).filter(|_| !set.ends));
-        let answer = DeploymentChanged {
+        let reply = DeploymentChanged {
             previous_build_id: before.as_ref().map(|ramp| ramp.build_id.clone()),
             previous_percentage: before.as_ref().map_or(0.0, |ramp| ramp.percentage),
             ..DeploymentChanged::default()
         };
+
+        // A retry succeeds before its conflict token, which the first attempt made stale, is checked.
         let is_same = before == ramp;
-        if is_same && record.last_modifier == self.asked.identity {
-            return Ok((Some(record), answer));
+        if is_same && record.last_modifier == self.request.identity {
+            return Ok((Some(record), reply));
         }
+
         self.check_token(&record)?;
         if ramp.is_some() && routing.current_build_id == self.build() {
             let version = Some(self.version()).filter(|version| !version.build.is_empty());
             return Err(Refusal::AlreadyCurrent(old_string(version.as_ref())));
         }
-        self.know_version(&mut record, set.may_be_new)?;
+        self.ensure_version(&mut record, set.may_be_new)?;
         self.check_manager(&record)?;
         let build_of =
             |ramp: &Option<DeploymentRamp>| ramp.as_ref().map(|ramp| ramp.build_id.clone());
@@ -504,32 +560,36 @@ impl ChangeContext<'_> {
         if is_other_build && ramp.is_some() {
             self.check_queues(&record, &set.busy_queues, "ramping")?;
         }
-        self.sign(&mut record);
+
+        self.record_modifier(&mut record);
         if is_same {
-            return Ok((Some(record), answer));
+            return Ok((Some(record), reply));
         }
+
         routing.revision += 1;
         routing.percentage_changed_ns = self.now_ns;
         if is_other_build {
             routing.ramp_changed_ns = self.now_ns;
         }
-        let goes_on = ramp.is_some();
+        let is_ramping = ramp.is_some();
         routing.ramp = ramp;
         record.routing = Some(routing);
+
         if is_other_build && let Some(before) = before {
             self.deactivate(&mut record, &before.build_id);
         }
-        if goes_on {
+        if is_ramping {
             self.activate(&mut record);
         }
-        Ok((Some(record), answer))
+        Ok((Some(record), reply))
     }
 
-    /// The change's version gets workflows, if it names one.
+    /// Records that the change's version, if it names one, is now current or ramping. That ends its drainage.
     fn activate(&self, record: &mut DeploymentRecord) {
-        let Some(version) = find(record, self.build()) else {
+        let Some(version) = version_mut(record, self.build()) else {
             return;
         };
+
         if version.first_activation_ns == 0 {
             version.first_activation_ns = self.now_ns;
         }
@@ -539,17 +599,18 @@ impl ChangeContext<'_> {
         version.drainage = None;
     }
 
-    /// A version gets workflows no longer.
+    /// Records that a version is no longer current or ramping, and begins its drainage.
     fn deactivate(&self, record: &mut DeploymentRecord, build: &str) {
-        let Some(version) = find(record, build) else {
+        let Some(version) = version_mut(record, build) else {
             return;
         };
         version.last_deactivation_ns = self.now_ns;
         version.routing_changed_ns = self.now_ns;
-        version.drainage = Some(self.drainage());
+        version.drainage = Some(self.new_drainage());
     }
 
-    fn drainage(&self) -> DeploymentDrainage {
+    /// A drainage that begins now.
+    fn new_drainage(&self) -> DeploymentDrainage {
         DeploymentDrainage {
             is_drained: false,
             changed_ns: self.now_ns,
@@ -557,34 +618,38 @@ impl ChangeContext<'_> {
         }
     }
 
+    /// Sets the manager, or removes it if `manager` is empty. The caller need not be the present manager.
     fn set_manager(
         &self,
         mut record: DeploymentRecord,
         manager: &str,
     ) -> Result<ChangeOutcome, Refusal> {
-        let answer = DeploymentChanged {
+        let reply = DeploymentChanged {
             previous_manager: record.manager.clone(),
             ..DeploymentChanged::default()
         };
-        if record.manager == manager && record.last_modifier == self.asked.identity {
-            return Ok((Some(record), answer));
+        if record.manager == manager && record.last_modifier == self.request.identity {
+            return Ok((Some(record), reply));
         }
+
         self.check_token(&record)?;
-        self.sign(&mut record);
+        self.record_modifier(&mut record);
         record.manager = manager.into();
-        Ok((Some(record), answer))
+        Ok((Some(record), reply))
     }
 
+    /// Adds and removes entries of a version's metadata. An entry that is named for both is removed.
     fn update_metadata(
         &self,
         mut record: DeploymentRecord,
         update: &UpdateBuildMetadata,
     ) -> Result<ChangeOutcome, Refusal> {
-        let version = find(&mut record, self.build()).ok_or(Refusal::NoVersion)?;
+        let version = version_mut(&mut record, self.build()).ok_or(Refusal::NoVersion)?;
         version.metadata.extend(update.upserted.clone());
         version
             .metadata
             .retain(|name, _| !update.removed.contains(name));
+
         let size = version
             .metadata
             .iter()
@@ -598,7 +663,8 @@ impl ChangeContext<'_> {
                 max: METADATA_BYTES_MAX,
             });
         }
-        version.last_modifier = self.asked.identity.clone();
+
+        version.last_modifier = self.request.identity.clone();
         let metadata = version.metadata.clone();
         Ok((
             Some(record),
@@ -609,6 +675,8 @@ impl ChangeContext<'_> {
         ))
     }
 
+    /// Deletes a version that is not in use, has no pollers, and is not draining unless `skips_drainage`.
+    /// Deleting one that does not exist succeeds.
     fn delete_version(
         &self,
         mut record: DeploymentRecord,
@@ -622,6 +690,7 @@ impl ChangeContext<'_> {
         else {
             return Ok((Some(record), DeploymentChanged::default()));
         };
+
         let version = self.version().to_string();
         if is_in_use(&record, self.build()) {
             return Err(Refusal::InUse(version));
@@ -629,41 +698,48 @@ impl ChangeContext<'_> {
         if !skips_drainage && is_draining(&record.versions[at]) {
             return Err(Refusal::Draining(version));
         }
-        if self
-            .asked
+        let has_pollers = self
+            .request
             .polled_build_ids
             .iter()
-            .any(|build| build == self.build())
-        {
+            .any(|build| build == self.build());
+        if has_pollers {
             return Err(Refusal::HasPollers(version));
         }
+
         record.versions.remove(at);
         Ok((Some(record), DeploymentChanged::default()))
     }
 
-    /// Somebody looked for workflows that are pinned to a version.
-    fn look(&self, mut record: DeploymentRecord, look: &LookForPinned) -> DeploymentRecord {
+    /// Records the result of a search for workflows that are pinned to a draining version. A result from an
+    /// earlier drainage of the version is ignored.
+    fn record_drainage_check(
+        &self,
+        mut record: DeploymentRecord,
+        look: &LookForPinned,
+    ) -> DeploymentRecord {
         let drainage =
-            find(&mut record, self.build()).and_then(|version| version.drainage.as_mut());
+            version_mut(&mut record, self.build()).and_then(|version| version.drainage.as_mut());
         if let Some(drainage) = drainage
             && !drainage.is_drained
             && drainage.changed_ns == look.draining_since_ns
         {
             drainage.checked_ns = self.now_ns;
             if look.found_none {
-                (drainage.is_drained, drainage.changed_ns) = (true, self.now_ns);
+                drainage.is_drained = true;
+                drainage.changed_ns = self.now_ns;
             }
         }
         record
     }
 
-    /// A workflow was pinned to a version, which may have none otherwise.
+    /// Records that a workflow was pinned to a version. One that was drained or inactive begins to drain.
     fn pin(&self, mut record: DeploymentRecord) -> DeploymentRecord {
         if !is_in_use(&record, self.build())
-            && let Some(version) = find(&mut record, self.build())
+            && let Some(version) = version_mut(&mut record, self.build())
             && !is_draining(version)
         {
-            version.drainage = Some(self.drainage());
+            version.drainage = Some(self.new_drainage());
         }
         record
     }

@@ -29,34 +29,47 @@ const NO_DRAINAGE: VersionDrainageInfo = VersionDrainageInfo {
     last_checked_time: Some(NO_TIME),
 };
 
-/// Whether a version is the current one, and how far it ramps.
-fn role(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> (bool, Option<f32>) {
+/// The part that a version has in its deployment's routing.
+#[derive(Clone, Copy, Default)]
+struct Role {
+    is_current: bool,
+    /// `None` unless the version is ramping.
+    ramp_percentage: Option<f32>,
+}
+
+fn role(deployment: &DeploymentRecord, version: &DeploymentVersionRecord) -> Role {
     let Some(routing) = &deployment.routing else {
-        return (false, None);
+        return Role::default();
     };
     let ramp = routing
         .ramp
         .as_ref()
         .filter(|ramp| ramp.build_id == version.build_id);
-    (
-        routing.current_build_id == version.build_id,
-        ramp.map(|ramp| ramp.percentage),
-    )
+    Role {
+        is_current: routing.current_build_id == version.build_id,
+        ramp_percentage: ramp.map(|ramp| ramp.percentage),
+    }
 }
 
-/// What a version is good for.
+/// The status of a version. Its part in the routing takes precedence over its drainage.
 #[must_use]
 pub fn status_of(
     deployment: &DeploymentRecord,
     version: &DeploymentVersionRecord,
 ) -> WorkerDeploymentVersionStatus {
-    match (role(deployment, version), &version.drainage) {
-        ((true, _), _) => WorkerDeploymentVersionStatus::Current,
-        ((_, Some(_)), _) => WorkerDeploymentVersionStatus::Ramping,
-        (_, Some(drainage)) if drainage.is_drained => WorkerDeploymentVersionStatus::Drained,
-        (_, Some(_)) => WorkerDeploymentVersionStatus::Draining,
-        _ if version.awaits_workers => WorkerDeploymentVersionStatus::Created,
-        _ => WorkerDeploymentVersionStatus::Inactive,
+    let role = role(deployment, version);
+    if role.is_current {
+        return WorkerDeploymentVersionStatus::Current;
+    }
+    if role.ramp_percentage.is_some() {
+        return WorkerDeploymentVersionStatus::Ramping;
+    }
+
+    match &version.drainage {
+        Some(drainage) if drainage.is_drained => WorkerDeploymentVersionStatus::Drained,
+        Some(_) => WorkerDeploymentVersionStatus::Draining,
+        None if version.awaits_workers => WorkerDeploymentVersionStatus::Created,
+        None => WorkerDeploymentVersionStatus::Inactive,
     }
 }
 
@@ -74,7 +87,7 @@ fn drainage(version: &DeploymentVersionRecord) -> Option<VersionDrainageInfo> {
     })
 }
 
-/// Where workflows go that are not pinned.
+/// The current and the ramping version of a deployment, also in the deprecated fields.
 fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     let routing = deployment.routing.clone().unwrap_or_default();
     let named = |build: &str| {
@@ -82,6 +95,7 @@ fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     };
     let current = named(&routing.current_build_id);
     let ramping = routing.ramp.as_ref().map(|ramp| named(&ramp.build_id));
+
     #[allow(deprecated)]
     RoutingConfig {
         current_version: old_string(current.as_ref()),
@@ -99,20 +113,27 @@ fn routing_config(deployment: &DeploymentRecord) -> RoutingConfig {
     }
 }
 
+/// A version as the description and the list of deployments show it.
 fn summary(
     deployment: &DeploymentRecord,
     version: &DeploymentVersionRecord,
 ) -> WorkerDeploymentVersionSummary {
     let routing = deployment.routing.clone().unwrap_or_default();
-    let (is_current, ramps) = role(deployment, version);
+    let Role {
+        is_current,
+        ramp_percentage,
+    } = role(deployment, version);
     let name = Version::new(deployment.name.clone(), version.build_id.clone());
     let drainage = drainage(version);
-    // Temporal leaves it out while workers without a version ramp up beside the current one, but not in lists.
-    let has_none = is_current
+
+    // Temporal shows `NO_DRAINAGE` for the current version. It leaves that out while unversioned workers
+    // ramp up beside it, but not in lists.
+    let shows_no_drainage = is_current
         && routing
             .ramp
             .as_ref()
             .is_none_or(|ramp| !ramp.build_id.is_empty());
+
     #[allow(deprecated)]
     WorkerDeploymentVersionSummary {
         version: old_string(Some(&name)),
@@ -120,9 +141,9 @@ fn summary(
         deployment_version: Some(name.message()),
         create_time: time(version.created_ns),
         drainage_status: drainage.as_ref().map_or(0, |drainage| drainage.status),
-        drainage_info: drainage.or(has_none.then_some(NO_DRAINAGE)),
+        drainage_info: drainage.or(shows_no_drainage.then_some(NO_DRAINAGE)),
         current_since_time: time(routing.current_changed_ns).filter(|_| is_current),
-        ramping_since_time: time(routing.ramp_changed_ns).filter(|_| ramps.is_some()),
+        ramping_since_time: time(routing.ramp_changed_ns).filter(|_| ramp_percentage.is_some()),
         routing_update_time: time(version.routing_changed_ns),
         first_activation_time: time(version.first_activation_ns),
         last_current_time: time(version.last_current_ns),
@@ -131,7 +152,8 @@ fn summary(
     }
 }
 
-/// A deployment with its versions, the newest first. Whoever asks learns of a change at once, so that every change is complete.
+/// Describes a deployment with its versions, the newest first. A change of routing takes effect at once,
+/// so its update state is always `Completed`.
 #[must_use]
 pub fn deployment_info(deployment: &DeploymentRecord) -> WorkerDeploymentInfo {
     WorkerDeploymentInfo {
@@ -153,13 +175,14 @@ pub fn deployment_info(deployment: &DeploymentRecord) -> WorkerDeploymentInfo {
 /// A deployment in a list.
 #[must_use]
 pub fn deployment_summary(deployment: &DeploymentRecord) -> WorkerDeploymentSummary {
-    let find = |wanted: &dyn Fn((bool, Option<f32>)) -> bool| {
-        let found = deployment
+    let summary_of_role = |has_role: fn(Role) -> bool| {
+        let version = deployment
             .versions
             .iter()
-            .find(|version| wanted(role(deployment, version)));
-        found.map(|version| summary(deployment, version))
+            .find(|version| has_role(role(deployment, version)))?;
+        Some(summary(deployment, version))
     };
+
     WorkerDeploymentSummary {
         name: deployment.name.clone(),
         create_time: time(deployment.created_ns),
@@ -168,13 +191,13 @@ pub fn deployment_summary(deployment: &DeploymentRecord) -> WorkerDeploymentSumm
             .versions
             .last()
             .map(|version| summary(deployment, version)),
-        current_version_summary: find(&|(is_current, _)| is_current).map(|summary| {
+        current_version_summary: summary_of_role(|role| role.is_current).map(|summary| {
             WorkerDeploymentVersionSummary {
                 drainage_info: summary.drainage_info.or(Some(NO_DRAINAGE)),
                 ..summary
             }
         }),
-        ramping_version_summary: find(&|(_, ramps)| ramps.is_some()),
+        ramping_version_summary: summary_of_role(|role| role.ramp_percentage.is_some()),
     }
 }
 
@@ -185,7 +208,10 @@ pub fn version_info(
     version: &DeploymentVersionRecord,
 ) -> WorkerDeploymentVersionInfo {
     let routing = deployment.routing.clone().unwrap_or_default();
-    let (is_current, ramps) = role(deployment, version);
+    let Role {
+        is_current,
+        ramp_percentage,
+    } = role(deployment, version);
     let name = Version::new(deployment.name.clone(), version.build_id.clone());
     let queues = version
         .queues
@@ -194,6 +220,7 @@ pub fn version_info(
     let metadata = VersionMetadata {
         entries: version.metadata.clone(),
     };
+
     #[allow(deprecated)]
     WorkerDeploymentVersionInfo {
         version: old_string(Some(&name)),
@@ -202,8 +229,8 @@ pub fn version_info(
         create_time: time(version.created_ns),
         routing_changed_time: time(version.routing_changed_ns),
         current_since_time: time(routing.current_changed_ns).filter(|_| is_current),
-        ramping_since_time: time(routing.ramp_changed_ns).filter(|_| ramps.is_some()),
-        ramp_percentage: ramps.unwrap_or_default(),
+        ramping_since_time: time(routing.ramp_changed_ns).filter(|_| ramp_percentage.is_some()),
+        ramp_percentage: ramp_percentage.unwrap_or_default(),
         task_queue_infos: queues
             .map(|(name, kind)| VersionTaskQueueInfo { name, r#type: kind })
             .collect(),

@@ -1,10 +1,11 @@
 //! FarmHash's 32-bit fingerprint, in the form that is the same on every machine. The ramps of running deployments depend on it, so it never
 //! changes. Own code: the crates that have it offer it for the processor that they run on, or have had no release for years.
 
+// The constants and the one-letter variables follow FarmHash's reference implementation (`farmhashmk`).
 const C1: u32 = 0xcc9e_2d51;
 const C2: u32 = 0x1b87_3593;
 
-/// Four bytes as a number. Callers know that they are there.
+/// The little-endian word at an offset. Callers ensure that it lies within `bytes`.
 fn word(bytes: &[u8], at: usize) -> u32 {
     bytes
         .get(at..)
@@ -17,6 +18,7 @@ fn scatter(word: u32) -> u32 {
     word.wrapping_mul(C1).rotate_right(17).wrapping_mul(C2)
 }
 
+/// One round of MurmurHash3, which FarmHash calls `Mur`.
 fn mix(word: u32, hash: u32) -> u32 {
     stir(hash ^ scatter(word))
 }
@@ -27,6 +29,7 @@ fn stir(hash: u32) -> u32 {
         .wrapping_add(0xe654_6b64)
 }
 
+/// The finalizer of MurmurHash3, which FarmHash calls `fmix`.
 fn finish(mut hash: u32) -> u32 {
     hash = (hash ^ (hash >> 16)).wrapping_mul(0x85eb_ca6b);
     hash = (hash ^ (hash >> 13)).wrapping_mul(0xc2b2_ae35);
@@ -45,7 +48,8 @@ pub(crate) fn fingerprint(bytes: &[u8]) -> u32 {
 }
 
 fn up_to_4(bytes: &[u8]) -> u32 {
-    let (mut b, mut c) = (0_u32, 9_u32);
+    let mut b = 0_u32;
+    let mut c = 9_u32;
     for byte in bytes {
         // The bytes count as signed.
         b = b
@@ -59,18 +63,23 @@ fn up_to_4(bytes: &[u8]) -> u32 {
 fn up_to_12(bytes: &[u8]) -> u32 {
     let length = bytes.len();
     let start = length as u32;
-    let (a, b, c, d) = (start, start.wrapping_mul(5), 9_u32, start.wrapping_mul(5));
-    let a = a.wrapping_add(word(bytes, 0));
-    let b = b.wrapping_add(word(bytes, length - 4));
-    let c = c.wrapping_add(word(bytes, (length >> 1) & 4));
+    let d = start.wrapping_mul(5);
+
+    let a = start.wrapping_add(word(bytes, 0));
+    let b = d.wrapping_add(word(bytes, length - 4));
+    let c = 9_u32.wrapping_add(word(bytes, (length >> 1) & 4));
     finish(mix(c, mix(b, mix(a, d))))
 }
 
 fn up_to_24(bytes: &[u8]) -> u32 {
     let length = bytes.len();
     let half = length >> 1;
-    let (b, c, d) = (word(bytes, 4), word(bytes, length - 8), word(bytes, half));
-    let (e, f) = (word(bytes, 0), word(bytes, length - 4));
+    let b = word(bytes, 4);
+    let c = word(bytes, length - 8);
+    let d = word(bytes, half);
+    let e = word(bytes, 0);
+    let f = word(bytes, length - 4);
+
     let mut hash = d.wrapping_mul(C1).wrapping_add(length as u32);
     let mut a = word(bytes, half - 4).rotate_right(12).wrapping_add(f);
     hash = mix(c, hash).wrapping_add(a);
@@ -84,6 +93,8 @@ fn up_to_24(bytes: &[u8]) -> u32 {
 fn longer(bytes: &[u8]) -> u32 {
     let length = bytes.len();
     let from_end = |back: usize| word(bytes, length - back);
+
+    // The state begins with the last 20 bytes.
     let start = C1.wrapping_mul(length as u32);
     let mut h = mix(from_end(16), mix(from_end(4), length as u32));
     let mut g = mix(from_end(12), mix(from_end(8), start));
@@ -91,6 +102,7 @@ fn longer(bytes: &[u8]) -> u32 {
         .wrapping_add(scatter(from_end(20)))
         .rotate_right(19)
         .wrapping_add(113);
+
     for at in (0..(length - 1) / 20).map(|round| round * 20) {
         let [a, b, c, d, e] = [0, 4, 8, 12, 16].map(|offset| word(bytes, at + offset));
         h = mix(d, h.wrapping_add(a)).wrapping_add(e);
@@ -99,14 +111,14 @@ fn longer(bytes: &[u8]) -> u32 {
         f = f.wrapping_add(g);
         g = g.wrapping_add(f);
     }
+
     let spread = |part: u32| {
         part.rotate_right(11)
             .wrapping_mul(C1)
             .rotate_right(17)
             .wrapping_mul(C1)
     };
-    let (g, f) = (spread(g), spread(f));
-    for part in [g, f] {
+    for part in [spread(g), spread(f)] {
         h = stir(h.wrapping_add(part)).rotate_right(17).wrapping_mul(C1);
     }
     h

@@ -3,13 +3,13 @@
 /// Bytes that the name of a deployment or of a build may have.
 pub const NAME_BYTES_MAX: usize = 480;
 
-/// Names that begin so are the server's own.
+/// The prefix of the names that are reserved for the server.
 const RESERVED: &str = "__";
 
 /// Why a name is refused, in Temporal's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameProblem {
-    /// There is none.
+    /// The name is empty.
     #[error("{0} cannot be empty")]
     Empty(&'static str),
     /// It has too many bytes.
@@ -18,11 +18,12 @@ pub enum NameProblem {
     /// It looks like one of the server's own.
     #[error("{0} cannot start with '__'")]
     Reserved(&'static str),
-    /// It has a letter that separates deployment and build in texts.
+    /// It has a character that separates deployment and build in the text of a version.
     #[error("worker deployment name cannot contain '{0}'")]
     Separator(char),
 }
 
+/// The checks that all names share. `what` names the field in the error.
 fn check(what: &'static str, name: &str) -> Result<(), NameProblem> {
     if name.is_empty() {
         return Err(NameProblem::Empty(what));
@@ -37,22 +38,24 @@ fn check(what: &'static str, name: &str) -> Result<(), NameProblem> {
     }
 }
 
-/// Whether a deployment may be called so.
+/// Validates the name of a deployment.
 ///
 /// # Errors
-/// If not.
+/// If it is empty, too long or reserved, or contains a dot or a colon.
 pub fn check_deployment(name: &str) -> Result<(), NameProblem> {
     check("WorkerDeploymentName", name)?;
-    ['.', ':']
-        .into_iter()
-        .find(|letter| name.contains(*letter))
-        .map_or(Ok(()), |letter| Err(NameProblem::Separator(letter)))
+    for separator in ['.', ':'] {
+        if name.contains(separator) {
+            return Err(NameProblem::Separator(separator));
+        }
+    }
+    Ok(())
 }
 
-/// Whether a build may be called so.
+/// Validates a build id.
 ///
 /// # Errors
-/// If not.
+/// If it is empty, too long or reserved.
 pub fn check_build(id: &str) -> Result<(), NameProblem> {
     check("BuildID", id)
 }

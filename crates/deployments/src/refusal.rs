@@ -1,9 +1,9 @@
 //! Why a change of a deployment is refused, in Temporal's words.
 
-/// A refusal.
+/// Why a change of a deployment is refused. The message is for the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Nobody has heard of the deployment.
+    /// The deployment does not exist.
     #[error(
         "no Worker Deployment found with name '{0}'; does your Worker Deployment have pollers?"
     )]
@@ -33,18 +33,18 @@ pub enum Refusal {
     /// The deployment was changed since the caller looked at it.
     #[error("conflict token mismatch")]
     Changed,
-    /// Workflows go there anyway.
+    /// The version that is to ramp is the current one.
     #[error("requested ramping version {0} is already current")]
     AlreadyCurrent(String),
-    /// Somebody else decides.
+    /// The deployment has a manager, and the caller is not it.
     #[error(
         "ManagerIdentity '{manager}' is set and does not match user identity '{identity}'; to proceed, set your own identity as the \
          ManagerIdentity, remove the ManagerIdentity, or wait for the other client to do so"
     )]
     Managed {
-        /// Who decides.
+        /// The manager's identity.
         manager: String,
-        /// Who asked.
+        /// The caller's identity.
         identity: String,
     },
     /// Workers of the version do not poll for task queues that are in use.
@@ -58,7 +58,7 @@ pub enum Refusal {
         /// The version.
         version: String,
     },
-    /// Workflows go to the version.
+    /// The version is current or ramping.
     #[error("version '{0}' cannot be deleted since it is current or ramping")]
     InUse(String),
     /// Pinned workflows may run on the version.
@@ -70,20 +70,20 @@ pub enum Refusal {
     /// The deployment has versions.
     #[error("deployment has versions, can't be deleted")]
     HasVersions,
-    /// What people keep with a version is too large.
+    /// The metadata of a version would be too large.
     #[error("the metadata of version '{version}' would have {size} bytes, and may have {max}")]
     MetadataTooLarge {
         /// The version.
         version: String,
-        /// What it would have.
+        /// The size that the metadata would have, in bytes.
         size: usize,
-        /// What it may have.
+        /// The limit.
         max: usize,
     },
-    /// The namespace has its most deployments.
+    /// The namespace has reached its limit of deployments.
     #[error("reached maximum deployments in namespace ({0})")]
     TooManyDeployments(u32),
-    /// The deployment has its most versions, and needs them all.
+    /// The deployment has reached its limit of versions, and none of them can be removed.
     #[error(
         "cannot add version {version} since maximum number of versions ({max}) have been registered in the deployment"
     )]
@@ -93,7 +93,7 @@ pub enum Refusal {
         /// How many there may be.
         max: u32,
     },
-    /// The version has its most task queues.
+    /// The version has reached its limit of task queues.
     #[error(
         "cannot add task queue {queue} since maximum number of task queues ({max}) have been registered in deployment"
     )]
@@ -103,10 +103,10 @@ pub enum Refusal {
         /// How many there may be.
         max: u32,
     },
-    /// The task queue is in its most versions.
+    /// The task queue has reached the limit of versions that it may be in.
     #[error("exceeding maximum number of Deployment Versions in this task queue (limit = {0})")]
     TooManyVersionsOfQueue(u32),
-    /// The change says nothing that this release knows.
+    /// The change is of a kind that this release does not know.
     #[error("this change is of a newer version")]
     Newer,
 }

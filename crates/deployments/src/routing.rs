@@ -1,4 +1,4 @@
-//! Where the workflows of a task queue go that are not pinned to a version.
+//! Which version gets the workflows of a task queue that are not pinned to one.
 
 use mainstay_api::record::{DeploymentQueue, DeploymentRecord, DeploymentVersionRecord};
 use mainstay_api::temporal::enums::v1::TaskQueueType;
@@ -6,16 +6,17 @@ use mainstay_api::temporal::enums::v1::TaskQueueType;
 use crate::Version;
 use crate::fingerprint::fingerprint;
 
-/// What a task queue of one type knows of all deployments.
+/// The routing of a task queue of one type, derived from all deployments that have the queue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueRouting {
     /// The current version. None: workers without a version.
     pub current: Option<Version>,
     /// The revision of the routing of the current version's deployment; 0 without one.
     pub current_revision: u64,
-    /// What ramps up beside it.
+    /// The version that gets a share of the workflows beside the current one.
     pub ramping: Option<Ramp>,
-    /// When the routing of a deployment was changed last that has the queue, in nanoseconds. 0: never. None: no deployment has the queue.
+    /// The last change of routing in any deployment that has the queue, in nanoseconds since 1970. 0 if
+    /// there was none, and `None` if no deployment has the queue.
     pub changed_ns: Option<i64>,
 }
 
@@ -52,7 +53,7 @@ impl QueueRouting {
         self.choice(workflow_id).0.cloned()
     }
 
-    /// The same without copying it, and the revision of the routing that says so.
+    /// As [`Self::target`], without a clone. Also returns the revision of the routing that decided it.
     #[must_use]
     pub fn choice(&self, workflow_id: &str) -> (Option<&Version>, u64) {
         match self.ramping.as_ref().filter(|ramp| ramp.takes(workflow_id)) {
@@ -62,7 +63,8 @@ impl QueueRouting {
     }
 }
 
-/// What a task queue knows, from all deployments of its namespace that have it, or from more of them.
+/// Computes the routing of a task queue. `deployments` must include all those of its namespace that have
+/// the queue; others are ignored.
 ///
 /// The queue belongs to the deployment that made a version current last, among those whose current version has the queue. The same holds for
 /// ramps, by themselves. A ramp to workers without a version concerns the queues of the current version beside it.
@@ -72,16 +74,19 @@ pub fn routing_of<'a>(
     queue_type: TaskQueueType,
     deployments: impl IntoIterator<Item = &'a DeploymentRecord>,
 ) -> QueueRouting {
-    let (mut routing, mut current_since, mut ramp_since) =
-        (QueueRouting::default(), i64::MIN, i64::MIN);
+    let mut routing = QueueRouting::default();
+    let mut current_since = i64::MIN;
+    let mut ramp_since = i64::MIN;
+
     for deployment in deployments {
-        if !deployment
+        let has_this_queue = deployment
             .versions
             .iter()
-            .any(|version| has_queue(version, queue, queue_type))
-        {
+            .any(|version| has_queue(version, queue, queue_type));
+        if !has_this_queue {
             continue;
         }
+
         let rules = deployment.routing.clone().unwrap_or_default();
         let with_queue = |build: &str| {
             let version = deployment
@@ -93,12 +98,14 @@ pub fn routing_of<'a>(
         };
         let changed_ns = rules.current_changed_ns.max(rules.percentage_changed_ns);
         routing.changed_ns = routing.changed_ns.max(Some(changed_ns));
+
         let current = with_queue(&rules.current_build_id);
         if let Some(ramp) = &rules.ramp
             && rules.percentage_changed_ns > ramp_since
         {
             let to = with_queue(&ramp.build_id);
-            if to.is_some() || (ramp.build_id.is_empty() && current.is_some()) {
+            let ramps_to_unversioned = ramp.build_id.is_empty() && current.is_some();
+            if to.is_some() || ramps_to_unversioned {
                 ramp_since = rules.percentage_changed_ns;
                 routing.ramping = Some(Ramp {
                     to,
@@ -107,9 +114,11 @@ pub fn routing_of<'a>(
                 });
             }
         }
+
         if current.is_some() && rules.current_changed_ns > current_since {
             current_since = rules.current_changed_ns;
-            (routing.current, routing.current_revision) = (current, rules.revision);
+            routing.current = current;
+            routing.current_revision = rules.revision;
         }
     }
     routing
@@ -118,10 +127,10 @@ pub fn routing_of<'a>(
 /// Whether workers of a version have polled for a task queue.
 #[must_use]
 pub fn has_queue(version: &DeploymentVersionRecord, name: &str, queue_type: TaskQueueType) -> bool {
-    let queue = version
+    let position = version
         .queues
         .binary_search_by(|queue| queue.name.as_str().cmp(name));
-    queue.is_ok_and(|at| has_type(&version.queues[at], queue_type))
+    position.is_ok_and(|at| has_type(&version.queues[at], queue_type))
 }
 
 pub(crate) fn has_type(queue: &DeploymentQueue, queue_type: TaskQueueType) -> bool {

@@ -6,10 +6,11 @@ use mainstay_api::log::DeploymentLimits;
 
 use crate::change::{DEPLOYMENTS_MAX, QUEUES_MAX, VERSIONS_MAX, VERSIONS_OF_QUEUE_MAX};
 
-/// Limits, and when a version is looked at that gets no more workflows.
+/// The limits of deployments, and the timing of the checks whether a version is drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Whether there are any. Otherwise nobody registers, and no routing changes; what was routed before stays so.
+    /// Whether deployments are enabled. Otherwise no worker registers a version and no routing changes, but
+    /// the existing routing stays in force.
     pub enabled: bool,
     /// How often a second the deployments of a namespace may be described; 0 for no limit.
     pub reads_per_second: u32,
@@ -21,11 +22,11 @@ pub struct Settings {
     pub queues_max: u32,
     /// Versions that a task queue may be in.
     pub versions_of_queue_max: u32,
-    /// For so long a version is not asked whether it is drained.
+    /// How long a version drains before it is first checked for pinned workflows.
     pub drainage_grace: Duration,
-    /// How often it is asked after that.
+    /// The interval of the later checks.
     pub drainage_interval: Duration,
-    /// For so long after its last poll a worker counts as there, and keeps its version from being deleted.
+    /// How long after its last poll a worker counts as active, and keeps its version from being deleted.
     pub pollers_kept: Duration,
 }
 
@@ -49,12 +50,13 @@ impl Settings {
     /// The limits as a change carries them. None if all are the defaults.
     #[must_use]
     pub fn limits(&self) -> Option<DeploymentLimits> {
-        let unless = |value: u32, default: u32| if value == default { 0 } else { value };
+        // In a change, 0 stands for the default.
+        let zero_if_default = |value: u32, default: u32| if value == default { 0 } else { value };
         let limits = DeploymentLimits {
-            deployments: unless(self.deployments_max, DEPLOYMENTS_MAX),
-            versions: unless(self.versions_max, VERSIONS_MAX),
-            queues: unless(self.queues_max, QUEUES_MAX),
-            versions_of_queue: unless(self.versions_of_queue_max, VERSIONS_OF_QUEUE_MAX),
+            deployments: zero_if_default(self.deployments_max, DEPLOYMENTS_MAX),
+            versions: zero_if_default(self.versions_max, VERSIONS_MAX),
+            queues: zero_if_default(self.queues_max, QUEUES_MAX),
+            versions_of_queue: zero_if_default(self.versions_of_queue_max, VERSIONS_OF_QUEUE_MAX),
         };
         Some(limits).filter(|limits| *limits != DeploymentLimits::default())
     }

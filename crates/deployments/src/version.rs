@@ -39,7 +39,7 @@ impl Version {
         is_named.then(|| Self::new(message.deployment_name.clone(), message.build_id.clone()))
     }
 
-    /// The version of a versioned worker; none if the worker is not versioned, whatever names it tells.
+    /// The version of a versioned worker. `None` if the worker is not versioned, even if it sends names.
     #[must_use]
     pub fn of_worker(options: Option<&WorkerDeploymentOptions>) -> Option<Self> {
         let versioned = options.filter(|options| {
@@ -60,14 +60,14 @@ impl Version {
         }
     }
 
-    /// The version that a text of the old form names, `name.build`. Both must be there.
+    /// Parses the deprecated form `name.build`. `None` unless both parts are there.
     #[must_use]
     pub fn of_old_string(text: &str) -> Option<Self> {
         let (deployment, build) = text.split_once('.')?;
         (!deployment.is_empty() && !build.is_empty()).then(|| Self::new(deployment, build))
     }
 
-    /// The version that a text of the new form names, `name:build`. Both must be there.
+    /// Parses the form `name:build`. `None` unless both parts are there.
     #[must_use]
     pub fn of_string(text: &str) -> Option<Self> {
         let (deployment, build) = text.split_once(':')?;
@@ -75,7 +75,7 @@ impl Version {
     }
 }
 
-/// A version, or none, in the old form that deprecated fields have.
+/// Formats a version as `name.build`, the form of deprecated fields. `None` becomes [`UNVERSIONED`].
 #[must_use]
 pub fn old_string(version: Option<&Version>) -> String {
     version.map_or_else(
