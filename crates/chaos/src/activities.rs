@@ -23,18 +23,20 @@ pub(crate) const DROPPED_UP_TO: Duration = Duration::from_secs(10);
 pub(crate) struct Attempt {
     run_id: String,
     place: String,
+    /// Whether the retry policy allows no further attempt.
     is_last: bool,
     started: Timestamp,
-    /// Until the nearest of its time-outs, and until that of the whole activity.
+    /// The time from its start to the nearest of its timeouts.
     timeout: Duration,
+    /// The time from its start to the timeout of the whole activity.
     time_left: Duration,
 }
 
-/// None and zero mean no limit.
+/// Converts a timeout. One that is missing or zero means no limit, and becomes `Duration::MAX`.
 pub(crate) fn limit(timeout: Option<prost_types::Duration>) -> Duration {
     timeout
-        .and_then(|it| it.try_into().ok())
-        .filter(|it: &Duration| !it.is_zero())
+        .and_then(|timeout| timeout.try_into().ok())
+        .filter(|timeout: &Duration| !timeout.is_zero())
         .unwrap_or(Duration::MAX)
 }
 
@@ -45,7 +47,7 @@ impl Attempt {
         place: String,
         started: Timestamp,
     ) -> Self {
-        let most = task
+        let maximum_attempts = task
             .retry_policy
             .as_ref()
             .map_or(0, |policy| policy.maximum_attempts);
@@ -56,10 +58,11 @@ impl Attempt {
         let timeout = limit(task.start_to_close_timeout)
             .min(limit(task.heartbeat_timeout))
             .min(time_left);
+
         Self {
             run_id,
             place,
-            is_last: most > 0 && task.attempt >= most,
+            is_last: maximum_attempts > 0 && task.attempt >= maximum_attempts,
             started,
             timeout,
             time_left,
@@ -72,6 +75,8 @@ impl Attempt {
 }
 
 impl<R: Runtime> Chaos<R> {
+    /// Handles PollActivityTaskQueue. It injects `overlap`, or remembers the attempt for the faults of its
+    /// completion.
     pub(crate) async fn poll_activity(
         &self,
         request: PollActivityTaskQueueRequest,
@@ -82,7 +87,8 @@ impl<R: Runtime> Chaos<R> {
         let Some(attempt) = self.attempt_of(&task) else {
             return Ok(task);
         };
-        // One that fails by itself may need every attempt that its policy allows.
+
+        // An activity that fails by itself may need every attempt that its policy allows.
         let needs_attempts = task
             .retry_policy
             .as_ref()
@@ -106,20 +112,20 @@ impl<R: Runtime> Chaos<R> {
         Ok(task)
     }
 
+    /// The attempt that a task begins. `None` if it gets no faults: the poll was empty, its type is spared,
+    /// or its workflow is unknown.
     fn attempt_of(&self, task: &PollActivityTaskQueueResponse) -> Option<Attempt> {
-        task.activity_type
-            .as_ref()
-            .filter(|kind| !self.plan.spared.contains(&kind.name))?;
+        let activity_type = task.activity_type.as_ref()?;
+        if self.plan.spared.contains(&activity_type.name) {
+            return None;
+        }
+
         let run_id = task.workflow_execution.as_ref()?.run_id.clone();
-        let place = self
-            .state()
-            .workflows
-            .get(&run_id)?
-            .1
-            .activities
-            .get(&task.activity_id)?
-            .0
-            .clone();
+        let place = {
+            let mut state = self.state();
+            let (_, run) = state.workflows.get(&run_id)?;
+            run.activities.get(&task.activity_id)?.place.clone()
+        };
         Some(Attempt::of(task, run_id, place, R::wall_clock()))
     }
 
@@ -134,6 +140,7 @@ impl<R: Runtime> Chaos<R> {
         !attempt.is_last && !is_cancelled && attempt.time_left > needed
     }
 
+    /// Handles RespondActivityTaskCompleted. At most one of `fail`, `again`, `timeout` and `late` strikes it.
     pub(crate) async fn complete_activity(
         &self,
         request: RespondActivityTaskCompletedRequest,
@@ -143,14 +150,12 @@ impl<R: Runtime> Chaos<R> {
         if let Some(attempt) = attempt {
             let strike = |kind| self.strike(kind, &attempt.run_id, &attempt.place);
             if strike(Kind::Fail).is_some() {
-                return give_up(&request.namespace, request.task_token, true, next)
-                    .await
-                    .and(Err(gone()));
+                give_up(&request.namespace, request.task_token, true, next).await?;
+                return Err(gone());
             }
             if self.may_retry(&attempt, Duration::ZERO) && strike(Kind::Again).is_some() {
-                return give_up(&request.namespace, request.task_token, false, next)
-                    .await
-                    .and(Err(gone()));
+                give_up(&request.namespace, request.task_token, false, next).await?;
+                return Err(gone());
             }
             if attempt.timeout <= DROPPED_UP_TO
                 && self.may_retry(&attempt, 2 * DROPPED_UP_TO)
@@ -158,25 +163,27 @@ impl<R: Runtime> Chaos<R> {
             {
                 return Err(gone());
             }
-            if attempt
+
+            let until_timeout = attempt
                 .timeout
-                .saturating_sub(attempt.elapsed(R::wall_clock()))
-                >= HELD_FROM
+                .saturating_sub(attempt.elapsed(R::wall_clock()));
+            if until_timeout >= HELD_FROM
                 && let Some(delay) = strike(Kind::Late)
             {
                 R::sleep(delay).await;
             }
         }
+
         next.call("RespondActivityTaskCompleted", &request).await
     }
 }
 
-/// A completion that is not applied is never acknowledged.
+/// The response to a completion that a fault has kept from being applied. It must not be acknowledged.
 fn gone() -> Status {
     Status::not_found("the attempt has timed out (a fault injected by the server)")
 }
 
-/// Fails an attempt so that the next one follows at once, or none.
+/// Fails an attempt, so that the next one follows at once, or none if `non_retryable`.
 async fn give_up(
     namespace: &str,
     task_token: Bytes,
@@ -198,12 +205,12 @@ async fn give_up(
         failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
         ..Failure::default()
     };
-    let (namespace, identity) = (namespace.into(), IDENTITY.into());
+
     let request = RespondActivityTaskFailedRequest {
         task_token,
         failure: Some(failure),
-        namespace,
-        identity,
+        namespace: namespace.into(),
+        identity: IDENTITY.into(),
         ..Default::default()
     };
     next.call("RespondActivityTaskFailed", &request).await

@@ -14,6 +14,7 @@ use crate::server::Chaos;
 use crate::workflows::Start;
 
 impl<R: Runtime> Chaos<R> {
+    /// Handles StartWorkflowExecution: registers the new run, and may answer UNAVAILABLE after starting it.
     pub(crate) async fn start(
         self: &Arc<Self>,
         request: StartWorkflowExecutionRequest,
@@ -23,23 +24,24 @@ impl<R: Runtime> Chaos<R> {
             next.call("StartWorkflowExecution", &request).await?;
         if response.started {
             let workflow_type = request.workflow_type.as_ref().map_or("", |kind| &kind.name);
-            let (workflow_id, run_id) = (&request.workflow_id, &response.run_id);
             let start = Start {
                 workflow_type,
-                workflow_id,
-                run_id,
+                workflow_id: &request.workflow_id,
+                run_id: &response.run_id,
                 input: request.input.as_ref(),
                 event: None,
             };
             self.begin_run(&request.namespace, &start, next);
         }
+
         if let Some(task) = &mut response.eager_workflow_task {
-            // With the answer the task would be lost, and time out in real time.
+            // No fault here: the eager task would be lost with the response, and time out in real time.
             self.hand_out(&request.namespace, task, next);
             return Ok(response);
         }
-        self.fail_over(&response.run_id, "start", &request.request_id)
-            .map(|()| response)
+
+        self.fail_over(&response.run_id, "start", &request.request_id)?;
+        Ok(response)
     }
 
     pub(crate) async fn signal_with_start(
@@ -52,19 +54,19 @@ impl<R: Runtime> Chaos<R> {
             .await?;
         if response.started {
             let workflow_type = request.workflow_type.as_ref().map_or("", |kind| &kind.name);
-            let (workflow_id, run_id) = (&request.workflow_id, &response.run_id);
             let start = Start {
                 workflow_type,
-                workflow_id,
-                run_id,
+                workflow_id: &request.workflow_id,
+                run_id: &response.run_id,
                 input: request.input.as_ref(),
                 event: None,
             };
             self.begin_run(&request.namespace, &start, next);
         }
+
         let label = format!("signal {}", part(&request.signal_name));
-        self.fail_over(&response.run_id, &label, &request.request_id)
-            .map(|()| response)
+        self.fail_over(&response.run_id, &label, &request.request_id)?;
+        Ok(response)
     }
 
     pub(crate) async fn signal(
@@ -74,13 +76,11 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<SignalWorkflowExecutionResponse, Status> {
         let response = next.call("SignalWorkflowExecution", &request).await?;
         self.note_call(&request.namespace, request.workflow_execution.as_ref());
+
         let run_id = self.run_of(&request.namespace, request.workflow_execution.as_ref());
-        self.fail_over(
-            &run_id,
-            &format!("signal {}", part(&request.signal_name)),
-            &request.request_id,
-        )
-        .map(|()| response)
+        let label = format!("signal {}", part(&request.signal_name));
+        self.fail_over(&run_id, &label, &request.request_id)?;
+        Ok(response)
     }
 
     pub(crate) async fn update(
@@ -88,20 +88,22 @@ impl<R: Runtime> Chaos<R> {
         request: UpdateWorkflowExecutionRequest,
         next: &Next,
     ) -> Result<UpdateWorkflowExecutionResponse, Status> {
+        // The update waits for a workflow task, so a withheld one must be released first.
         self.note_call(&request.namespace, request.workflow_execution.as_ref());
         let response: UpdateWorkflowExecutionResponse =
             next.call("UpdateWorkflowExecution", &request).await?;
+
         let run_id = self.run_of(
             &request.namespace,
             response
                 .update_ref
                 .as_ref()
-                .and_then(|it| it.workflow_execution.as_ref()),
+                .and_then(|update| update.workflow_execution.as_ref()),
         );
         let update = request.request.unwrap_or_default();
         let label = format!("update {}", part(&update.input.unwrap_or_default().name));
-        self.fail_over(&run_id, &label, &update.meta.unwrap_or_default().update_id)
-            .map(|()| response)
+        self.fail_over(&run_id, &label, &update.meta.unwrap_or_default().update_id)?;
+        Ok(response)
     }
 
     pub(crate) async fn cancel(
@@ -111,37 +113,37 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<(), Status> {
         next.call::<()>("RequestCancelWorkflowExecution", &request)
             .await?;
-        self.fail_over(
-            &self.run_of(&request.namespace, request.workflow_execution.as_ref()),
-            "cancellation",
-            &request.request_id,
-        )
+
+        let run_id = self.run_of(&request.namespace, request.workflow_execution.as_ref());
+        self.fail_over(&run_id, "cancellation", &request.request_id)
     }
 
+    /// The id of the run that a call addresses. Empty if the call names no run and its workflow is unknown.
     pub(crate) fn run_of(&self, namespace: &str, execution: Option<&WorkflowExecution>) -> String {
-        execution
-            .and_then(|it| {
-                self.state()
-                    .workflows
-                    .meant(namespace, &it.workflow_id, &it.run_id)
-            })
+        let Some(execution) = execution else {
+            return String::new();
+        };
+        self.state()
+            .workflows
+            .resolve_run_id(namespace, &execution.workflow_id, &execution.run_id)
             .unwrap_or_default()
     }
 
-    /// A call without an id is spared: its retry would be another call.
+    /// Fails with UNAVAILABLE if the fault `leader` strikes a call that was carried out. `id` is what the
+    /// call's retries share. A call without one is spared: its retry would be another call.
     fn fail_over(&self, run_id: &str, label: &str, id: &str) -> Result<(), Status> {
-        let place = self
-            .state()
-            .workflows
-            .get(run_id)
-            .filter(|_| !id.is_empty())
-            .map(|(chain, _)| {
-                chain
-                    .calls
-                    .entry(id.into())
-                    .or_insert_with(|| chain.counts.count(label))
-                    .clone()
-            });
+        if id.is_empty() {
+            return Ok(());
+        }
+
+        // A retry gets the place of its first attempt, where the fault has struck already.
+        let place = self.state().workflows.get(run_id).map(|(chain, _)| {
+            chain
+                .calls
+                .entry(id.into())
+                .or_insert_with(|| chain.counts.count(label))
+                .clone()
+        });
         match place.and_then(|place| self.strike(Kind::Leader, run_id, &place)) {
             Some(_) => Err(Status::unavailable(
                 "the shard has another leader now (a fault injected by the server)",

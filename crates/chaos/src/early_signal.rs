@@ -15,14 +15,18 @@ use crate::fault::Kind;
 use crate::server::Chaos;
 use crate::workflow_tasks::reschedule;
 
-/// A test may wait for an effect of the first task before it signals.
+/// The longest time that a task is withheld: a test may wait for an effect of the first task before it
+/// signals.
 const WITHHELD_MAX: Duration = Duration::from_millis(1_500);
-/// A run with a shorter time-out might miss it.
+/// The task of a run with a shorter timeout is not withheld, or the run might time out.
 const RUN_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl<R: Runtime> Chaos<R> {
-    /// Whether a task is kept from its worker. It has started, so only the one that replaces it can have the signal.
+    /// Decides whether `early` strikes a task, and returns true if the caller must keep it from its worker.
+    ///
+    /// The task has started, so only the one that replaces it can have the signal. A spawned task waits for
+    /// the signal, and then fails this one.
     pub(crate) fn withholds(
         self: &Arc<Self>,
         namespace: &str,
@@ -30,27 +34,29 @@ impl<R: Runtime> Chaos<R> {
         next: &Next,
     ) -> bool {
         let run_id = task.workflow_execution.clone().unwrap_or_default().run_id;
-        let is_signalled = self
+        let expects_signal = self
             .state()
             .workflows
             .get(&run_id)
-            .is_some_and(|(it, _)| !self.plan.profile.unsignalled.contains(&it.name));
-        if !is_signalled || !can_wait(task) || self.strike(Kind::Early, &run_id, "start").is_none()
+            .is_some_and(|(chain, _)| !self.plan.profile.unsignalled.contains(&chain.name));
+        if !expects_signal
+            || !can_wait(task)
+            || self.strike(Kind::Early, &run_id, "start").is_none()
         {
             return false;
         }
-        let (chaos, namespace, token) = (
-            Arc::clone(self),
-            namespace.to_owned(),
-            task.task_token.clone(),
-        );
+
+        let chaos = Arc::clone(self);
+        let namespace = namespace.to_owned();
+        let token = task.task_token.clone();
         let next = next.with_timeout(HELD_FROM);
         self.state().tasks.remove(&token);
         if let Some((_, run)) = self.state().workflows.get(&run_id) {
             run.is_withheld = true;
         }
+
         R::spawn_supervised("withheld task", async move {
-            let began = R::Instant::now();
+            let started_at = R::Instant::now();
             let is_called = || {
                 chaos
                     .state()
@@ -58,7 +64,7 @@ impl<R: Runtime> Chaos<R> {
                     .get(&run_id)
                     .is_none_or(|(_, run)| run.is_called)
             };
-            while began.elapsed() < WITHHELD_MAX && !is_called() {
+            while started_at.elapsed() < WITHHELD_MAX && !is_called() {
                 R::sleep(LOOK_EVERY).await;
             }
             let _times_out_otherwise = reschedule(&namespace, token, &next).await;
@@ -66,7 +72,8 @@ impl<R: Runtime> Chaos<R> {
         true
     }
 
-    /// Ends the wait for a signal. So do an update and a query, whose callers wait for the task.
+    /// Records that a run has got a signal, an update or a query, which ends the withholding of its task.
+    /// The callers of the last two wait for that task.
     pub(crate) fn note_call(&self, namespace: &str, execution: Option<&WorkflowExecution>) {
         let run_id = self.run_of(namespace, execution);
         if let Some((_, run)) = self.state().workflows.get(&run_id) {
@@ -75,7 +82,8 @@ impl<R: Runtime> Chaos<R> {
     }
 }
 
-/// Whether it is the first task of a run, has nothing but the start, and has time.
+/// Whether a task can be withheld: it is the first one of its run, carries no query or update, and the
+/// timeouts leave time for it.
 fn can_wait(task: &PollWorkflowTaskQueueResponse) -> bool {
     let Some([first, _scheduled, _started]) =
         task.history.as_ref().map(|history| &history.events[..])
@@ -87,6 +95,7 @@ fn can_wait(task: &PollWorkflowTaskQueueResponse) -> bool {
     else {
         return false;
     };
+
     task.query.is_none()
         && task.messages.is_empty()
         && limit(started.workflow_task_timeout) >= HELD_FROM

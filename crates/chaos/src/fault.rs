@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// No fault holds a call for longer. It is far below the shortest time-outs that workflows have.
 pub(crate) const DELAY_MAX_MS: u64 = 1_000;
 
-/// What the server does.
+/// A kind of fault, described by what the server does to inject it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -59,7 +59,7 @@ impl Kind {
         matches!(self, Self::Again | Self::Overlap | Self::Timeout)
     }
 
-    /// As in flags and files.
+    /// The kind's name in flags and files.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -82,15 +82,15 @@ impl Kind {
 /// Why a text is no fault.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// The first field.
+    /// The first field is no kind of fault.
     #[error(
         "{0:?} is no fault; there are forget, redo, again, overlap, leader, late, race, suggest, early, restart, timeout and fail"
     )]
     Kind(String),
-    /// The last field.
+    /// The last field is no valid delay.
     #[error("the delay {0:?} is not 0ms to {DELAY_MAX_MS}ms")]
     Delay(String),
-    /// Their number.
+    /// The line has neither three nor four fields.
     #[error("it is not FAULT | WORKFLOW | PLACE, with an optional | DELAY")]
     Fields,
 }
@@ -110,11 +110,11 @@ impl FromStr for Kind {
 pub struct Fault {
     /// The workflow's name.
     pub workflow: String,
-    /// What happens.
+    /// The kind of the fault.
     pub kind: Kind,
     /// The activity, call or workflow task.
     pub place: String,
-    /// For how long something is held.
+    /// How long a call or task is held, for the kinds that hold one.
     pub delay_ms: u64,
 }
 
@@ -174,17 +174,19 @@ impl FromStr for Fault {
     type Err = ParseError;
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
-        let (kind, workflow, place, delay) =
-            match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
-                [kind, workflow, place] => (kind, workflow, place, "0ms"),
-                [kind, workflow, place, delay] => (kind, workflow, place, delay),
-                _ => return Err(ParseError::Fields),
-            };
+        let fields: Vec<_> = line.split('|').map(str::trim).collect();
+        let (kind, workflow, place, delay) = match fields[..] {
+            [kind, workflow, place] => (kind, workflow, place, "0ms"),
+            [kind, workflow, place, delay] => (kind, workflow, place, delay),
+            _ => return Err(ParseError::Fields),
+        };
+
         let delay_ms = delay
             .strip_suffix("ms")
             .and_then(|ms| ms.parse().ok())
-            .filter(|ms| *ms <= DELAY_MAX_MS);
-        let delay_ms = delay_ms.ok_or_else(|| ParseError::Delay(delay.into()))?;
+            .filter(|ms| *ms <= DELAY_MAX_MS)
+            .ok_or_else(|| ParseError::Delay(delay.into()))?;
+
         Ok(Self {
             kind: kind.parse()?,
             workflow: workflow.into(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault::Fault;
 
-/// Something that happened.
+/// An event that the server reports to the test runner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
     /// A run was seen for the first time.
@@ -47,7 +47,8 @@ pub struct Site {
     pub activity: Option<(String, String)>,
 }
 
-/// Keeps notes at once: SDKs end their test servers with SIGKILL.
+/// Receives notes and histories. It must persist each at once, because SDKs end their test servers with
+/// SIGKILL.
 pub trait Journal: Debug + Send + Sync {
     /// Adds a note.
     fn note(&self, note: &Note);

@@ -11,33 +11,39 @@ pub(crate) const CHILD: &str = " > ";
 const PART_CHARS_MAX: usize = 60;
 const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 
-/// A text with `*` for whatever looks generated.
+/// Replaces with `*` whatever looks generated: UUIDs, words with four digits or more, and long words that
+/// have a digit or are hexadecimal.
 #[must_use]
 pub fn masked(text: &str) -> String {
-    let (mut shown, mut rest) = (String::new(), text);
+    let mut shown = String::new();
+    let mut rest = text;
+
     while let Some(first) = rest.chars().next() {
-        let word = &rest[..rest
+        let word_end = rest
             .find(|c: char| !c.is_ascii_alphanumeric())
-            .unwrap_or(rest.len())];
+            .unwrap_or(rest.len());
+        let word = &rest[..word_end];
         let digits = word.bytes().filter(u8::is_ascii_digit).count();
         let is_generated = digits >= 4
             || word.len() >= 8 && (digits > 0 || word.bytes().all(|b| b.is_ascii_hexdigit()));
-        let taken = match uuid_length(rest) {
-            Some(length) => length,
-            None if is_generated => word.len(),
-            None => {
-                let kept = word.len().max(first.len_utf8());
-                shown.push_str(&rest[..kept]);
-                rest = &rest[kept..];
-                continue;
-            }
-        };
-        shown.push('*');
-        rest = &rest[taken..];
+
+        if let Some(length) = uuid_length(rest) {
+            shown.push('*');
+            rest = &rest[length..];
+        } else if is_generated {
+            shown.push('*');
+            rest = &rest[word.len()..];
+        } else {
+            // An ordinary word, or a single separator.
+            let length = word.len().max(first.len_utf8());
+            shown.push_str(&rest[..length]);
+            rest = &rest[length..];
+        }
     }
     shown
 }
 
+/// The length of the UUID with which a text begins, if it begins with one.
 fn uuid_length(text: &str) -> Option<usize> {
     let uuid = text.get(..36)?;
     let groups = uuid.split('-').map(|group| {
@@ -66,14 +72,14 @@ pub(crate) fn part(text: &str) -> String {
         .collect()
 }
 
-/// Only JSON counts as input: encrypted payloads differ each time.
+/// The JSON payloads of an input, as text. Others are left out: encrypted payloads differ each time.
 pub(crate) fn json_of(input: Option<&Payloads>) -> Vec<String> {
     let payloads = input.into_iter().flat_map(|input| &input.payloads);
     let json = payloads.filter(|payload| {
         payload
             .metadata
             .get("encoding")
-            .is_some_and(|it| it.starts_with(b"json/"))
+            .is_some_and(|encoding| encoding.starts_with(b"json/"))
     });
     json.map(|payload| String::from_utf8_lossy(&payload.data).into_owned())
         .collect()
@@ -86,11 +92,10 @@ pub fn words(mut text: &str) -> impl Iterator<Item = &str> {
         let end = text
             .find(|c: char| c.is_whitespace() || "\"{}[],".contains(c))
             .unwrap_or(text.len());
-        let (word, rest) = text.split_at(if first == ':' || end == 0 {
-            first.len_utf8()
-        } else {
-            end
-        });
+        let is_separator = first == ':' || end == 0;
+        let length = if is_separator { first.len_utf8() } else { end };
+
+        let (word, rest) = text.split_at(length);
         text = rest;
         Some(word)
     })
@@ -135,7 +140,8 @@ impl Mask {
             .collect()
     }
 
-    /// What workflows share that a test starts alike.
+    /// The name of a workflow: its type, its masked id and a hash of its masked input. Workflows that a test
+    /// starts alike get the same one.
     #[must_use]
     pub fn name(&self, workflow_type: &str, workflow_id: &str, input: &[String]) -> String {
         let input: String = input.iter().map(|json| self.apply(json)).collect();
@@ -148,18 +154,22 @@ impl Mask {
     }
 }
 
+/// Hashes a word with `*` in place of each UUID in it.
 fn hash_without_uuids(mut word: &str) -> u64 {
-    let mut kept = String::new();
+    let mut stable = String::new();
     while let Some(first) = word.chars().next() {
-        let (shown, taken) =
-            uuid_length(word).map_or((first, first.len_utf8()), |length| ('*', length));
-        kept.push(shown);
-        word = &word[taken..];
+        if let Some(length) = uuid_length(word) {
+            stable.push('*');
+            word = &word[length..];
+        } else {
+            stable.push(first);
+            word = &word[first.len_utf8()..];
+        }
     }
-    xxh3_64(kept.as_bytes())
+    xxh3_64(stable.as_bytes())
 }
 
-/// The name of the workflow that a client started, of which this one is a descendant or which it is.
+/// The name of the root of a workflow's family, which is the workflow that a client started.
 #[must_use]
 pub fn family(name: &str) -> &str {
     name.split_once(CHILD).map_or(name, |(root, _)| root)

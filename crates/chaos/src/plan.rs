@@ -16,13 +16,13 @@ const FIRST_SEED: u64 = 1;
 /// Where decisions come from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Faults {
-    /// From a hash.
+    /// Each decision is a hash of this seed and the fault.
     Seed(u64),
     /// These strike, and no others.
     List(BTreeSet<Fault>),
 }
 
-/// What a server is to do.
+/// Which faults a test server injects, and where it must not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The decisions.
@@ -33,7 +33,7 @@ pub struct Plan {
     pub spared: BTreeSet<String>,
     /// Types of workflows whose tasks fail on purpose.
     pub may_fail: BTreeSet<String>,
-    /// Empty before the runs without faults.
+    /// What the runs without faults have shown. Empty before those runs.
     pub profile: Profile,
 }
 
@@ -65,8 +65,9 @@ impl Plan {
         }
     }
 
+    /// Whether any fault may strike. False only for an empty list.
     pub(crate) fn has_faults(&self) -> bool {
-        !matches!(&self.faults, Faults::List(all) if all.is_empty())
+        !matches!(&self.faults, Faults::List(faults) if faults.is_empty())
     }
 
     /// The fault of a kind at a place, if there is one.
@@ -77,16 +78,21 @@ impl Plan {
             place: place.into(),
             delay_ms: 0,
         };
+
         match &self.faults {
-            Faults::List(all) => {
-                let same = |known: &&Fault| {
-                    (known.kind, &*known.workflow, &*known.place) == (kind, workflow, place)
+            Faults::List(faults) => {
+                // The delay sorts last, so this finds a listed fault with any delay.
+                let is_same = |listed: &&Fault| {
+                    listed.kind == kind && listed.workflow == workflow && listed.place == place
                 };
-                all.range(&fault..).next().filter(same).cloned()
+                faults.range(&fault..).next().filter(is_same).cloned()
             }
             Faults::Seed(seed) => {
                 let drawn = xxh3_64_with_seed(fault.to_string().as_bytes(), *seed);
-                (drawn % 100 < self.percent(*seed, kind)).then(|| Fault {
+                if drawn % 100 >= self.percent(*seed, kind) {
+                    return None;
+                }
+                Some(Fault {
                     delay_ms: pick(delays_ms(kind), drawn / 100),
                     ..fault
                 })
@@ -94,7 +100,8 @@ impl Plan {
         }
     }
 
-    /// Each seed uses only some kinds, since one fault often hides what another would show (swarm testing).
+    /// The probability of a kind of fault under a seed, in percent. Each seed uses only some kinds, since one
+    /// fault often hides what another would show (swarm testing).
     fn percent(&self, seed: u64, kind: Kind) -> u64 {
         let choices: &[u64] = match kind {
             _ if !self.kinds.contains(&kind) => &[0],
@@ -112,6 +119,7 @@ impl Plan {
     }
 }
 
+/// The delays from which a fault of this kind draws one. A repeated value is more likely.
 fn delays_ms(kind: Kind) -> &'static [u64] {
     match kind {
         Kind::Late | Kind::Overlap => &[30, 300, 300],

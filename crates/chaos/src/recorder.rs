@@ -20,15 +20,15 @@ use crate::server::Chaos;
 use crate::workflows::Start;
 
 const METHOD: &str = "GetWorkflowExecutionHistory";
-const POLL_WITHIN: Duration = Duration::from_secs(60);
+const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Only a server that stops ends a long poll sooner without an event.
 const HELD_AT_LEAST: Duration = Duration::from_secs(1);
 /// A client hears of a run's end when the journal has it, or after so many milliseconds.
-const RECORDED_WITHIN_MS: usize = 500;
+const RECORDING_TIMEOUT_MS: usize = 500;
 
 impl<R: Runtime> Chaos<R> {
-    /// Notes a run. One that is new is recorded from now on.
+    /// Registers a run. If it is new and there is a journal, spawns the task that records its history.
     pub(crate) fn begin_run(self: &Arc<Self>, namespace: &str, start: &Start<'_>, next: &Next) {
         let workflow = self
             .state()
@@ -37,31 +37,35 @@ impl<R: Runtime> Chaos<R> {
         let (Some(workflow), Some(journal)) = (workflow, self.journal.clone()) else {
             return;
         };
-        let (workflow_id, run_id) = (start.workflow_id.to_owned(), start.run_id.to_owned());
+
         let execution = WorkflowExecution {
-            workflow_id: workflow_id.clone(),
-            run_id: run_id.clone(),
+            workflow_id: start.workflow_id.to_owned(),
+            run_id: start.run_id.to_owned(),
         };
-        self.state().workflows.recording.insert(run_id.clone());
-        let (workflow_type, input) = (start.workflow_type.into(), json_of(start.input));
+        self.state()
+            .workflows
+            .recording
+            .insert(start.run_id.to_owned());
         journal.note(&Note::Run {
             workflow,
-            workflow_type,
-            workflow_id,
-            run_id,
-            input,
+            workflow_type: start.workflow_type.into(),
+            workflow_id: start.workflow_id.to_owned(),
+            run_id: start.run_id.to_owned(),
+            input: json_of(start.input),
         });
+
         R::spawn_supervised(
             "history recorder",
             Arc::clone(self).record(
                 journal,
                 namespace.into(),
                 execution,
-                next.with_timeout(POLL_WITHIN),
+                next.with_timeout(POLL_TIMEOUT),
             ),
         );
     }
 
+    /// Long-polls a run's history into the journal, until the run closes or is deleted, or the server stops.
     async fn record(
         self: Arc<Self>,
         journal: Arc<dyn Journal>,
@@ -76,7 +80,8 @@ impl<R: Runtime> Chaos<R> {
             wait_new_event: true,
             ..Default::default()
         };
-        let mut asked = R::Instant::now();
+
+        let mut requested_at = R::Instant::now();
         // An error means that the run was deleted.
         while let Ok(mut page) = next
             .call::<GetWorkflowExecutionHistoryResponse>(METHOD, &request)
@@ -84,18 +89,20 @@ impl<R: Runtime> Chaos<R> {
         {
             self.show_suggestions(page.history.as_mut());
             let events = page.history.unwrap_or_default().events;
-            let has_stopped = events.is_empty() && asked.elapsed() < HELD_AT_LEAST;
+            let has_stopped = events.is_empty() && requested_at.elapsed() < HELD_AT_LEAST;
             journal.events(&run_id, events);
             if page.next_page_token.is_empty() || has_stopped {
                 break;
             }
-            asked = R::Instant::now();
+            requested_at = R::Instant::now();
             request.next_page_token = page.next_page_token;
         }
+
         self.state().workflows.recording.remove(&run_id);
     }
 
-    /// A test may end its server as soon as it has a result.
+    /// Handles GetWorkflowExecutionHistory. A page that ends its run is held until the journal has the whole
+    /// history, because a test may end its server as soon as it has a result.
     pub(crate) async fn read_history(
         &self,
         request: GetWorkflowExecutionHistoryRequest,
@@ -104,13 +111,13 @@ impl<R: Runtime> Chaos<R> {
         let run_id = self.run_of(&request.namespace, request.execution.as_ref());
         let mut page: GetWorkflowExecutionHistoryResponse = next.call(METHOD, &request).await?;
         self.show_suggestions(page.history.as_mut());
-        if page
+
+        let last_event = page
             .history
             .as_ref()
-            .and_then(|history| history.events.last())
-            .is_some_and(ends_run)
-        {
-            for _ in 0..RECORDED_WITHIN_MS {
+            .and_then(|history| history.events.last());
+        if last_event.is_some_and(ends_run) {
+            for _ in 0..RECORDING_TIMEOUT_MS {
                 if !self.state().workflows.recording.contains(&run_id) {
                     break;
                 }
@@ -125,5 +132,5 @@ fn ends_run(event: &Bytes) -> bool {
     HistoryEvent::decode(event.clone())
         .ok()
         .and_then(|event| event.attributes)
-        .is_some_and(|it| mainstay_engine::ends_run(&it))
+        .is_some_and(|attributes| mainstay_engine::ends_run(&attributes))
 }

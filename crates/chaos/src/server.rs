@@ -35,11 +35,13 @@ pub struct Chaos<R> {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) workflows: Workflows,
-    /// What workers have, by token.
+    /// The workflow tasks that workers have, by task token.
     pub(crate) tasks: BTreeMap<Bytes, Task>,
+    /// The attempts of activities that workers have, by task token.
     pub(crate) attempts: BTreeMap<Bytes, Attempt>,
     /// Id and time of the Started events that suggest continue-as-new.
     pub(crate) suggested: BTreeSet<(i64, i64, i32)>,
+    /// The faults that were injected so far.
     struck: BTreeSet<Fault>,
 }
 
@@ -59,7 +61,8 @@ impl<R: Runtime> Chaos<R> {
         lock(&self.state)
     }
 
-    /// Whether a fault strikes a run now, and for how long it holds the call. Each strikes once.
+    /// Decides whether a fault strikes a run at this place, and records it. Returns its delay if so, and then
+    /// the caller must inject it. Each fault strikes only once.
     pub(crate) fn strike(&self, kind: Kind, run_id: &str, place: &str) -> Option<Duration> {
         let mut state = self.state();
         let (chain, run) = state
@@ -67,13 +70,16 @@ impl<R: Runtime> Chaos<R> {
             .get(run_id)
             .filter(|(chain, _)| !self.plan.spared.contains(&chain.workflow_type))?;
         let fault = self.plan.fault(kind, &chain.name, place)?;
-        let activity = run.activities.iter().find(|(_, (known, _))| known == place);
-        let activity = activity.map(|(id, (_, kind))| (id.clone(), kind.clone()));
-        if kind.repeats()
-            && activity
-                .as_ref()
-                .is_some_and(|(_, name)| self.plan.profile.mocks.contains(name))
-        {
+
+        let activity = run
+            .activities
+            .iter()
+            .find(|(_, activity)| activity.place == place)
+            .map(|(id, activity)| (id.clone(), activity.activity_type.clone()));
+        let is_mock = activity
+            .as_ref()
+            .is_some_and(|(_, activity_type)| self.plan.profile.mocks.contains(activity_type));
+        if kind.repeats() && is_mock {
             return None;
         }
         let site = Site {
@@ -81,16 +87,20 @@ impl<R: Runtime> Chaos<R> {
             task: run.task,
             activity,
         };
-        // A second one would fail the compensation, after which no code can be right.
-        let has_failed = |other: &Fault| {
+
+        // A family gets one `fail`. A second one would fail the compensation, after which no code can be right.
+        let is_in_family = |other: &Fault| {
             other.kind == kind && family(&other.workflow) == family(&fault.workflow)
         };
-        if kind == Kind::Fail && state.struck.iter().any(has_failed)
-            || !state.struck.insert(fault.clone())
-        {
+        if kind == Kind::Fail && state.struck.iter().any(is_in_family) {
+            return None;
+        }
+        let is_first_time = state.struck.insert(fault.clone());
+        if !is_first_time {
             return None;
         }
         drop(state);
+
         tracing::info!(component = "chaos", workflow = ?fault.workflow, "wf-run-id" = run_id, fault = ?fault.explanation(), "injected");
         let delay = Duration::from_millis(fault.delay_ms);
         self.note(&Note::Fault(fault, site));
@@ -108,9 +118,12 @@ impl<R: Runtime> Chaos<R> {
 
     /// Adds a note to the journal, if there is one.
     pub fn note(&self, note: &Note) {
-        self.journal.iter().for_each(|journal| journal.note(note));
+        if let Some(journal) = &self.journal {
+            journal.note(note);
+        }
     }
 
+    /// Dispatches a call to the handler that may inject faults into it. All other calls are forwarded.
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         match call.workflow_method().unwrap_or_default() {
             "PollWorkflowTaskQueue" => self

@@ -23,22 +23,23 @@ use crate::journal::{Note, is_deadlock, is_nondeterminism};
 use crate::server::Chaos;
 use crate::workflows::Start;
 
-/// A workflow that continues as new before it does anything else would never end otherwise.
+/// How many runs of a chain get `suggest`. Without a limit, a workflow that continues as new before it does
+/// anything else would never end.
 const SUGGESTIONS_MAX: u32 = 3;
-/// Who the events of faults name.
+/// The identity in the events that faults cause.
 pub(crate) const IDENTITY: &str = "mainstay chaos";
 
 /// A workflow task that a worker has.
 #[derive(Clone)]
 pub(crate) struct Task {
     execution: WorkflowExecution,
-    /// Without its number, which it gets when it completes.
+    /// Its place without the number, which is counted when it completes.
     label: String,
     place: String,
     timeout: Duration,
 }
 
-/// What makes SDKs drop a run from their cache.
+/// The response that makes SDKs drop a run from their cache.
 fn gone() -> Status {
     Status::not_found("Workflow task not found.")
 }
@@ -59,12 +60,14 @@ pub(crate) async fn reschedule(
     next.call("RespondWorkflowTaskFailed", &failure).await
 }
 
+/// Identifies an event without its run: by its id, and the seconds and nanoseconds of its time.
 fn key_of(event: &HistoryEvent) -> (i64, i64, i32) {
     let time = event.event_time.unwrap_or_default();
     (event.event_id, time.seconds, time.nanos)
 }
 
 impl<R: Runtime> Chaos<R> {
+    /// Handles PollWorkflowTaskQueue. A task that `early` withholds becomes an empty response.
     pub(crate) async fn poll_workflow_task(
         self: &Arc<Self>,
         request: PollWorkflowTaskQueueRequest,
@@ -72,13 +75,14 @@ impl<R: Runtime> Chaos<R> {
     ) -> Result<PollWorkflowTaskQueueResponse, Status> {
         let mut task = next.call("PollWorkflowTaskQueue", &request).await?;
         self.hand_out(&request.namespace, &mut task, next);
-        Ok(if self.withholds(&request.namespace, &task, next) {
-            Default::default()
-        } else {
-            task
-        })
+        if self.withholds(&request.namespace, &task, next) {
+            return Ok(Default::default());
+        }
+        Ok(task)
     }
 
+    /// Prepares a workflow task for its worker: registers its run and the task, and adds the suggestions to
+    /// continue as new. Call it for tasks from polls and for those that come with a response.
     pub(crate) fn hand_out(
         self: &Arc<Self>,
         namespace: &str,
@@ -92,43 +96,45 @@ impl<R: Runtime> Chaos<R> {
         let events: Vec<_> = encoded
             .filter_map(|event| HistoryEvent::decode(event.clone()).ok())
             .collect();
+
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
-            events.first().and_then(|it| it.attributes.as_ref())
+            events.first().and_then(|event| event.attributes.as_ref())
         {
             let workflow_type = task.workflow_type.as_ref().map_or("", |kind| &kind.name);
-            let (workflow_id, run_id) = (&execution.workflow_id, &execution.run_id);
             let start = Start {
                 workflow_type,
-                workflow_id,
-                run_id,
+                workflow_id: &execution.workflow_id,
+                run_id: &execution.run_id,
                 input: started.input.as_ref(),
                 event: Some(started),
             };
             self.begin_run(namespace, &start, next);
         }
+
         if task.query.is_none()
             && let Some(place) = self.note_task(task, execution.clone(), &events)
         {
             // SDKs report only the failure of a first attempt, and `redo` may have used that up.
-            if self.plan.has_faults()
-                || task
-                    .workflow_type
-                    .as_ref()
-                    .is_none_or(|it| !self.plan.may_fail.contains(&it.name))
-            {
+            let fails_on_purpose = task
+                .workflow_type
+                .as_ref()
+                .is_some_and(|kind| self.plan.may_fail.contains(&kind.name));
+            if self.plan.has_faults() || !fails_on_purpose {
                 task.attempt = 1;
             }
-            let started = events.last().filter(|last| {
-                last.event_id == task.started_event_id && task.previous_started_event_id > 0
-            });
-            started
-                .into_iter()
-                .for_each(|started| self.suggest(&execution.run_id, &place, started));
+
+            let is_first_task = task.previous_started_event_id <= 0;
+            if !is_first_task
+                && let Some(last) = events.last()
+                && last.event_id == task.started_event_id
+            {
+                self.suggest(&execution.run_id, &place, last);
+            }
         }
         self.show_suggestions(task.history.as_mut());
     }
 
-    /// Answers the task's place, if its run is known.
+    /// Remembers a task until its worker responds. Returns its place, or `None` if its run is unknown.
     fn note_task(
         &self,
         task: &PollWorkflowTaskQueueResponse,
@@ -138,26 +144,24 @@ impl<R: Runtime> Chaos<R> {
         let mut state = self.state();
         let (chain, run) = state.workflows.get(&execution.run_id)?;
         run.task = task.started_event_id;
-        let cause = run.cause(
-            &events[events
-                .partition_point(|event| event.event_id <= task.previous_started_event_id)..],
-        );
-        let cause = cause.unwrap_or_else(|| {
-            if task.messages.is_empty() {
-                "event"
-            } else {
-                "update"
-            }
-            .into()
-        });
+
+        let first_new =
+            events.partition_point(|event| event.event_id <= task.previous_started_event_id);
+        let cause = match run.cause(&events[first_new..]) {
+            Some(cause) => cause,
+            None if task.messages.is_empty() => "event".into(),
+            None => "update".into(),
+        };
         let label = format!("task after {cause}");
-        let (place, timeout) = (chain.counts.peek(&label), run.task_timeout);
-        // A cause that has a number mostly comes once.
+        let place = chain.counts.peek(&label);
+        let timeout = run.task_timeout;
+        // A cause that has a number mostly comes once, so its first task gets no second number.
         let place = if label.contains('#') && place.ends_with(" #1") {
             label.clone()
         } else {
             place
         };
+
         state.tasks.insert(
             task.task_token.clone(),
             Task {
@@ -170,14 +174,15 @@ impl<R: Runtime> Chaos<R> {
         Some(place)
     }
 
-    /// Once suggested, it stays so for the rest of the run, as when a history has grown.
+    /// Decides whether the Started event of a task suggests continue-as-new. Once suggested, it stays so for
+    /// the rest of the run, as when a history has grown.
     fn suggest(&self, run_id: &str, place: &str, started: &HistoryEvent) {
-        let known = self
+        let current = self
             .state()
             .workflows
             .get(run_id)
             .map(|(chain, run)| (run.is_suggested, chain.suggestions));
-        let Some((was_suggested, count)) = known else {
+        let Some((was_suggested, count)) = current else {
             return;
         };
         if !was_suggested
@@ -185,21 +190,27 @@ impl<R: Runtime> Chaos<R> {
         {
             return;
         }
+
         let mut state = self.state();
         state.suggested.insert(key_of(started));
         if let Some((chain, run)) = state.workflows.get(run_id) {
-            (run.is_suggested, chain.suggestions) = (true, count + u32::from(!was_suggested));
+            run.is_suggested = true;
+            chain.suggestions = count + u32::from(!was_suggested);
         }
     }
 
-    /// The stored events have no suggestion, so every history that leaves the server gets the same ones.
+    /// Adds the suggestions to continue as new to a history. The stored events have none, so every history
+    /// that leaves the server must pass here.
     pub(crate) fn show_suggestions(&self, history: Option<&mut RawHistory>) {
         let state = self.state();
-        for encoded in history
-            .filter(|_| !state.suggested.is_empty())
-            .into_iter()
-            .flat_map(|history| &mut history.events)
-        {
+        let Some(history) = history else {
+            return;
+        };
+        if state.suggested.is_empty() {
+            return;
+        }
+
+        for encoded in &mut history.events {
             let Ok(mut event) = HistoryEvent::decode(encoded.clone()) else {
                 continue;
             };
@@ -215,23 +226,23 @@ impl<R: Runtime> Chaos<R> {
         }
     }
 
+    /// Handles RespondWorkflowTaskCompleted. A completion that is sent in pages gets no faults.
     pub(crate) async fn complete_task(
         self: &Arc<Self>,
         mut request: RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
-        for command in request
-            .commands
-            .iter_mut()
-            .filter(|_| self.plan.has_faults())
-        {
-            // An activity gets its faults at its poll.
-            if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) =
-                &mut command.attributes
-            {
-                a.request_eager_execution = false;
+        // An activity gets its faults at its poll, so none may be started eagerly.
+        if self.plan.has_faults() {
+            for command in &mut request.commands {
+                if let Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) =
+                    &mut command.attributes
+                {
+                    a.request_eager_execution = false;
+                }
             }
         }
+
         let is_page = request.intermediate_page || request.page_number > 0;
         let task = self
             .state()
@@ -242,13 +253,15 @@ impl<R: Runtime> Chaos<R> {
             Some(task) => self.complete_with_faults(&task, &mut request, next).await?,
             None => next.call("RespondWorkflowTaskCompleted", &request).await?,
         };
-        response
-            .workflow_task
-            .iter_mut()
-            .for_each(|task| self.hand_out(&request.namespace, task, next));
+
+        if let Some(next_task) = &mut response.workflow_task {
+            self.hand_out(&request.namespace, next_task, next);
+        }
         Ok(response)
     }
 
+    /// Completes a task, unless `redo` or `timeout` strikes it. `late` and `race` delay the completion, and
+    /// `forget` hides its success from the worker.
     async fn complete_with_faults(
         &self,
         task: &Task,
@@ -275,6 +288,7 @@ impl<R: Runtime> Chaos<R> {
                 .workflows
                 .get(&task.execution.run_id)
                 .is_none_or(|(_, run)| !run.is_withheld);
+
         if may_fail && strike(Kind::Redo).is_some() {
             reschedule(&request.namespace, request.task_token.clone(), next).await?;
             return Err(gone());
@@ -288,41 +302,47 @@ impl<R: Runtime> Chaos<R> {
             R::sleep(delay).await;
         }
         if may_evict && !ends_run && strike(Kind::Forget).is_some() {
-            (request.sticky_attributes, request.return_new_workflow_task) = (None, false);
-            return self.complete(task, request, next).await.and(Err(gone()));
+            request.sticky_attributes = None;
+            request.return_new_workflow_task = false;
+            self.complete(task, request, next).await?;
+            return Err(gone());
         }
         self.complete(task, request, next).await
     }
 
-    /// Places are counted before the call, since the next task may be given out before it returns. A refusal takes that back.
+    /// Forwards a completion, and numbers the places of its task and commands. They are counted before the
+    /// call, since the next task may be given out before it returns. A refusal takes that back.
     async fn complete(
         &self,
         task: &Task,
         request: &RespondWorkflowTaskCompletedRequest,
         next: &Next,
     ) -> Result<RespondWorkflowTaskCompletedResponse, Status> {
-        let before = self
-            .state()
-            .workflows
-            .get(&task.execution.run_id)
-            .map(|(chain, run)| {
-                let before = chain.counts.clone();
-                chain.counts.count(&task.label);
-                run.name_items(chain, &request.commands);
-                (run.failures, run.is_withheld) = (0, false);
-                before
-            });
-        let answer = next.call("RespondWorkflowTaskCompleted", request).await;
-        if let (Err(_), Some(before), Some((chain, _))) = (
-            &answer,
-            before,
-            self.state().workflows.get(&task.execution.run_id),
-        ) {
-            chain.counts = before;
+        let counts_before =
+            self.state()
+                .workflows
+                .get(&task.execution.run_id)
+                .map(|(chain, run)| {
+                    let before = chain.counts.clone();
+                    chain.counts.count(&task.label);
+                    run.name_items(chain, &request.commands);
+                    run.failures = 0;
+                    run.is_withheld = false;
+                    before
+                });
+
+        let response = next.call("RespondWorkflowTaskCompleted", request).await;
+        let mut state = self.state();
+        if response.is_err()
+            && let Some(counts) = counts_before
+            && let Some((chain, _)) = state.workflows.get(&task.execution.run_id)
+        {
+            chain.counts = counts;
         }
-        answer
+        response
     }
 
+    /// Handles RespondWorkflowTaskFailed, and terminates a run that cannot go on.
     pub(crate) async fn fail_task(
         &self,
         request: RespondWorkflowTaskFailedRequest,
@@ -334,13 +354,14 @@ impl<R: Runtime> Chaos<R> {
         let reason = task
             .as_ref()
             .and_then(|task| self.note_failure(task, &request));
+
         next.call::<()>("RespondWorkflowTaskFailed", &request)
             .await?;
+
         if let (Some(task), Some(reason)) = (task, reason) {
-            let (namespace, workflow_execution) = (request.namespace, Some(task.execution));
             let end = TerminateWorkflowExecutionRequest {
-                namespace,
-                workflow_execution,
+                namespace: request.namespace,
+                workflow_execution: Some(task.execution),
                 reason,
                 identity: IDENTITY.into(),
                 ..Default::default()
@@ -350,7 +371,8 @@ impl<R: Runtime> Chaos<R> {
         Ok(())
     }
 
-    /// Answers why the run is to be terminated, if it is.
+    /// Records that a worker has failed a task. Returns the reason to terminate the run, if there is a journal
+    /// and the code is non-deterministic or has failed twice in a row.
     fn note_failure(
         &self,
         task: &Task,
@@ -361,6 +383,7 @@ impl<R: Runtime> Chaos<R> {
         if self.plan.may_fail.contains(&chain.workflow_type) {
             return None;
         }
+
         let causes =
             std::iter::successors(request.failure.as_ref(), |failure| failure.cause.as_deref());
         let message = causes
@@ -372,6 +395,7 @@ impl<R: Runtime> Chaos<R> {
         run.failures += 1;
         let is_stuck = self.journal.is_some() && (is_nondeterminism || run.failures > 1);
         tracing::warn!(component = "chaos", "wf-id" = ?task.execution.workflow_id, error = ?message, "a worker failed a workflow task");
+
         // A busy machine sets the detector off too. A real deadlock fails the next attempt as well.
         if run.failures == 1 && is_deadlock(&message) {
             return None;
@@ -381,6 +405,6 @@ impl<R: Runtime> Chaos<R> {
             message: message.clone(),
             is_nondeterminism,
         });
-        is_stuck.then_some(message)
+        if is_stuck { Some(message) } else { None }
     }
 }

@@ -22,6 +22,7 @@ impl Counts {
         format!("{text} #{}", self.0.get(text).map_or(1, |count| count + 1))
     }
 
+    /// Counts the text, and returns it with its number, such as `signal pay #2`.
     pub(crate) fn count(&mut self, text: &str) -> String {
         let numbered = self.peek(text);
         *self.0.entry(text.into()).or_default() += 1;
@@ -37,9 +38,17 @@ pub(crate) struct Chain {
     pub(crate) counts: Counts,
     /// The places of clients' calls, by the ids that their retries share.
     pub(crate) calls: BTreeMap<String, String>,
+    /// How many of its runs got the fault `suggest`.
     pub(crate) suggestions: u32,
 }
 
+/// An activity that a run has scheduled.
+pub(crate) struct Activity {
+    pub(crate) place: String,
+    pub(crate) activity_type: String,
+}
+
+/// What is known of one run.
 #[derive(Default)]
 pub(crate) struct Run {
     /// The first run of its chain.
@@ -51,13 +60,15 @@ pub(crate) struct Run {
     pub(crate) is_called: bool,
     /// Whether `early` has failed a task since one completed.
     pub(crate) is_withheld: bool,
-    /// Places and types by activity id, and names of children by workflow id.
-    pub(crate) activities: BTreeMap<String, (String, String)>,
+    /// Its activities, by activity id.
+    pub(crate) activities: BTreeMap<String, Activity>,
+    /// The names of its children, by workflow id.
     children: BTreeMap<String, String>,
     /// Activity ids by Scheduled event.
     scheduled: BTreeMap<i64, String>,
     /// An activity that is to be cancelled gets no further attempt.
     pub(crate) cancels_activities: bool,
+    /// Whether the fault `suggest` has struck it.
     pub(crate) is_suggested: bool,
     /// Tasks that its workers have failed since one completed.
     pub(crate) failures: u32,
@@ -72,8 +83,10 @@ pub(crate) struct Start<'a> {
     pub(crate) event: Option<&'a Started>,
 }
 
+/// All workflows that the server has seen.
 #[derive(Default)]
 pub(crate) struct Workflows {
+    /// By the id of their first run.
     pub(crate) chains: BTreeMap<String, Chain>,
     pub(crate) runs: BTreeMap<String, Run>,
     /// The last run of each namespace and workflow id.
@@ -84,7 +97,7 @@ pub(crate) struct Workflows {
 }
 
 impl Workflows {
-    /// Notes a run. Answers the name of its chain if the run is new.
+    /// Registers a run. Returns the name of its chain if the run is new.
     pub(crate) fn begin(
         &mut self,
         namespace: &str,
@@ -94,12 +107,14 @@ impl Workflows {
         if self.runs.contains_key(start.run_id) {
             return None;
         }
+
         let first = start
             .event
             .map(|event| event.first_execution_run_id.as_str())
             .filter(|id| !id.is_empty());
         let chain = first.unwrap_or(start.run_id).to_owned();
         if !self.chains.contains_key(&chain) {
+            // A child got its name when its parent started it. Any other workflow is named by its start.
             let parent = start.event.and_then(|event| {
                 self.runs
                     .get(&event.parent_workflow_execution.as_ref()?.run_id)
@@ -123,6 +138,7 @@ impl Workflows {
                 },
             );
         }
+
         let name = self.chains.get(&chain).map(|chain| chain.name.clone());
         self.latest.insert(
             (namespace.into(), start.workflow_id.into()),
@@ -138,13 +154,19 @@ impl Workflows {
         name
     }
 
+    /// Looks up a run and its chain.
     pub(crate) fn get(&mut self, run_id: &str) -> Option<(&mut Chain, &mut Run)> {
         let run = self.runs.get_mut(run_id)?;
         Some((self.chains.get_mut(&run.chain)?, run))
     }
 
-    /// The run that a call names, or the last one of its workflow.
-    pub(crate) fn meant(&self, namespace: &str, workflow_id: &str, run_id: &str) -> Option<String> {
+    /// Returns `run_id`, or the id of the workflow's last run if it is empty.
+    pub(crate) fn resolve_run_id(
+        &self,
+        namespace: &str,
+        workflow_id: &str,
+        run_id: &str,
+    ) -> Option<String> {
         if run_id.is_empty() {
             self.latest
                 .get(&(namespace.into(), workflow_id.into()))
@@ -163,8 +185,13 @@ impl Run {
                 Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
                     let kind = a.activity_type.as_ref().map_or("", |kind| &kind.name);
                     let place = chain.counts.count(&format!("activity {}", part(kind)));
-                    self.activities
-                        .insert(a.activity_id.clone(), (place, kind.into()));
+                    self.activities.insert(
+                        a.activity_id.clone(),
+                        Activity {
+                            place,
+                            activity_type: kind.into(),
+                        },
+                    );
                 }
                 Some(Commanded::StartChildWorkflowExecutionCommandAttributes(a)) => {
                     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
@@ -181,29 +208,27 @@ impl Run {
         }
     }
 
-    /// What a task with these new events follows, if any of them says so.
+    /// Names the cause of a workflow task by the first of its new events that is one, such as a signal. Also
+    /// remembers what the events say about activities and the task timeout.
     pub(crate) fn cause(&mut self, events: &[HistoryEvent]) -> Option<String> {
         for event in events {
             match &event.attributes {
                 Some(A::ActivityTaskScheduledEventAttributes(a)) => {
-                    drop(self.scheduled.insert(event.event_id, a.activity_id.clone()))
+                    self.scheduled.insert(event.event_id, a.activity_id.clone());
                 }
                 Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
                     self.task_timeout = a
                         .workflow_task_timeout
-                        .and_then(|it| it.try_into().ok())
+                        .and_then(|timeout| timeout.try_into().ok())
                         .unwrap_or_default();
                 }
                 _ => {}
             }
         }
+
         let activity = |scheduled: i64| {
-            Some(
-                self.activities
-                    .get(self.scheduled.get(&scheduled)?)?
-                    .0
-                    .clone(),
-            )
+            let activity_id = self.scheduled.get(&scheduled)?;
+            Some(self.activities.get(activity_id)?.place.clone())
         };
         events
             .iter()
