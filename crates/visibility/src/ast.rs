@@ -11,6 +11,13 @@ pub enum Form {
     Bare,
 }
 
+/// One term of ORDER BY: an expression as written, or the attribute that it names.
+#[derive(Clone, PartialEq, Debug)]
+pub struct OrderTerm<T> {
+    pub subject: T,
+    pub descends: bool,
+}
+
 /// An expression.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Ast {
@@ -49,7 +56,7 @@ pub enum Ast {
 }
 
 impl Ast {
-    /// The kind as error texts name it.
+    /// The kind of the expression as Temporal's error texts name it: a type of its Go parser.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Column(_) => "*sqlparser.ColName",
@@ -71,8 +78,14 @@ impl Ast {
 
     /// The expression as error texts show it.
     pub fn show(&self) -> String {
-        let list =
-            |items: &[Ast], by: &str| items.iter().map(Self::show).collect::<Vec<_>>().join(by);
+        let list = |items: &[Ast], separator: &str| {
+            items
+                .iter()
+                .map(Self::show)
+                .collect::<Vec<_>>()
+                .join(separator)
+        };
+
         match self {
             Self::Column(name) => name.clone(),
             Self::Value(Form::Text, text) => show_text(text),
@@ -114,7 +127,7 @@ impl Ast {
     }
 }
 
-/// A string in quotes, escaped.
+/// Quotes and escapes a string, as error texts show it.
 fn show_text(text: &str) -> String {
     let mut shown = String::from("'");
     for c in text.chars() {

@@ -32,6 +32,7 @@ pub enum Column {
     StatusName,
 }
 
+/// The names and types of the columns of workflows.
 const COLUMNS: [(&str, Column, Kind); 16] = [
     ("WorkflowId", Column::WorkflowId, Kind::Keyword),
     ("RunId", Column::RunId, Kind::Keyword),
@@ -91,7 +92,7 @@ const PREDEFINED: [(&str, Kind); 32] = [
     ("TemporalKeywordList02", Kind::KeywordList),
 ];
 
-/// Where a value stands.
+/// Where a row stores the value of an attribute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Place {
     Column(Column),
@@ -102,11 +103,11 @@ pub enum Place {
 /// An attribute that a filter names.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attribute {
-    /// As the filter wrote it.
+    /// The name as the filter wrote it.
     pub alias: String,
     pub place: Place,
     pub kind: Kind,
-    /// Put before each value that it is compared with.
+    /// The prefix to add to each value in the filter. The ids of schedules and other entities are stored with the prefix of their kind.
     pub value_prefix: &'static str,
 }
 
@@ -146,9 +147,10 @@ pub fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
-/// Looks a name up: the namespace's own attributes first, then those of every namespace, also without their `Temporal`.
+/// Resolves an attribute name for workflows: columns first, then the namespace's custom attributes, then the predefined ones.
+/// The prefix `Temporal` of a search attribute may be left out.
 pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
-    let found = |place, kind, value_prefix| {
+    let attribute = |place, kind, value_prefix| {
         Some(Attribute {
             alias: alias.to_string(),
             place,
@@ -156,21 +158,27 @@ pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute
             value_prefix,
         })
     };
+
+    // A schedule's id is stored as a workflow id with a prefix. A custom attribute of the same name takes precedence.
     if alias == "ScheduleId" && !custom.contains_key(alias) {
-        return found(
+        return attribute(
             Place::Column(Column::WorkflowId),
             Kind::Keyword,
             EntityKind::Schedule.prefix(),
         );
     }
+
+    // `BuildIds` is stored without the prefix, but may be written with it.
     let unprefixed = alias
         .strip_prefix(TEMPORAL)
         .filter(|name| *name == "BuildIds");
     let name = unprefixed.unwrap_or(alias);
+
     let column = COLUMNS.iter().find(|(known, ..)| *known == name);
     if let Some((_, column, kind)) = column {
-        return found(Place::Column(*column), *kind, "");
+        return attribute(Place::Column(*column), *kind, "");
     }
+
     let prefixed = format!("{TEMPORAL}{name}");
     for name in [name, &prefixed] {
         let predefined = PREDEFINED
@@ -178,7 +186,7 @@ pub fn resolve(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute
             .find(|(known, _)| *known == name)
             .map(|(_, kind)| *kind);
         if let Some(kind) = custom.get(name).copied().or(predefined) {
-            return found(Place::Attribute(name.to_string()), kind, "");
+            return attribute(Place::Attribute(name.to_string()), kind, "");
         }
     }
     None
@@ -204,12 +212,14 @@ const OPERATION_COLUMNS: [(&str, Column, Kind); 12] = [
     ),
 ];
 
-/// Looks a name up for standalone Nexus operations: their own attributes first, then the namespace's.
+/// Resolves an attribute name for standalone Nexus operations: their columns first, then the namespace's custom attributes.
 pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
-    let own = OPERATION_COLUMNS.iter().find(|(known, ..)| *known == alias);
-    let own = own.map(|(_, column, kind)| (Place::Column(*column), *kind));
-    let (place, kind) =
-        own.or_else(|| Some((Place::Attribute(alias.to_string()), *custom.get(alias)?)))?;
+    let column = OPERATION_COLUMNS.iter().find(|(known, ..)| *known == alias);
+    let (place, kind) = match column {
+        Some((_, column, kind)) => (Place::Column(*column), *kind),
+        None => (Place::Attribute(alias.to_string()), *custom.get(alias)?),
+    };
+
     let value_prefix = if place == Place::Column(Column::WorkflowId) {
         EntityKind::NexusOperation.prefix()
     } else {
@@ -223,7 +233,7 @@ pub fn resolve_for_operations(alias: &str, custom: &BTreeMap<String, Kind>) -> O
     })
 }
 
-/// Looks a name up for standalone activities: their own attributes first, then those that workflows have.
+/// Resolves an attribute name for standalone activities: their own names first, then those of workflows.
 pub fn resolve_for_activities(alias: &str, custom: &BTreeMap<String, Kind>) -> Option<Attribute> {
     let (column, value_prefix) = match alias {
         "ActivityId" | "WorkflowId" => (Column::WorkflowId, EntityKind::Activity.prefix()),

@@ -100,11 +100,10 @@ impl Condition {
                 if cell == Cell::Null {
                     return None;
                 }
-                Some(
-                    any.iter()
-                        .any(|value| order(&cell, value) == Some(Ordering::Equal))
-                        != *negated,
-                )
+                let is_listed = any
+                    .iter()
+                    .any(|value| order(&cell, value) == Some(Ordering::Equal));
+                Some(is_listed != *negated)
             }
             Self::Between {
                 attribute,
@@ -113,7 +112,8 @@ impl Condition {
                 to,
             } => {
                 let cell = comparable(row, attribute);
-                Some((order(&cell, from)?.is_ge() && order(&cell, to)?.is_le()) != *negated)
+                let is_between = order(&cell, from)?.is_ge() && order(&cell, to)?.is_le();
+                Some(is_between != *negated)
             }
             Self::IsNull { attribute, negated } => {
                 Some((read(row, attribute) == Cell::Null) != *negated)
@@ -128,22 +128,22 @@ impl Condition {
                 negated,
                 any,
             } => {
-                let held = match read(row, attribute) {
+                let is_held = match read(row, attribute) {
                     Cell::List(items) => items.iter().any(|item| any.contains(item)),
                     _ => false,
                 };
-                Some(held != *negated)
+                Some(is_held != *negated)
             }
             Self::Mentions {
                 attribute,
                 negated,
                 phrases,
             } => {
-                let found = match read(row, attribute) {
+                let is_mentioned = match read(row, attribute) {
                     Cell::Text(text) => mentions(&words(&text), phrases),
                     _ => false,
                 };
-                Some(found != *negated)
+                Some(is_mentioned != *negated)
             }
             Self::Not(inner) => inner.test(row).map(|answer| !answer),
             Self::And(parts) => all(parts.iter().map(|part| part.test(row)), false),
@@ -173,8 +173,8 @@ fn comparable<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> 
     }
 }
 
-/// How a cell is ordered to a value. Values of another type are turned into the cell's type; where that fails, numbers
-/// come before texts.
+/// Compares a cell with a value; `None` if the cell is null or a list. A value of another type is converted to the cell's type. Where that
+/// fails, numbers come before texts.
 fn order(cell: &Cell<'_>, value: &Literal) -> Option<Ordering> {
     Some(match (cell, value) {
         (Cell::Null | Cell::List(_), _) => return None,
@@ -203,7 +203,7 @@ fn order(cell: &Cell<'_>, value: &Literal) -> Option<Ordering> {
     })
 }
 
-/// An integer against a float, exactly.
+/// Compares an integer with a float exactly. Converting the integer would round those beyond 2^53.
 fn order_mixed(int: i64, float: f64) -> Ordering {
     const PAST_I64: f64 = 9_223_372_036_854_775_808.0;
     if float >= PAST_I64 {
@@ -212,13 +212,16 @@ fn order_mixed(int: i64, float: f64) -> Ordering {
     if float < -PAST_I64 {
         return Ordering::Greater;
     }
+
+    // If the whole parts are equal, the float's fraction decides.
     let whole = float.trunc();
-    int.cmp(&(whole as i64)).then(
-        0f64.partial_cmp(&(float - whole))
-            .unwrap_or(Ordering::Equal),
-    )
+    let by_fraction = 0f64
+        .partial_cmp(&(float - whole))
+        .unwrap_or(Ordering::Equal);
+    int.cmp(&(whole as i64)).then(by_fraction)
 }
 
+/// Whether a cell, written as text, begins with `prefix`; `None` if it is null or a list. Two times must be equal.
 fn starts_with(cell: &Cell<'_>, prefix: &Literal) -> Option<bool> {
     let text = match (cell, prefix) {
         (Cell::Null | Cell::List(_), _) => return None,

@@ -7,6 +7,7 @@ use mainstay_api::temporal::enums::v1::{
     IndexedValueType as Kind, WorkflowExecutionStatus as Status,
 };
 
+use crate::ast::OrderTerm;
 use crate::ast::{Ast, Form};
 use crate::attributes::{Attribute, kind_name, resolve};
 use crate::condition::{Comparison, Condition};
@@ -17,10 +18,12 @@ use crate::order::{self, Order};
 const INVALID: &str = "invalid expression";
 const UNSUPPORTED: &str = "operation is not supported";
 
-/// Why a filter is refused: most refusals are introduced as an invalid query, a few are not.
+/// Why a filter is refused.
 #[derive(Debug)]
 pub enum Refusal {
+    /// The client gets this text after "invalid query: ".
     Query(String),
+    /// The client gets this text as it is.
     Plain(String),
 }
 
@@ -63,11 +66,11 @@ pub struct Converter<'a> {
     pub names_division: bool,
     /// Whether a value must have the type of its attribute.
     pub checks_types: bool,
-    /// How names are looked up if the rows are no workflows.
-    own_names: Option<Resolver>,
+    /// How names are resolved for standalone Nexus operations or activities. `None` for workflows.
+    standalone_resolver: Option<Resolver>,
 }
 
-/// Looks a name up, given the namespace's own attributes.
+/// Resolves an attribute name, given the namespace's custom attributes.
 pub type Resolver = fn(&str, &BTreeMap<String, Kind>) -> Option<Attribute>;
 
 impl<'a> Converter<'a> {
@@ -76,20 +79,20 @@ impl<'a> Converter<'a> {
             custom,
             names_division: false,
             checks_types: true,
-            own_names: None,
+            standalone_resolver: None,
         }
     }
 
-    /// For standalone Nexus operations or activities. Their list has nothing else, so nothing is hidden.
+    /// A converter for standalone Nexus operations or activities. Their lists have no rows of the system, so nothing is hidden.
     pub fn of_standalone(custom: &'a BTreeMap<String, Kind>, names: Resolver) -> Self {
         Self {
-            own_names: Some(names),
+            standalone_resolver: Some(names),
             names_division: true,
             ..Self::new(custom)
         }
     }
 
-    /// Takes values of any type, which are compared as far as they can be.
+    /// A converter that accepts values of any type, which are then compared as far as they can be.
     pub fn lenient(custom: &'a BTreeMap<String, Kind>) -> Self {
         Self {
             checks_types: false,
@@ -97,6 +100,7 @@ impl<'a> Converter<'a> {
         }
     }
 
+    /// Converts the expression after WHERE, or a part of it.
     pub fn condition(&mut self, ast: &Ast) -> ConvertResult<Condition> {
         match ast {
             Ast::Paren(inner) => self.condition(inner),
@@ -115,7 +119,7 @@ impl<'a> Converter<'a> {
                 from,
                 to,
             } => self.range(left, *negated, from, to),
-            Ast::Is { subject, suffix } => self.is(subject, suffix),
+            Ast::Is { subject, suffix } => self.null_test(subject, suffix),
             Ast::Function(_) => unsupported("function expression"),
             Ast::Column(_) => invalid("incomplete expression"),
             other => unsupported(format_args!("expression of type {}", other.kind())),
@@ -137,34 +141,44 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// The order that a clause asks for, if there is one.
-    pub fn order(&mut self, by: &[(Ast, bool)]) -> ConvertResult<Option<Order>> {
-        if by.len() > order::ATTRIBUTES_MAX {
+    /// Converts the terms of ORDER BY. Returns `None` if there are none.
+    pub fn order(&mut self, terms: &[OrderTerm<Ast>]) -> ConvertResult<Option<Order>> {
+        if terms.is_empty() {
+            return Ok(None);
+        }
+        if terms.len() > order::ATTRIBUTES_MAX {
             return Err(refuse_order(&format!(
                 "supports at most {} fields",
                 order::ATTRIBUTES_MAX
             )));
         }
-        let mut found = Vec::new();
-        for (what, descends) in by {
-            let attribute = self.attribute(what)?;
+
+        let mut resolved = Vec::new();
+        for term in terms {
+            let attribute = self.attribute(&term.subject)?;
             if !Order::allows(&attribute) {
-                let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
+                let alias = &attribute.alias;
+                let kind = kind_name(attribute.kind);
                 return Err(refuse_order(&format!(
                     "is not supported for search attribute {alias} of type {kind}"
                 )));
             }
-            found.push((attribute, *descends));
+            resolved.push(OrderTerm {
+                subject: attribute,
+                descends: term.descends,
+            });
         }
-        Ok((!found.is_empty()).then(|| Order::new(found)))
+        Ok(Some(Order::new(resolved)))
     }
 
+    /// Resolves an attribute name, and records whether it is the division.
     fn named(&mut self, name: &str) -> ConvertResult<Attribute> {
         let name = name.replace('`', "");
-        if let Some(resolve) = self.own_names {
+        if let Some(resolve) = self.standalone_resolver {
             return resolve(&name, self.custom)
                 .ok_or_else(|| Refusal::Query(format!("invalid search attribute: {name}")));
         }
+
         let Some(attribute) = resolve(&name, self.custom) else {
             return invalid(format_args!(
                 "column name '{name}' is not a valid search attribute"
@@ -174,6 +188,7 @@ impl<'a> Converter<'a> {
         Ok(attribute)
     }
 
+    /// Converts `left operator right`. `whole` is the same expression, for error texts.
     fn comparison(
         &mut self,
         whole: &Ast,
@@ -190,13 +205,16 @@ impl<'a> Converter<'a> {
                 whole.show()
             ));
         }
+
         let attribute = self.attribute(left)?;
         let asks_prefix = operator.ends_with("starts_with");
-        // A prefix that is no text is refused below, in words of its own.
+
+        // A prefix that is no text is refused by `starts_with`, which has its own message for it.
         let is_refused_below =
             asks_prefix && attribute.kind == Kind::Keyword && attribute.value_prefix.is_empty();
         let checks_types = self.checks_types && !is_refused_below;
         let operand = operand(right, &attribute, checks_types)?;
+
         match attribute.kind {
             Kind::KeywordList => keyword_list(attribute, operator, operand),
             Kind::Text => text(attribute, operator, operand),
@@ -208,6 +226,7 @@ impl<'a> Converter<'a> {
         }
     }
 
+    /// Converts `left [NOT] BETWEEN from AND to`.
     fn range(
         &mut self,
         left: &Ast,
@@ -220,13 +239,15 @@ impl<'a> Converter<'a> {
             attribute.kind,
             Kind::Datetime | Kind::Double | Kind::Int | Kind::Keyword
         ) {
-            let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
+            let alias = &attribute.alias;
+            let kind = kind_name(attribute.kind);
             return invalid(format_args!(
                 "cannot do range condition on search attribute '{alias}' of type {kind}"
             ));
         }
-        let from = one(operand(from, &attribute, self.checks_types)?, from)?;
-        let to = one(operand(to, &attribute, self.checks_types)?, to)?;
+
+        let from = single_value(operand(from, &attribute, self.checks_types)?, from)?;
+        let to = single_value(operand(to, &attribute, self.checks_types)?, to)?;
         Ok(Condition::Between {
             attribute,
             negated,
@@ -235,7 +256,8 @@ impl<'a> Converter<'a> {
         })
     }
 
-    fn is(
+    /// Converts `subject IS [NOT] NULL`, and refuses every other form of IS.
+    fn null_test(
         &mut self,
         subject: &Result<String, &'static str>,
         suffix: &str,
@@ -244,6 +266,7 @@ impl<'a> Converter<'a> {
             Ok(name) => self.named(name)?,
             Err(kind) => return invalid(format_args!("must be a column name but was {kind}")),
         };
+
         match suffix {
             "is null" => Ok(Condition::IsNull {
                 attribute,
@@ -258,7 +281,7 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// A list holds a value or it does not; it has no order and no prefix.
+/// Converts a comparison on a KeywordList attribute. A list contains a value or it does not; it has no order and no prefix.
 fn keyword_list(
     attribute: Attribute,
     operator: &str,
@@ -267,6 +290,7 @@ fn keyword_list(
     if !matches!(operator, "=" | "!=" | "in" | "not in") {
         return refuse_operator(&attribute, operator, &operand);
     }
+
     let shown = operand.show();
     let any = match operand {
         Operand::One(Literal::Text(text)) if !operator.ends_with("in") => vec![text],
@@ -289,6 +313,7 @@ fn keyword_list(
             ));
         }
     };
+
     Ok(Condition::Holds {
         attribute,
         negated: matches!(operator, "!=" | "not in"),
@@ -296,7 +321,7 @@ fn keyword_list(
     })
 }
 
-/// A text is compared by its words.
+/// Converts a comparison on a Text attribute, which is matched by words. Each part of the value between spaces is a phrase to look for.
 fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult<Condition> {
     if !matches!(operator, "=" | "!=") {
         return refuse_operator(&attribute, operator, &operand);
@@ -307,6 +332,7 @@ fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult
             operand.show()
         ));
     };
+
     let phrases: Vec<_> = text
         .split(' ')
         .filter(|part| !part.is_empty())
@@ -318,6 +344,7 @@ fn text(attribute: Attribute, operator: &str, operand: Operand) -> ConvertResult
             "unexpected value for Text type search attribute (no tokens found in {shown})"
         ));
     }
+
     Ok(Condition::Mentions {
         attribute,
         negated: operator == "!=",
@@ -330,12 +357,15 @@ fn refuse_operator<T>(
     operator: &str,
     operand: &Operand,
 ) -> ConvertResult<T> {
-    let (kind, alias, value) = (kind_name(attribute.kind), &attribute.alias, operand.show());
+    let kind = kind_name(attribute.kind);
+    let alias = &attribute.alias;
+    let value = operand.show();
     invalid(format_args!(
         "operator '{operator}' not supported for {kind} type search attribute in `{alias} {operator} {value}`"
     ))
 }
 
+/// Converts a comparison on an attribute that has one value and is compared as a whole. `right` is the operand as written, for error texts.
 fn plain(
     attribute: Attribute,
     operator: &str,
@@ -362,10 +392,11 @@ fn plain(
         }
         _ => return starts_with(attribute, operator, operand),
     };
+
     Ok(Condition::Compare {
         attribute,
         comparison,
-        value: one(operand, right)?,
+        value: single_value(operand, right)?,
     })
 }
 
@@ -386,13 +417,15 @@ fn starts_with(attribute: Attribute, operator: &str, operand: Operand) -> Conver
     }
 }
 
-fn one(operand: Operand, ast: &Ast) -> ConvertResult<Literal> {
+/// The value of an operand that must not be a list. `ast` is the operand as written, for the error text.
+fn single_value(operand: Operand, ast: &Ast) -> ConvertResult<Literal> {
     match operand {
         Operand::One(value) => Ok(value),
         Operand::Many(_) => invalid(format_args!("unexpected value type {}", ast.kind())),
     }
 }
 
+/// Converts the value, or the list of values, that `attribute` is compared with.
 fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResult<Operand> {
     let value = |ast: &Ast| {
         let value = literal(ast)?;
@@ -401,6 +434,7 @@ fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResul
         }
         typed(value, attribute)
     };
+
     match ast {
         Ast::Tuple(items) => Ok(Operand::Many(
             items.iter().map(value).collect::<Result<_, _>>()?,
@@ -409,6 +443,7 @@ fn operand(ast: &Ast, attribute: &Attribute, checks_types: bool) -> ConvertResul
     }
 }
 
+/// The literal that an expression is, without regard to an attribute. Any other expression is refused.
 fn literal(ast: &Ast) -> ConvertResult<Literal> {
     match ast {
         Ast::Value(form, text) => written(*form, text),
@@ -425,6 +460,7 @@ fn literal(ast: &Ast) -> ConvertResult<Literal> {
     }
 }
 
+/// Converts a value as written: a quoted one is a text, and any other must be a number.
 fn written(form: Form, text: &str) -> ConvertResult<Literal> {
     if form == Form::Text {
         return Ok(Literal::Text(text.to_string()));
@@ -437,6 +473,7 @@ fn written(form: Form, text: &str) -> ConvertResult<Literal> {
 /// duration are read by [`typed`]; lists and texts are compared by operators of their own, which refuse what they cannot take.
 fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
     use Literal as L;
+
     let fits = match (attribute.kind, value) {
         (Kind::KeywordList | Kind::Text, _) => true,
         (_, L::Int(number)) if attribute.is_status() => {
@@ -456,7 +493,9 @@ fn check_type(value: &Literal, attribute: &Attribute) -> ConvertResult<()> {
     if fits {
         return Ok(());
     }
-    let (alias, kind) = (&attribute.alias, kind_name(attribute.kind));
+
+    let alias = &attribute.alias;
+    let kind = kind_name(attribute.kind);
     let (shown, of_type) = match value {
         L::Text(text) => (format!("{text:?}"), "string"),
         L::Int(number) | L::Time(number) => (number.to_string(), "int64"),
@@ -475,9 +514,10 @@ fn refuse_float<T>(attribute: &Attribute) -> ConvertResult<T> {
     ))
 }
 
-/// Gives a value the type that its attribute asks for.
+/// Converts a value to the form in which rows have its attribute: a time, a status number, nanoseconds, or an id with its prefix.
 fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
     let alias = &attribute.alias;
+
     if attribute.kind == Kind::Datetime {
         return match value {
             Literal::Text(text) => match literal::time(&text) {
@@ -489,6 +529,7 @@ fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
             other => Ok(other),
         };
     }
+
     if attribute.is_status() {
         return match value {
             Literal::Text(text) => match literal::status(&text) {
@@ -499,6 +540,7 @@ fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
             other => Ok(other),
         };
     }
+
     match value {
         Literal::Text(text) if attribute.is_duration() => {
             literal::duration(&text).map(Literal::Int).map_err(|why| {
@@ -517,17 +559,17 @@ fn typed(value: Literal, attribute: &Attribute) -> ConvertResult<Literal> {
     }
 }
 
-/// Refuses a clause.
+/// The refusal of a clause that this kind of filter may not have.
 pub fn refuse_clause(clause: &str) -> Refusal {
     Refusal::Query(format!("{UNSUPPORTED}: '{clause}' clause"))
 }
 
-/// Refuses ordering, for a reason.
+/// The refusal of an ORDER BY clause. `why` continues the sentence.
 fn refuse_order(why: &str) -> Refusal {
     Refusal::Query(format!("{UNSUPPORTED}: 'ORDER BY' clause {why}"))
 }
 
-/// Refuses grouping, for a reason.
+/// The refusal of a GROUP BY clause. `why` continues the sentence.
 pub fn refuse_group(why: &str) -> Refusal {
     Refusal::Query(format!("{UNSUPPORTED}: 'GROUP BY' clause {why}"))
 }

@@ -3,6 +3,7 @@
 
 use mainstay_api::temporal::enums::v1::WorkflowExecutionStatus as Status;
 
+use crate::Tally;
 use crate::attributes::{Attribute, Column, Place};
 use crate::condition::{Comparison, Condition, END_OF_TIME};
 use crate::literal::Literal;
@@ -16,7 +17,7 @@ pub enum Openness {
     Closed,
 }
 
-/// Asks each condition that all rows must satisfy, and gives the first answer.
+/// Calls `ask` on each condition that all rows must satisfy, and returns the first answer.
 fn first<'a, T>(condition: &'a Condition, ask: &impl Fn(&'a Condition) -> Option<T>) -> Option<T> {
     match condition {
         Condition::And(parts) => parts.iter().find_map(|part| first(part, ask)),
@@ -24,7 +25,7 @@ fn first<'a, T>(condition: &'a Condition, ask: &impl Fn(&'a Condition) -> Option
     }
 }
 
-/// The values that an attribute must equal one of.
+/// For `attribute = value` and `attribute IN (…)`, the attribute and the values. `None` for any other condition.
 pub fn values(condition: &Condition) -> Option<(&Attribute, &[Literal])> {
     match condition {
         Condition::Compare {
@@ -57,7 +58,11 @@ pub fn openness(condition: &Condition) -> Option<Openness> {
             value: Literal::Time(time),
         } if attribute.is_close_time() => {
             // In comparisons, open runs have the close time END_OF_TIME. If that does not match, open runs do not.
-            (!comparison.accepts(END_OF_TIME.cmp(time))).then_some(Openness::Closed)
+            if comparison.accepts(END_OF_TIME.cmp(time)) {
+                None
+            } else {
+                Some(Openness::Closed)
+            }
         }
         other => match values(other)? {
             (attribute, any) if attribute.is_status() => openness_of(&known_statuses(any)?),
@@ -66,7 +71,7 @@ pub fn openness(condition: &Condition) -> Option<Openness> {
     })
 }
 
-/// The statuses that rows may have.
+/// The statuses that matching rows may have, if the filter restricts them.
 pub fn statuses(condition: &Condition) -> Option<Vec<i32>> {
     first(condition, &|part| match values(part)? {
         (attribute, any) if attribute.is_status() => known_statuses(any),
@@ -74,36 +79,37 @@ pub fn statuses(condition: &Condition) -> Option<Vec<i32>> {
     })
 }
 
-/// The types and, if given, the statuses that rows must have, if the filter asks for nothing else.
-pub fn only_type_and_status<'a>(
-    condition: &'a Condition,
-) -> Option<(Vec<&'a str>, Option<Vec<i32>>)> {
+/// The workflow types and statuses that rows must have. `None` if the filter asks for anything else, or for one of them twice.
+pub fn only_type_and_status(condition: &Condition) -> Option<Tally> {
     let parts = match condition {
         Condition::And(parts) => parts.as_slice(),
         other => std::slice::from_ref(other),
     };
-    let (mut types, mut statuses) = (None, None);
+
+    let mut types = None;
+    let mut statuses = None;
     for part in parts {
         let (attribute, any) = values(part)?;
         if attribute.is_status() && statuses.is_none() {
             statuses = Some(known_statuses(any)?);
         } else if attribute.place == Place::Column(Column::WorkflowType) && types.is_none() {
-            let text = |value: &'a Literal| {
-                if let Literal::Text(text) = value {
-                    Some(text.as_str())
-                } else {
-                    None
-                }
+            let name = |value: &Literal| match value {
+                Literal::Text(text) => Some(text.clone()),
+                _ => None,
             };
-            types = Some(any.iter().map(text).collect::<Option<Vec<_>>>()?);
+            types = Some(any.iter().map(name).collect::<Option<_>>()?);
         } else {
             return None;
         }
     }
-    Some((types.unwrap_or_default(), statuses))
+
+    Some(Tally {
+        types: types.unwrap_or_default(),
+        statuses,
+    })
 }
 
-/// The statuses of some values, each once; none if a value is no status.
+/// The status numbers among `any`, without duplicates. `None` if there is no value, or if one is no `i32`.
 fn known_statuses(any: &[Literal]) -> Option<Vec<i32>> {
     let mut known = Vec::new();
     for value in any {
@@ -115,13 +121,18 @@ fn known_statuses(any: &[Literal]) -> Option<Vec<i32>> {
             known.push(status);
         }
     }
-    (!known.is_empty()).then_some(known)
+
+    if known.is_empty() { None } else { Some(known) }
 }
 
+/// Whether all of the statuses are those of open runs, or all those of closed runs. `None` if they are mixed.
 fn openness_of(statuses: &[i32]) -> Option<Openness> {
     let open = [Status::Running as i32, Status::Paused as i32];
     if statuses.iter().all(|status| open.contains(status)) {
-        return Some(Openness::Open);
+        Some(Openness::Open)
+    } else if statuses.iter().any(|status| open.contains(status)) {
+        None
+    } else {
+        Some(Openness::Closed)
     }
-    (!statuses.iter().any(|status| open.contains(status))).then_some(Openness::Closed)
 }

@@ -5,9 +5,11 @@
 
 use mainstay_base::limits::FILTER_OPERATORS_MAX;
 
+use crate::ast::OrderTerm;
 use crate::ast::{Ast, Form};
 use crate::lexer::{Kind, Lexer, Token};
 
+/// The text that is put before a filter to make it a whole statement.
 const STATEMENT: &str = "select * from table1 ";
 /// The same for the filter of a batch job. Temporal puts it behind a statement that is one character shorter, and the positions in error texts
 /// show that.
@@ -21,14 +23,13 @@ const SYNTAX: &str = "syntax error";
 pub struct Statement {
     pub filter: Option<Ast>,
     pub group_by: Vec<Ast>,
-    /// What to order by, and whether it descends.
-    pub order_by: Vec<(Ast, bool)>,
+    pub order_by: Vec<OrderTerm<Ast>>,
     pub has_limit: bool,
 }
 
 type ParseResult<T> = Result<T, String>;
 
-/// Reads a filter.
+/// Parses a filter.
 ///
 /// # Errors
 /// What is wrong, and where.
@@ -36,7 +37,7 @@ pub fn parse(filter: &str) -> ParseResult<Statement> {
     parse_tail(STATEMENT, filter)
 }
 
-/// Reads the filter of a batch job.
+/// Parses the filter of a batch job.
 ///
 /// # Errors
 /// What is wrong, and where.
@@ -44,17 +45,17 @@ pub fn parse_of_batch(filter: &str) -> ParseResult<Statement> {
     parse_tail(BATCH_STATEMENT, filter)
 }
 
+/// Parses `filter` as the tail of `statement`. WHERE is put between them, unless the filter is empty or begins with another clause.
 fn parse_tail(statement: &str, filter: &str) -> ParseResult<Statement> {
     let filter = filter.trim();
-    let lowered: String = filter.chars().take(8).collect::<String>().to_lowercase();
-    let bare = filter.is_empty() || lowered == "order by" || lowered == "group by";
-    parse_source(&format!(
-        "{statement}{}{filter}",
-        if bare { "" } else { WHERE }
-    ))
+    let beginning = filter.chars().take(8).collect::<String>().to_lowercase();
+    let has_no_condition = filter.is_empty() || beginning == "order by" || beginning == "group by";
+
+    let keyword = if has_no_condition { "" } else { WHERE };
+    parse_source(&format!("{statement}{keyword}{filter}"))
 }
 
-/// Reads a filter that may not begin with another clause.
+/// Parses a filter that must begin with a condition.
 ///
 /// # Errors
 /// What is wrong, and where.
@@ -62,42 +63,49 @@ pub fn parse_where(filter: &str) -> ParseResult<Statement> {
     parse_source(&format!("{STATEMENT}{WHERE}{filter}"))
 }
 
-/// Refuses a filter with too many operators. Each is evaluated for every row. Filters that are stored already are not checked.
+/// Refuses a filter with too many ANDs and ORs, since each is evaluated for every row. Callers skip this for filters that are already stored.
 ///
 /// # Errors
 /// The limit.
 pub fn check_operators(filter: &str) -> ParseResult<()> {
+    // A text has no more operators than bytes.
     if filter.len() < FILTER_OPERATORS_MAX {
         return Ok(());
     }
+
     let mut lexer = Lexer::new(filter);
-    let tokens = std::iter::repeat_with(|| lexer.next().kind)
-        .take_while(|kind| !matches!(kind, Kind::End | Kind::Bad));
-    match tokens
+    let count = std::iter::repeat_with(|| lexer.next().kind)
+        .take_while(|kind| !matches!(kind, Kind::End | Kind::Bad))
         .filter(|kind| matches!(kind, Kind::Word("and" | "or")))
-        .count()
-    {
-        0..=FILTER_OPERATORS_MAX => Ok(()),
-        count => Err(format!(
+        .count();
+    if count > FILTER_OPERATORS_MAX {
+        return Err(format!(
             "query has {count} AND and OR operators, and the limit is {FILTER_OPERATORS_MAX}"
-        )),
+        ));
     }
+    Ok(())
 }
 
+/// Parses a whole statement that begins with [`STATEMENT`] or [`BATCH_STATEMENT`].
 fn parse_source(source: &str) -> ParseResult<Statement> {
     let mut parser = Parser::new(source);
+
+    // Skip `select`, `*`, `from` and the table's name.
     for _ in 0..4 {
         parser.advance();
     }
     parser.statement()
 }
 
+/// A recursive-descent parser with one token of look-ahead.
 struct Parser<'a> {
     source: &'a str,
     lexer: Lexer<'a>,
+    /// The next token, which has not been consumed yet.
     token: Token,
     /// Where the token before this one ended.
     previous_end: usize,
+    /// How many levels are open. [`NESTING_MAX`] bounds it, and with it the recursion.
     nesting: usize,
 }
 
@@ -114,6 +122,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Consumes the next token and returns it.
     fn advance(&mut self) -> Token {
         self.previous_end = self.token.end;
         std::mem::replace(&mut self.token, self.lexer.next())
@@ -123,18 +132,20 @@ impl<'a> Parser<'a> {
         self.token.kind == kind
     }
 
+    /// Consumes the next token if it is of this kind, and returns whether it did.
     fn accept(&mut self, kind: Kind) -> bool {
-        let found = self.is(kind);
-        if found {
+        let is_next = self.is(kind);
+        if is_next {
             self.advance();
         }
-        found
+        is_next
     }
 
     fn accept_word(&mut self, word: &'static str) -> bool {
         self.accept(Kind::Word(word))
     }
 
+    /// Consumes the next token, which must be of this kind.
     fn expect(&mut self, kind: Kind) -> ParseResult<Token> {
         if self.is(kind) {
             Ok(self.advance())
@@ -143,14 +154,15 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// A syntax error at the next token.
     fn fail<T>(&self) -> ParseResult<T> {
-        Err(self.token.complain(SYNTAX))
+        Err(self.token.error(SYNTAX))
     }
 
-    /// Passes a token that opens one more level.
+    /// Consumes a token that opens a level of nesting. The caller ends the level with [`Self::leave`].
     fn enter(&mut self) -> ParseResult<()> {
         if self.nesting == NESTING_MAX {
-            return Err(self.token.complain("max nesting level reached"));
+            return Err(self.token.error("max nesting level reached"));
         }
         self.nesting += 1;
         self.advance();
@@ -161,6 +173,7 @@ impl<'a> Parser<'a> {
         self.nesting -= 1;
     }
 
+    /// Consumes `(`, which opens a level of nesting.
     fn open(&mut self) -> ParseResult<()> {
         if self.is(Kind::Sign("(")) {
             self.enter()
@@ -169,12 +182,14 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Consumes `)`, which ends a level of nesting.
     fn close(&mut self) -> ParseResult<()> {
         self.expect(Kind::Sign(")"))?;
         self.leave();
         Ok(())
     }
 
+    /// The source from the offset `start` to the end of the last consumed token.
     fn text_from(&self, start: usize) -> String {
         self.source
             .get(start..self.previous_end)
@@ -182,6 +197,7 @@ impl<'a> Parser<'a> {
             .to_string()
     }
 
+    /// The expression from the offset `start` up to here, as a form that no filter may have.
     fn other(&self, kind: &'static str, start: usize) -> Ast {
         Ast::Other {
             kind,
@@ -189,8 +205,10 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses the clauses after the table's name, up to the end of the text. HAVING and locking clauses are accepted and ignored.
     fn statement(&mut self) -> ParseResult<Statement> {
         let mut statement = Statement::default();
+
         if self.accept_word("where") {
             statement.filter = Some(self.expression()?);
         }
@@ -211,6 +229,7 @@ impl<'a> Parser<'a> {
             }
             statement.has_limit = true;
         }
+
         if self.accept_word("for") {
             self.expect(Kind::Word("update"))?;
         } else if self.accept_word("lock") {
@@ -218,24 +237,29 @@ impl<'a> Parser<'a> {
                 self.expect(Kind::Word(word))?;
             }
         }
+
         self.accept(Kind::Sign(";"));
         self.expect(Kind::End)?;
         Ok(statement)
     }
 
-    fn order(&mut self) -> ParseResult<Vec<(Ast, bool)>> {
+    /// Parses what follows the word ORDER.
+    fn order(&mut self) -> ParseResult<Vec<OrderTerm<Ast>>> {
         self.expect(Kind::Word("by"))?;
-        let mut by = Vec::new();
+
+        let mut terms = Vec::new();
         loop {
-            let what = self.expression()?;
+            let subject = self.expression()?;
             let descends = !self.accept_word("asc") && self.accept_word("desc");
-            by.push((what, descends));
+            terms.push(OrderTerm { subject, descends });
+
             if !self.accept(Kind::Sign(",")) {
-                return Ok(by);
+                return Ok(terms);
             }
         }
     }
 
+    /// Parses one or more expressions, separated by commas.
     fn expressions(&mut self) -> ParseResult<Vec<Ast>> {
         let mut list = vec![self.expression()?];
         while self.accept(Kind::Sign(",")) {
@@ -244,6 +268,7 @@ impl<'a> Parser<'a> {
         Ok(list)
     }
 
+    /// Parses an expression. OR binds weakest, then AND, then NOT.
     fn expression(&mut self) -> ParseResult<Ast> {
         self.chain("or", Self::conjunction, Ast::Or)
     }
@@ -252,6 +277,7 @@ impl<'a> Parser<'a> {
         self.chain("and", Self::negation, Ast::And)
     }
 
+    /// Parses parts that are separated by `word`, and combines them with `join`. A single part is returned as it is.
     fn chain(
         &mut self,
         word: &'static str,
@@ -262,6 +288,7 @@ impl<'a> Parser<'a> {
         if !self.is(Kind::Word(word)) {
             return Ok(first);
         }
+
         let mut parts = vec![first];
         while self.accept_word(word) {
             parts.push(part(self)?);
@@ -269,6 +296,7 @@ impl<'a> Parser<'a> {
         Ok(join(parts))
     }
 
+    /// Parses `NOT …`, or a condition with any number of `IS …` after it.
     fn negation(&mut self) -> ParseResult<Ast> {
         if self.is(Kind::Word("not")) {
             self.enter()?;
@@ -276,6 +304,7 @@ impl<'a> Parser<'a> {
             self.leave();
             return Ok(Ast::Not(Box::new(inner)));
         }
+
         let mut expression = self.condition()?;
         while self.accept_word("is") {
             let suffix = self.is_suffix()?;
@@ -290,6 +319,7 @@ impl<'a> Parser<'a> {
         Ok(expression)
     }
 
+    /// Parses what follows the word IS, and returns the whole suffix in lower case.
     fn is_suffix(&mut self) -> ParseResult<&'static str> {
         let negated = self.accept_word("not");
         let suffix = match (self.token.kind, negated) {
@@ -305,6 +335,7 @@ impl<'a> Parser<'a> {
         Ok(suffix)
     }
 
+    /// Parses a comparison, or a value that no operator follows.
     fn condition(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         if self.accept_word("exists") {
@@ -323,6 +354,7 @@ impl<'a> Parser<'a> {
             }
             return Ok(self.other("*sqlparser.Default", start));
         }
+
         let left = self.value()?;
         if let Kind::Sign(sign) = self.token.kind
             && let Some(operator) = comparison(sign)
@@ -330,6 +362,7 @@ impl<'a> Parser<'a> {
             self.advance();
             return self.compare(left, operator);
         }
+
         let negated = self.accept_word("not");
         match self.token.kind {
             Kind::Word("in") => {
@@ -364,12 +397,14 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses the right side of a comparison whose operator has been consumed.
     fn compare(&mut self, left: Ast, operator: &'static str) -> ParseResult<Ast> {
         let right = Box::new(self.value()?);
         let mut escape = String::new();
         if operator.ends_with("like") && self.accept_word("escape") {
             escape = format!(" escape {}", self.value()?.show());
         }
+
         Ok(Ast::Compare {
             left: Box::new(left),
             operator,
@@ -378,44 +413,48 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Parses what follows the word IN: a list of values, a subquery or a list argument.
     fn in_list(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         if self.accept(Kind::ListArgument) {
             return Ok(self.other("sqlparser.ListArg", start));
         }
+
         self.open()?;
         if self.is(Kind::Word("select")) {
             self.skip_to_close()?;
             return Ok(self.other("*sqlparser.Subquery", start));
         }
+
         let items = self.expressions()?;
         self.close()?;
         Ok(Ast::Tuple(items))
     }
 
-    /// An operand, or several joined by arithmetic. No filter may use arithmetic, so only what the error text needs is kept of it: the kind of
-    /// the last operation.
+    /// Parses an operand, or several joined by arithmetic. No filter may use arithmetic, so only what the error text needs is kept of it: its
+    /// text, and the kind of the last operation.
     fn value(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let operand = self.operand()?;
-        let mut chain = None;
+
+        let mut last_operation = None;
         loop {
             match self.token.kind {
                 Kind::Sign("->" | "->>")
-                    if chain.is_none() && matches!(operand, Ast::Column(_)) =>
+                    if last_operation.is_none() && matches!(operand, Ast::Column(_)) =>
                 {
                     self.advance();
                     if !self.is_literal() {
                         return self.fail();
                     }
                     self.operand()?;
-                    chain = Some("*sqlparser.BinaryExpr");
+                    last_operation = Some("*sqlparser.BinaryExpr");
                 }
                 Kind::Sign("|" | "&" | "<<" | ">>" | "+" | "-" | "*" | "/" | "%" | "^")
                 | Kind::Word("div" | "mod") => {
                     self.advance();
                     self.operand()?;
-                    chain = Some("*sqlparser.BinaryExpr");
+                    last_operation = Some("*sqlparser.BinaryExpr");
                 }
                 Kind::Word("collate") => {
                     self.advance();
@@ -423,13 +462,14 @@ impl<'a> Parser<'a> {
                         return self.fail();
                     }
                     self.advance();
-                    chain = Some("*sqlparser.CollateExpr");
+                    last_operation = Some("*sqlparser.CollateExpr");
                 }
-                _ => return Ok(chain.map_or(operand, |kind| self.other(kind, start))),
+                _ => return Ok(last_operation.map_or(operand, |kind| self.other(kind, start))),
             }
         }
     }
 
+    /// Whether the next token is a literal or an argument.
     fn is_literal(&self) -> bool {
         let kind = self.token.kind;
         matches!(
@@ -443,6 +483,7 @@ impl<'a> Parser<'a> {
         )
     }
 
+    /// Parses a single operand: a literal, a column, a call, or a parenthesized or prefixed expression.
     fn operand(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         match self.token.kind {
@@ -473,12 +514,14 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses a prefix operator and its operand. The sign of a number becomes part of the number.
     fn unary(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let sign = self.token.kind;
         self.enter()?;
         let inner = self.operand()?;
         self.leave();
+
         Ok(match (sign, inner) {
             (Kind::Sign("+"), Ast::Value(form @ (Form::Integer | Form::Float), digits)) => {
                 Ast::Value(form, digits)
@@ -493,6 +536,7 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Parses a subquery, a tuple, or one expression in parentheses.
     fn parenthesis(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         self.open()?;
@@ -500,6 +544,7 @@ impl<'a> Parser<'a> {
             self.skip_to_close()?;
             return Ok(self.other("*sqlparser.Subquery", start));
         }
+
         let mut items = self.expressions()?;
         self.close()?;
         Ok(match items.pop() {
@@ -511,7 +556,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Passes the rest of a parenthesis whose contents no filter may have.
+    /// Skips the rest of a parenthesis whose contents no filter may have, including its `)`.
     fn skip_to_close(&mut self) -> ParseResult<()> {
         let mut depth = 0usize;
         loop {
@@ -526,12 +571,14 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses `CASE … END`, of which only the text is kept.
     fn case(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         self.enter()?;
         if !self.is(Kind::Word("when")) {
             self.expression()?;
         }
+
         self.expect(Kind::Word("when"))?;
         loop {
             self.expression()?;
@@ -541,6 +588,7 @@ impl<'a> Parser<'a> {
                 break;
             }
         }
+
         if self.accept_word("else") {
             self.expression()?;
         }
@@ -549,10 +597,13 @@ impl<'a> Parser<'a> {
         Ok(self.other("*sqlparser.CaseExpr", start))
     }
 
+    /// Parses a call of a function whose name is a key word. Its arguments are skipped.
     fn keyword_function(&mut self, word: &'static str) -> ParseResult<Ast> {
         let start = self.token.start;
         let kind = function_kind(word).unwrap_or_default();
         self.advance();
+
+        // Only the functions that return the current time may be written without parentheses.
         let is_time = word.starts_with("current_")
             || word.starts_with("utc_")
             || word.starts_with("localtime");
@@ -560,6 +611,7 @@ impl<'a> Parser<'a> {
             self.open()?;
             self.skip_to_close()?;
         }
+
         if kind == "*sqlparser.FuncExpr" {
             Ok(Ast::Function(self.text_from(start)))
         } else {
@@ -567,7 +619,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A name, which a key word may be too.
+    /// Parses a name, which may be a key word that is not reserved.
     fn name(&mut self) -> ParseResult<String> {
         match self.token.kind {
             Kind::Name => Ok(self.advance().text),
@@ -579,6 +631,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses a name of up to three parts with dots between them. With fewer than three parts and a `(` after it, it is a call.
     fn column_or_function(&mut self) -> ParseResult<Ast> {
         let start = self.token.start;
         let mut name = self.name()?;
@@ -595,6 +648,7 @@ impl<'a> Parser<'a> {
             name = format!("{name}.{part}");
             parts += 1;
         }
+
         if parts == 3 || !self.is(Kind::Sign("(")) {
             return Ok(Ast::Column(name));
         }
@@ -604,14 +658,17 @@ impl<'a> Parser<'a> {
         Ok(Ast::Function(self.text_from(start)))
     }
 
+    /// Checks the syntax of a call's arguments, and stops before its `)`.
     fn arguments(&mut self) -> ParseResult<()> {
         if self.is(Kind::Sign(")")) {
             return Ok(());
         }
+
         self.accept_word("distinct");
         loop {
             if !self.accept(Kind::Sign("*")) {
                 self.expression()?;
+                // An argument may have an alias.
                 if self.accept_word("as") || self.is(Kind::Name) {
                     self.name()?;
                 } else {
@@ -625,6 +682,7 @@ impl<'a> Parser<'a> {
     }
 }
 
+/// The comparison operator that a sign stands for, if it is one. `<>` becomes `!=`.
 fn comparison(sign: &str) -> Option<&'static str> {
     Some(match sign {
         "=" => "=",
@@ -638,6 +696,7 @@ fn comparison(sign: &str) -> Option<&'static str> {
     })
 }
 
+/// The operator for `like`, `regexp` or `starts_with`, with or without NOT before it.
 fn pattern_operator(word: &str, negated: bool) -> &'static str {
     match (word, negated) {
         ("like", false) => "like",

@@ -1,6 +1,6 @@
 //! What the index holds of a row: postings, each an attribute and one value of it, encoded so that equal values have equal bytes and
-//! numbers, times and texts sort as such. Whoever keeps the index puts the order of lists behind a posting, so the rows of one value
-//! are met newest first.
+//! numbers, times and texts sort as such. The shard appends a row's position in list order to each posting, so the rows of one value
+//! are read newest first.
 //!
 //! An index finds rows; it does not decide. Long texts are cut, integers are kept as floats: what is found is tested against the
 //! filter, so it is enough that nothing is missed. A text of more than [`WORDS_MAX`] words has a posting that every search for a word
@@ -20,11 +20,12 @@ use crate::letters::words;
 use crate::literal::micros;
 use crate::row::{Cell, is_closed, read};
 
-/// Different words of a text that have a posting each.
+/// The most distinct words of a text that get a posting each.
 pub const WORDS_MAX: usize = 64;
-/// Bytes of a text that a posting keeps.
+/// The most bytes of a text that a posting keeps.
 pub(crate) const TEXT_MAX: usize = 200;
 
+// The first byte of a posting: what it indexes.
 const TYPE: u8 = 1;
 const STATUS: u8 = 2;
 const PARENT: u8 = 3;
@@ -32,6 +33,7 @@ const ROOT: u8 = 4;
 const START: u8 = 5;
 const ATTRIBUTE: u8 = 16;
 
+// The byte after a search attribute's name: which kind of value follows.
 const KEYWORD: u8 = 1;
 const NUMBER: u8 = 2;
 const TIME: u8 = 3;
@@ -41,44 +43,49 @@ const MANY_WORDS: u8 = 5;
 /// The postings of a row.
 #[must_use]
 pub fn postings(row: &VisibilityRecord) -> BTreeSet<Vec<u8>> {
-    let mut found = BTreeSet::new();
-    if row.space() != ListSpace::Unspecified || crate::has_division(row) {
-        return found;
+    let mut postings = BTreeSet::new();
+    if !is_counted(row) {
+        return postings;
     }
-    found.insert(of_type(&row.workflow_type, row.status));
+
+    postings.insert(of_type(&row.workflow_type, row.status));
     if is_closed(row) {
-        found.insert(of_status(row.status));
+        postings.insert(of_status(row.status));
         // The list of closed runs is in order of their close. This posting has them in order of their start.
-        found.insert(of_start(micros(row.start_ns)));
+        postings.insert(of_start(micros(row.start_ns)));
     } else if row.status != Status::Running as i32 {
         // Open runs without this posting are running, as nearly all are: that saves a row for each of them.
-        found.insert(of_status(row.status));
+        postings.insert(of_status(row.status));
     }
+
     if !row.parent_workflow_id.is_empty() {
-        found.insert(of_parent(&row.parent_workflow_id));
+        postings.insert(of_parent(&row.parent_workflow_id));
     }
     if !row.root_workflow_id.is_empty() && row.root_workflow_id != row.workflow_id {
-        found.insert(of_root(&row.root_workflow_id));
+        postings.insert(of_root(&row.root_workflow_id));
     }
+
     let fields = row
         .search_attributes
         .iter()
         .flat_map(|all| &all.indexed_fields);
     for (name, payload) in fields {
-        let kind = payload
+        let type_name = payload
             .metadata
             .get(mainstay_api::INDEXED_TYPE)
-            .or_else(|| payload.metadata.get("type"));
-        let kind = kind.and_then(|kind| std::str::from_utf8(kind).ok());
-        match kind.and_then(kind_of) {
-            Some(kind) => of_attribute(row, name, kind, &mut found),
+            .or_else(|| payload.metadata.get("type"))
+            .and_then(|bytes| std::str::from_utf8(bytes).ok());
+        match type_name.and_then(kind_of) {
+            Some(kind) => add_attribute_postings(row, name, kind, &mut postings),
             // The payload does not name its type, so it is indexed as every type as which it can be read.
-            None => KINDS
-                .iter()
-                .for_each(|(_, kind)| of_attribute(row, name, *kind, &mut found)),
+            None => {
+                for (_, kind) in &KINDS {
+                    add_attribute_postings(row, name, *kind, &mut postings);
+                }
+            }
         }
     }
-    found
+    postings
 }
 
 /// Whether a row counts among those of the namespace's users: the rows that have postings.
@@ -104,30 +111,47 @@ fn kind_of(name: &str) -> Option<Kind> {
         .map(|(_, kind)| *kind)
 }
 
-fn of_attribute(row: &VisibilityRecord, name: &str, kind: Kind, found: &mut BTreeSet<Vec<u8>>) {
-    let place = Place::Attribute(name.to_string());
-    match read(
-        row,
-        &Attribute {
-            alias: String::new(),
-            place,
-            kind,
-            value_prefix: "",
-        },
-    ) {
+/// Adds the postings of the row's search attribute `name`, read as the type `kind`.
+fn add_attribute_postings(
+    row: &VisibilityRecord,
+    name: &str,
+    kind: Kind,
+    postings: &mut BTreeSet<Vec<u8>>,
+) {
+    let attribute = Attribute {
+        alias: String::new(),
+        place: Place::Attribute(name.to_string()),
+        kind,
+        value_prefix: "",
+    };
+
+    match read(row, &attribute) {
         Cell::Null => {}
         Cell::Text(text) if kind == Kind::Text => {
-            let all: BTreeSet<String> = words(&text).into_iter().collect();
-            if all.len() > WORDS_MAX {
-                found.insert(of_many_words(name));
+            let distinct_words: BTreeSet<String> = words(&text).into_iter().collect();
+            if distinct_words.len() > WORDS_MAX {
+                postings.insert(of_many_words(name));
             }
-            found.extend(all.iter().take(WORDS_MAX).map(|word| of_word(name, word)));
+            postings.extend(
+                distinct_words
+                    .iter()
+                    .take(WORDS_MAX)
+                    .map(|word| of_word(name, word)),
+            );
         }
-        Cell::Text(text) => drop(found.insert(of_keyword(name, &text))),
-        Cell::List(items) => found.extend(items.iter().map(|item| of_keyword(name, item))),
-        Cell::Int(value) => drop(found.insert(of_number(name, value as f64))),
-        Cell::Double(value) => drop(found.insert(of_number(name, value))),
-        Cell::Time(value) => drop(found.insert(of_time(name, value))),
+        Cell::Text(text) => {
+            postings.insert(of_keyword(name, &text));
+        }
+        Cell::List(items) => postings.extend(items.iter().map(|item| of_keyword(name, item))),
+        Cell::Int(value) => {
+            postings.insert(of_number(name, value as f64));
+        }
+        Cell::Double(value) => {
+            postings.insert(of_number(name, value));
+        }
+        Cell::Time(value) => {
+            postings.insert(of_time(name, value));
+        }
     }
 }
 
@@ -137,7 +161,7 @@ fn text(posting: &mut Vec<u8>, text: &str) {
     posting.extend_from_slice(&[0, 1]);
 }
 
-/// The same without an end: with it begin the postings of all texts that have this prefix.
+/// Appends a text without its end. The result is a prefix of the postings of all texts that begin with `text`.
 fn open_text(posting: &mut Vec<u8>, text: &str) {
     for byte in cut(text).bytes() {
         posting.push(byte);
@@ -147,6 +171,7 @@ fn open_text(posting: &mut Vec<u8>, text: &str) {
     }
 }
 
+/// Truncates a text to at most [`TEXT_MAX`] bytes, at a character boundary.
 fn cut(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_MAX))
         .unwrap_or(text)
@@ -157,74 +182,79 @@ pub(crate) fn is_whole(text: &str) -> bool {
     cut(text).len() == text.len()
 }
 
+/// A posting that consists of its first byte and a text.
 fn named(space: u8, name: &str) -> Vec<u8> {
     let mut posting = vec![space];
     text(&mut posting, name);
     posting
 }
 
-/// Runs of a type with a status. A status is one byte.
+/// The posting of the runs that have a workflow type and a status. The status takes one byte.
 pub(crate) fn of_type(workflow_type: &str, status: i32) -> Vec<u8> {
     let mut posting = named(TYPE, workflow_type);
     posting.push(status as u8);
     posting
 }
 
-/// Runs of a type: what its postings begin with, whatever the status.
+/// The prefix of a workflow type's postings, whatever the status.
 pub(crate) fn of_type_of_any_status(workflow_type: &str) -> Vec<u8> {
     named(TYPE, workflow_type)
 }
 
-/// How the postings of all types begin that begin with this text.
+/// The prefix of the postings of all workflow types whose names begin with `prefix`.
 pub(crate) fn of_type_prefix(prefix: &str) -> Vec<u8> {
     let mut posting = vec![TYPE];
     open_text(&mut posting, prefix);
     posting
 }
 
-/// Closed runs with a status.
+/// The posting of the runs with a status. Running workflows do not have it.
 pub(crate) fn of_status(status: i32) -> Vec<u8> {
     vec![STATUS, status as u8]
 }
 
-/// Closed runs by start.
+/// The prefix of all postings of start times, which only closed runs have.
 pub(crate) fn of_starts() -> Vec<u8> {
     vec![START]
 }
 
+/// The posting of the closed runs that started in this microsecond.
 pub(crate) fn of_start(micros: i64) -> Vec<u8> {
     let mut posting = of_starts();
     time(&mut posting, micros);
     posting
 }
 
-/// All children.
+/// The prefix of the postings of all child workflows.
 pub(crate) fn of_parents() -> Vec<u8> {
     vec![PARENT]
 }
 
-/// Children of a workflow.
+/// The posting of a workflow's children.
 pub(crate) fn of_parent(workflow_id: &str) -> Vec<u8> {
     named(PARENT, workflow_id)
 }
 
-/// Descendants of a workflow.
+/// The posting of a root workflow's descendants.
 pub(crate) fn of_root(workflow_id: &str) -> Vec<u8> {
     named(ROOT, workflow_id)
 }
 
+/// The prefix of a search attribute's postings for one kind of value.
 fn attribute(name: &str, kind: u8) -> Vec<u8> {
     let mut posting = named(ATTRIBUTE, name);
     posting.push(kind);
     posting
 }
 
+/// The posting of a Keyword, or of one element of a KeywordList.
 pub(crate) fn of_keyword(name: &str, value: &str) -> Vec<u8> {
     let mut posting = attribute(name, KEYWORD);
     text(&mut posting, value);
     posting
 }
 
+/// The prefix of the postings of an attribute's keywords that begin with `prefix`.
 pub(crate) fn of_keyword_prefix(name: &str, prefix: &str) -> Vec<u8> {
     let mut posting = attribute(name, KEYWORD);
     open_text(&mut posting, prefix);
@@ -236,13 +266,14 @@ pub(crate) fn of_numbers(name: &str) -> Vec<u8> {
     attribute(name, NUMBER)
 }
 
+/// The posting of an Int, a Double or a Bool.
 pub(crate) fn of_number(name: &str, value: f64) -> Vec<u8> {
     let mut posting = of_numbers(name);
     posting.extend_from_slice(&sortable(value).to_be_bytes());
     posting
 }
 
-/// A number that is ordered as the float is.
+/// Maps a float to an integer with the same order: a negative one is inverted, and any other gets its sign bit set.
 pub(crate) fn sortable(value: f64) -> u64 {
     // A negative zero equals zero.
     let bits = (value + 0.0).to_bits();
@@ -253,7 +284,7 @@ pub(crate) fn sortable(value: f64) -> u64 {
     }
 }
 
-/// The number that was made sortable.
+/// Decodes the number at the end of a posting: the inverse of [`sortable`].
 pub(crate) fn read_number(bytes: &[u8]) -> Option<f64> {
     let bits = u64::from_be_bytes(bytes.try_into().ok()?);
     Some(f64::from_bits(if bits >> 63 == 0 {
@@ -274,16 +305,19 @@ pub(crate) fn of_time(name: &str, micros: i64) -> Vec<u8> {
     posting
 }
 
+/// Appends a time with its sign bit flipped, so that earlier times sort first.
 fn time(posting: &mut Vec<u8>, micros: i64) {
     posting.extend_from_slice(&((micros as u64) ^ (1 << 63)).to_be_bytes());
 }
 
+/// The posting of one word of a Text attribute.
 pub(crate) fn of_word(name: &str, word: &str) -> Vec<u8> {
     let mut posting = attribute(name, WORD);
     text(&mut posting, word);
     posting
 }
 
+/// The posting of the rows whose Text attribute has more than [`WORDS_MAX`] distinct words, so that some of them are not indexed.
 pub(crate) fn of_many_words(name: &str) -> Vec<u8> {
     attribute(name, MANY_WORDS)
 }

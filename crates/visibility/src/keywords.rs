@@ -324,6 +324,7 @@ pub fn find(word: &str) -> Option<&'static str> {
     if lowered == "rlike" {
         return Some("regexp");
     }
+
     let lookup = |words: &[&'static str]| {
         words
             .binary_search(&lowered.as_str())

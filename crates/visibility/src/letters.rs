@@ -7,9 +7,11 @@ use std::cmp::Ordering;
 
 /// No letter or digit: it parts words.
 const GAP: u8 = 0;
+/// A digit, or a letter without case.
+const UNCASED: u8 = 1;
 /// A letter that has upper and lower case.
 const CASED: u8 = 2;
-/// One that does not count where a sigma looks for the end of its word, as an iota subscript.
+/// A letter that is skipped when deciding whether a sigma ends its word, such as an iota subscript.
 const IGNORED: u8 = 3;
 
 /// The words of a text, in lower case. Everything but letters and digits parts them.
@@ -21,27 +23,32 @@ pub fn words(text: &str) -> Vec<String> {
     parts.map(lower_case).collect()
 }
 
+/// The class of a character: [`GAP`], [`UNCASED`], [`CASED`] or [`IGNORED`].
 fn class(letter: char) -> u8 {
     if letter.is_ascii() {
-        return if letter.is_ascii_digit() {
-            1
-        } else {
-            u8::from(letter.is_ascii_alphabetic()) * CASED
+        return match letter {
+            '0'..='9' => UNCASED,
+            'a'..='z' | 'A'..='Z' => CASED,
+            _ => GAP,
         };
     }
-    let behind = CLASSES.partition_point(|(from, _)| *from <= letter as u32);
-    behind.checked_sub(1).map_or(GAP, |at| CLASSES[at].1)
+
+    let next_range = CLASSES.partition_point(|(from, _)| *from <= letter as u32);
+    next_range.checked_sub(1).map_or(GAP, |at| CLASSES[at].1)
 }
 
+/// Converts a word to lower case by the tables of this module.
 fn lower_case(word: &str) -> String {
     if word.is_ascii() {
         return word.to_ascii_lowercase();
     }
+
     let mut lower = String::with_capacity(word.len());
     for (at, letter) in word.char_indices() {
         match letter {
             // The only letter that becomes two.
             '\u{130}' => lower.push_str("i\u{307}"),
+            // A capital sigma at the end of a word becomes a final sigma.
             '\u{3a3}' if ends_word(word, at) => lower.push('\u{3c2}'),
             _ => lower.push(lower_letter(letter)),
         }
@@ -49,15 +56,22 @@ fn lower_case(word: &str) -> String {
     lower
 }
 
+/// The lower case of a letter, or the letter itself if it has none.
 fn lower_letter(letter: char) -> char {
     let code = letter as u32;
-    let place = LOWER.binary_search_by(|(first, last, ..)| match () {
-        () if code < *first => Ordering::Greater,
-        () if code > *last => Ordering::Less,
-        () => Ordering::Equal,
+    let range = LOWER.binary_search_by(|(first, last, ..)| {
+        if code < *first {
+            Ordering::Greater
+        } else if code > *last {
+            Ordering::Less
+        } else {
+            Ordering::Equal
+        }
     });
-    let Ok(place) = place else { return letter };
-    let (first, _, step, distance) = LOWER[place];
+    let Ok(range) = range else { return letter };
+
+    // In many ranges upper and lower case alternate, so only every `step`-th letter is converted.
+    let (first, _, step, distance) = LOWER[range];
     if (code - first).is_multiple_of(step) {
         char::from_u32(code.wrapping_add_signed(distance)).unwrap_or(letter)
     } else {
@@ -69,9 +83,10 @@ fn lower_letter(letter: char) -> char {
 fn ends_word(word: &str, at: usize) -> bool {
     let is_cased = |letter: Option<char>| letter.is_some_and(|letter| class(letter) == CASED);
     let counts = |letter: &char| class(*letter) != IGNORED;
-    let behind = at + '\u{3a3}'.len_utf8();
-    is_cased(word[..at].chars().rev().find(counts))
-        && !is_cased(word[behind..].chars().find(counts))
+
+    let before = word[..at].chars().rev().find(counts);
+    let after = || word[at + '\u{3a3}'.len_utf8()..].chars().find(counts);
+    is_cased(before) && !is_cased(after())
 }
 
 /// Where another class begins.

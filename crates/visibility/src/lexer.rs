@@ -33,26 +33,28 @@ pub struct Token {
     pub text: String,
     pub start: usize,
     pub end: usize,
-    /// What an error text shows after "near".
+    /// Whether an error at this token quotes it after "near".
     near: bool,
 }
 
 impl Token {
-    /// Temporal's text for an error at this token.
-    pub fn complain(&self, what: &str) -> String {
+    /// Temporal's text for an error at this token, which adds the position to `problem`.
+    pub fn error(&self, problem: &str) -> String {
         let position = self.end + 1;
         let shown = match self.kind {
             Kind::Word(word) => word,
             _ => &self.text,
         };
+
         if self.near && !shown.is_empty() {
-            format!("{what} at position {position} near '{shown}'")
+            format!("{problem} at position {position} near '{shown}'")
         } else {
-            format!("{what} at position {position}")
+            format!("{problem} at position {position}")
         }
     }
 }
 
+/// Operators and brackets. The first match wins, so a sign stands before its own prefixes.
 const SIGNS: [&str; 23] = [
     "<=>", "->>", "<>", "<=", "<<", ">=", ">>", "!=", "->", "=", "<", ">", ",", ";", "(", ")", "+",
     "-", "*", "%", "^", "~", "!",
@@ -61,7 +63,9 @@ const SIGNS: [&str; 23] = [
 /// Reads tokens one after the other.
 pub struct Lexer<'a> {
     source: &'a [u8],
+    /// The offset of the next byte to read.
     at: usize,
+    /// How many `?` were read. They are named `:v1`, `:v2` and so on.
     arguments: usize,
 }
 
@@ -82,7 +86,7 @@ impl<'a> Lexer<'a> {
         self.source.get(self.at + 1).copied()
     }
 
-    /// Moves on while the test holds; returns what was passed.
+    /// Consumes bytes while `test` holds, and returns them.
     fn take(&mut self, test: impl Fn(u8) -> bool) -> String {
         let start = self.at;
         while self.peek().is_some_and(&test) {
@@ -95,13 +99,14 @@ impl<'a> Lexer<'a> {
         String::from_utf8_lossy(&self.source[start..end]).into_owned()
     }
 
-    /// The next token that is no comment.
+    /// Reads the next token, skipping white space and comments. At the end of the text it keeps returning [`Kind::End`].
     pub fn next(&mut self) -> Token {
         loop {
             if self.peek() == Some(0) {
                 self.at += 1;
             }
             self.take(|byte| matches!(byte, b' ' | b'\n' | b'\r' | b'\t'));
+
             let start = self.at;
             if let Some((kind, text)) = self.scan() {
                 let near = !matches!(kind, Kind::End | Kind::Sign(_)) && !self.is_word_sign(start);
@@ -121,11 +126,12 @@ impl<'a> Lexer<'a> {
         matches!(self.source.get(start), Some(b'&' | b'|'))
     }
 
-    /// One token, or nothing for a comment.
+    /// Reads the kind and text of one token. Returns `None` if it skipped a comment instead.
     fn scan(&mut self) -> Option<(Kind, String)> {
         let Some(first) = self.peek() else {
             return Some((Kind::End, String::new()));
         };
+
         match first {
             b'x' | b'X' if self.peek_second() == Some(b'\'') => {
                 Some(self.quoted_digits(|b| b.is_ascii_hexdigit(), 2))
@@ -154,8 +160,10 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Reads an operator or a bracket that begins with the byte `first`. Any other byte is a bad token.
     fn sign(&mut self, first: u8) -> (Kind, String) {
         let rest = &self.source[self.at..];
+
         let word = match first {
             b'&' if rest.starts_with(b"&&") => Some(Kind::Word("and")),
             b'|' if rest.starts_with(b"||") => Some(Kind::Word("or")),
@@ -165,6 +173,7 @@ impl<'a> Lexer<'a> {
             self.at += 2;
             return (word, String::new());
         }
+
         let single = match first {
             b'&' => Some("&"),
             b'|' => Some("|"),
@@ -172,12 +181,12 @@ impl<'a> Lexer<'a> {
             b'/' => Some("/"),
             _ => None,
         };
-        let found = single.or_else(|| {
+        let sign = single.or_else(|| {
             SIGNS
                 .into_iter()
                 .find(|sign| rest.starts_with(sign.as_bytes()))
         });
-        match found {
+        match sign {
             Some(sign) => {
                 self.at += sign.len();
                 (Kind::Sign(sign), String::new())
@@ -189,6 +198,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Reads a key word or an unquoted name.
     fn word(&mut self) -> (Kind, String) {
         let text = self.take(|byte| is_letter(byte) || byte.is_ascii_digit());
         match keywords::find(&text) {
@@ -197,9 +207,11 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Reads a hexadecimal number, or a decimal one with an optional fraction and exponent.
     fn number(&mut self) -> (Kind, String) {
         let start = self.at;
         let mut kind = Kind::Integer;
+
         if self.peek() == Some(b'0') && matches!(self.peek_second(), Some(b'x' | b'X')) {
             self.at += 2;
             self.take(|byte| byte.is_ascii_hexdigit());
@@ -220,6 +232,7 @@ impl<'a> Lexer<'a> {
                 self.take(|byte| byte.is_ascii_digit());
             }
         }
+
         // A letter cannot follow a number.
         let kind = if self.peek().is_some_and(is_letter) {
             Kind::Bad
@@ -229,6 +242,7 @@ impl<'a> Lexer<'a> {
         (kind, self.slice(start, self.at))
     }
 
+    /// Reads `x'1f'` or `b'01'`. The number of digits must be a multiple of `multiple`.
     fn quoted_digits(&mut self, digit: impl Fn(u8) -> bool, multiple: usize) -> (Kind, String) {
         self.at += 2;
         let text = self.take(digit);
@@ -236,6 +250,7 @@ impl<'a> Lexer<'a> {
             return (Kind::Bad, text);
         }
         self.at += 1;
+
         let kind = if text.len().is_multiple_of(multiple) {
             Kind::Other
         } else {
@@ -244,31 +259,33 @@ impl<'a> Lexer<'a> {
         (kind, text)
     }
 
+    /// Reads `:name` or `::name`.
     fn named_argument(&mut self) -> (Kind, String) {
         let start = self.at;
         self.at += 1;
-        let list = self.peek() == Some(b':');
-        if list {
+        let is_list = self.peek() == Some(b':');
+        if is_list {
             self.at += 1;
         }
+
         if !self.peek().is_some_and(is_letter) {
             return (Kind::Bad, self.slice(start, self.at));
         }
         self.take(|byte| is_letter(byte) || byte.is_ascii_digit() || byte == b'.');
-        (
-            if list {
-                Kind::ListArgument
-            } else {
-                Kind::Argument
-            },
-            self.slice(start, self.at),
-        )
+
+        let kind = if is_list {
+            Kind::ListArgument
+        } else {
+            Kind::Argument
+        };
+        (kind, self.slice(start, self.at))
     }
 
-    /// A quoted string; a doubled quote is a quote, and a backslash escapes.
+    /// Reads a quoted string. A doubled quote stands for one quote, and a backslash escapes the next byte.
     fn string(&mut self, quote: u8) -> (Kind, String) {
         let mut text = Vec::new();
         self.at += 1;
+
         let kind = loop {
             let Some(byte) = self.peek() else {
                 break Kind::Bad;
@@ -291,9 +308,11 @@ impl<'a> Lexer<'a> {
         (kind, String::from_utf8_lossy(&text).into_owned())
     }
 
+    /// Reads a name in backticks, which must not be empty. A doubled backtick stands for one.
     fn quoted_name(&mut self) -> (Kind, String) {
         let mut text = Vec::new();
         self.at += 1;
+
         let kind = loop {
             let Some(byte) = self.peek() else {
                 break Kind::Bad;
@@ -312,6 +331,7 @@ impl<'a> Lexer<'a> {
         (kind, String::from_utf8_lossy(&text).into_owned())
     }
 
+    /// Skips a comment up to and including the end of its line.
     fn line_comment(&mut self) -> Option<(Kind, String)> {
         self.take(|byte| byte != b'\n');
         if self.peek().is_some() {
@@ -320,6 +340,7 @@ impl<'a> Lexer<'a> {
         None
     }
 
+    /// Skips a `/* … */` comment. One that is never closed is a bad token.
     fn block_comment(&mut self) -> Option<(Kind, String)> {
         let start = self.at;
         match self.source[start + 2..]
@@ -342,6 +363,7 @@ fn is_letter(byte: u8) -> bool {
     byte.is_ascii_alphabetic() || byte == b'_' || byte == b'@'
 }
 
+/// The byte that a backslash followed by `byte` stands for.
 fn unescape(byte: u8) -> u8 {
     match byte {
         b'0' => 0,

@@ -46,17 +46,18 @@ pub use plan::{Access, Plan};
 pub use row::shown;
 pub use workers::WorkerQuery;
 
-/// A filter, ready to test rows.
+/// A parsed filter, ready to test rows.
 #[derive(Clone, Debug)]
 pub struct Query {
     condition: Option<Condition>,
     group_by: Option<Attribute>,
     order: Option<Order>,
+    /// Whether the system's own rows are hidden. They are, unless the filter names `TemporalNamespaceDivision` or is for no workflows.
     hides_system: bool,
 }
 
 impl Query {
-    /// Reads a filter that may group, as counting does. `custom` are the namespace's own attributes and their types.
+    /// Parses a filter that may have GROUP BY, as a count may. `custom` has the namespace's custom search attributes and their types.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -64,10 +65,10 @@ impl Query {
         filter: &str,
         custom: &BTreeMap<String, T>,
     ) -> Result<Self, String> {
-        Self::read(filter, Converter::new(&kinds(custom)), false).map_err(in_words)
+        Self::read(filter, Converter::new(&kinds(custom)), false).map_err(error_message)
     }
 
-    /// Reads a filter that may order, as listing and scanning do.
+    /// Parses a filter that may have ORDER BY, as a list or a scan may.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -77,10 +78,10 @@ impl Query {
     ) -> Result<Self, String> {
         Self::read(filter, Converter::new(&kinds(custom)), true)
             .and_then(Self::ungrouped)
-            .map_err(in_words)
+            .map_err(error_message)
     }
 
-    /// Reads a filter that only chooses rows.
+    /// Parses a filter that only selects rows: it has neither ORDER BY nor GROUP BY.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -90,11 +91,11 @@ impl Query {
     ) -> Result<Self, String> {
         Self::read(filter, Converter::new(&kinds(custom)), false)
             .and_then(Self::ungrouped)
-            .map_err(in_words)
+            .map_err(error_message)
     }
 
-    /// Reads the filter of a batch job that has begun. An older server may have accepted it, when values of any type were taken: it
-    /// goes on to mean what it meant.
+    /// Parses the filter of a batch job that is already running. An older release may have accepted it without checking the types of
+    /// its values, so they are not checked here, and the filter keeps its meaning.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -104,10 +105,10 @@ impl Query {
     ) -> Result<Self, String> {
         Self::read(filter, Converter::lenient(&kinds(custom)), false)
             .and_then(Self::ungrouped)
-            .map_err(in_words)
+            .map_err(error_message)
     }
 
-    /// Reads a filter for schedules, which may name custom attributes, `ScheduleId` and what the server sets on schedules.
+    /// Parses a filter for schedules, which may name custom attributes, `ScheduleId` and what the server sets on schedules.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -115,63 +116,63 @@ impl Query {
         filter: &str,
         custom: &BTreeMap<String, T>,
     ) -> Result<Self, String> {
-        let malformed = |error| in_words(Refusal::Query(format!("malformed SQL query: {error}")));
+        let malformed =
+            |error| error_message(Refusal::Query(format!("malformed SQL query: {error}")));
         if let Some(filter) = grammar::parse(filter).map_err(malformed)?.filter {
             schedules::check(&filter, &kinds(custom))?;
         }
+
         Ok(Self {
             hides_system: false,
             ..Self::parse_filter(filter, custom)?
         })
     }
 
-    /// Reads a filter for standalone Nexus operations, which may group if it `counts`.
+    /// Parses a filter for standalone Nexus operations. It may have GROUP BY if `is_count` is set.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
     pub fn parse_operations<T: Copy + Into<i32>>(
         filter: &str,
         custom: &BTreeMap<String, T>,
-        counts: bool,
+        is_count: bool,
     ) -> Result<Self, String> {
-        let query = Self::read(
-            filter,
-            Converter::of_standalone(&kinds(custom), attributes::resolve_for_operations),
-            false,
-        );
-        if counts {
-            query
+        let custom = kinds(custom);
+        let converter = Converter::of_standalone(&custom, attributes::resolve_for_operations);
+        let query = Self::read(filter, converter, false).map_err(error_message)?;
+
+        if is_count {
+            Ok(query)
         } else {
-            query.and_then(Self::ungrouped)
+            query.ungrouped().map_err(error_message)
         }
-        .map_err(in_words)
     }
 
-    /// Reads a filter for standalone activities, which may group by status if it `counts`.
+    /// Parses a filter for standalone activities. It may group by status if `is_count` is set.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
     pub fn parse_activities<T: Copy + Into<i32>>(
         filter: &str,
         custom: &BTreeMap<String, T>,
-        counts: bool,
+        is_count: bool,
     ) -> Result<Self, String> {
-        let query = Self::read(
-            filter,
-            Converter::of_standalone(&kinds(custom), attributes::resolve_for_activities),
-            false,
-        );
-        let query = query.and_then(|query| match query.group_by() {
-            Some(name) if counts && name != "ExecutionStatus" => Err(refuse_group(&format!(
+        let custom = kinds(custom);
+        let converter = Converter::of_standalone(&custom, attributes::resolve_for_activities);
+        let query = Self::read(filter, converter, false).map_err(error_message)?;
+
+        if !is_count {
+            return query.ungrouped().map_err(error_message);
+        }
+        match query.group_by() {
+            Some(name) if name != "ExecutionStatus" => Err(error_message(refuse_group(&format!(
                 "is not supported for search attribute {name}"
-            ))),
-            _ if counts => Ok(query),
-            _ => query.ungrouped(),
-        });
-        query.map_err(in_words)
+            )))),
+            _ => Ok(query),
+        }
     }
 
-    /// Whether a batch job's filter can be read at all, whatever its names mean.
+    /// Checks the syntax of a batch job's filter and the number of its operators. Its attribute names are not resolved.
     ///
     /// # Errors
     /// What is wrong and where.
@@ -185,12 +186,15 @@ impl Query {
         !self.hides_system
     }
 
+    /// Parses a filter and converts its clauses. The order of the checks decides which error a filter with several mistakes gets.
     fn read(filter: &str, mut converter: Converter<'_>, may_order: bool) -> Result<Self, Refusal> {
         let malformed = |error| Refusal::Query(format!("malformed SQL query: {error}"));
-        // Not for the filter of a batch job that an earlier release began.
+
+        // A batch job that an earlier release began is exempt from the limit on operators.
         if converter.checks_types {
             grammar::check_operators(filter).map_err(Refusal::Query)?;
         }
+
         let statement = grammar::parse(filter).map_err(malformed)?;
         if !statement.order_by.is_empty() && !may_order {
             return Err(refuse_clause("ORDER BY"));
@@ -198,10 +202,12 @@ impl Query {
         if statement.has_limit {
             return Err(refuse_clause("LIMIT"));
         }
+
         let condition = statement
             .filter
             .map(|filter| converter.condition(&filter))
             .transpose()?;
+
         if statement.group_by.len() > 1 {
             return Err(refuse_group("supports only a single field"));
         }
@@ -210,16 +216,17 @@ impl Query {
             .first()
             .map(|group| converter.attribute(group))
             .transpose()?;
-        let hides_system = !converter.names_division;
-        if let Some(group) = group_by
-            .as_ref()
-            .filter(|group| group.kind != IndexedValueType::Keyword)
+        if let Some(group) = &group_by
+            && group.kind != IndexedValueType::Keyword
         {
             return Err(refuse_group(&format!(
                 "is not supported for search attribute {}",
                 group.alias
             )));
         }
+
+        // Read before ORDER BY is converted: to order by the division does not show the system's rows.
+        let hides_system = !converter.names_division;
         let order = converter.order(&statement.order_by)?;
         Ok(Self {
             condition,
@@ -229,6 +236,7 @@ impl Query {
         })
     }
 
+    /// Refuses the query if it has GROUP BY.
     fn ungrouped(self) -> Result<Self, Refusal> {
         if self.group_by.is_some() {
             Err(refuse_clause("GROUP BY"))
@@ -242,6 +250,7 @@ impl Query {
         if self.hides_system && has_division(row) {
             return false;
         }
+
         self.condition
             .as_ref()
             .is_none_or(|condition| condition.test(row) == Some(true))
@@ -252,7 +261,7 @@ impl Query {
         self.order.as_ref()
     }
 
-    /// How an index is scanned that has this order, if there is one. Whether the plan scans it or sorts rows is another question.
+    /// The scan of an index that has the order of ORDER BY, if there is such an index. The plan may still choose to sort rows instead.
     pub fn ordered_scan(&self) -> Option<OrderedScan> {
         self.order
             .as_ref()
@@ -273,31 +282,27 @@ impl Query {
 
     /// The first sort key of a row's group in the answer: statuses come in the order of their numbers. Groups of equal rank are sorted by value.
     pub fn group_rank(&self, row: &VisibilityRecord) -> i32 {
-        if self
-            .group_by
-            .as_ref()
-            .is_some_and(|group| group.is_status())
-        {
+        if self.groups_by_status() {
             row.status
         } else {
             0
         }
     }
 
-    /// The same for a group of which only the value is known.
+    /// The same as [`Query::group_rank`], for a group of which only the value is known. An unknown status comes last.
     pub fn rank_of_group(&self, value: &Payload) -> i32 {
-        if !self
-            .group_by
-            .as_ref()
-            .is_some_and(|group| group.is_status())
-        {
+        if !self.groups_by_status() {
             return 0;
         }
-        let all =
-            (0..i32::MAX).take_while(|status| WorkflowExecutionStatus::try_from(*status).is_ok());
-        all.into_iter()
+
+        (0..i32::MAX)
+            .take_while(|status| WorkflowExecutionStatus::try_from(*status).is_ok())
             .find(|status| Self::status_group(*status).data == value.data)
             .unwrap_or(i32::MAX)
+    }
+
+    fn groups_by_status(&self) -> bool {
+        self.group_by.as_ref().is_some_and(Attribute::is_status)
     }
 
     /// The group of a row, as a search attribute's payload; an empty keyword where the row has no value.
@@ -316,7 +321,7 @@ impl Query {
         keyword(&text)
     }
 
-    /// How its rows are found. `count` tells how many rows an access brings, and need not count beyond the number it is given.
+    /// Chooses how the filter's rows are found. `count` returns how many rows an access yields, and may stop at the limit that it is given.
     pub fn plan(&self, count: &mut dyn FnMut(&Access, usize) -> usize) -> Plan {
         match (&self.condition, &self.order) {
             // The index does not hold rows of the system.
@@ -327,25 +332,23 @@ impl Query {
         }
     }
 
-    /// What to add up if the filter asks for types and statuses only. Such a count needs no row: the shards keep counters for it.
+    /// The counters to add up, if the filter asks for workflow types and statuses only. The shards keep such counters, so no row is read.
     pub fn tally(&self) -> Option<Tally> {
-        if !self.hides_system
-            || self
-                .group_by
-                .as_ref()
-                .is_some_and(|group| !group.is_status())
-        {
+        let groups_by_other_attribute = self.group_by.is_some() && !self.groups_by_status();
+        if self.shows_system() || groups_by_other_attribute {
             return None;
         }
         let Some(condition) = &self.condition else {
             return Some(Tally::default());
         };
-        let (types, statuses) = fixed_columns::only_type_and_status(condition)?;
-        let types: BTreeSet<String> = types.into_iter().map(str::to_string).collect();
-        types
-            .iter()
-            .all(|name| index::is_whole(name))
-            .then_some(Tally { types, statuses })
+
+        let tally = fixed_columns::only_type_and_status(condition)?;
+
+        // Postings truncate long names, so they cannot tell such types apart.
+        if !tally.types.iter().all(|name| index::is_whole(name)) {
+            return None;
+        }
+        Some(tally)
     }
 
     /// Whether rows must be open or closed, if the filter says so.
@@ -374,11 +377,14 @@ impl Tally {
     /// The postings whose rows are those of the types asked for, with the status of each.
     pub fn postings(&self) -> Vec<(i32, Vec<u8>)> {
         let statuses = self.statuses.clone().unwrap_or_else(plan::every_status);
-        let of_type = |name: &String| {
-            let posting = |status: &i32| (*status, index::of_type(name, *status));
-            statuses.iter().map(posting).collect::<Vec<_>>()
-        };
-        self.types.iter().flat_map(of_type).collect()
+
+        let mut postings = Vec::new();
+        for name in &self.types {
+            for &status in &statuses {
+                postings.push((status, index::of_type(name, status)));
+            }
+        }
+        postings
     }
 }
 
@@ -391,10 +397,12 @@ pub fn row_order(a: &VisibilityRecord, b: &VisibilityRecord) -> Ordering {
             i64::MAX
         }
     };
+
     let by_time = close(b).cmp(&close(a)).then(b.start_ns.cmp(&a.start_ns));
     by_time.then_with(|| a.run_id.cmp(&b.run_id))
 }
 
+/// Whether a row has a value for `TemporalNamespaceDivision`, which makes it one of the system's rows.
 fn has_division(row: &VisibilityRecord) -> bool {
     let fields = row
         .search_attributes
@@ -405,6 +413,7 @@ fn has_division(row: &VisibilityRecord) -> bool {
         .is_some_and(|value| value.data.as_ref() != b"null")
 }
 
+/// Encodes a text as the payload of a Keyword search attribute.
 fn keyword(text: &str) -> Payload {
     let metadata = [("encoding", "json/plain"), ("type", "Keyword")];
     let data = serde_json::Value::String(text.to_string()).to_string();
@@ -418,6 +427,7 @@ fn keyword(text: &str) -> Payload {
     }
 }
 
+/// Converts the types of custom search attributes to the enum. An unknown number becomes `Unspecified`.
 fn kinds<T: Copy + Into<i32>>(custom: &BTreeMap<String, T>) -> BTreeMap<String, IndexedValueType> {
     let kind = |value: T| IndexedValueType::try_from(value.into()).unwrap_or_default();
     custom
@@ -426,7 +436,8 @@ fn kinds<T: Copy + Into<i32>>(custom: &BTreeMap<String, T>) -> BTreeMap<String, 
         .collect()
 }
 
-fn in_words(refusal: Refusal) -> String {
+/// The error message that the client gets for a refusal.
+fn error_message(refusal: Refusal) -> String {
     match refusal {
         Refusal::Query(text) => format!("invalid query: {text}"),
         Refusal::Plain(text) => text,

@@ -27,77 +27,87 @@ impl Literal {
     }
 }
 
-/// A number without quotes; `None` for what is no number.
+/// Parses an integer, or else a finite float.
 pub fn number(text: &str) -> Option<Literal> {
-    let int = text.parse().ok().map(Literal::Int);
-    int.or_else(|| {
-        text.parse()
-            .ok()
-            .filter(|value: &f64| value.is_finite())
-            .map(Literal::Double)
-    })
+    if let Ok(int) = text.parse() {
+        return Some(Literal::Int(int));
+    }
+
+    let float: f64 = text.parse().ok()?;
+    if float.is_finite() {
+        Some(Literal::Double(float))
+    } else {
+        None
+    }
 }
 
-/// Nanoseconds to what visibility keeps of a time.
+/// Rounds nanoseconds down to microseconds, the precision of times in visibility.
 pub fn micros(nanos: i64) -> i64 {
     nanos.div_euclid(1_000)
 }
 
-/// A time in RFC 3339, exactly: capital letters, seconds and a zone are required. Gives microseconds since the epoch.
+/// Parses a time in RFC 3339 to microseconds since the epoch. Capital letters, seconds and a zone are required.
 pub fn time(text: &str) -> Option<i64> {
-    let bytes = text.as_bytes();
-    let digits = |from: usize, to: usize| -> Option<i64> {
-        let part = bytes.get(from..to)?;
-        part.iter()
-            .all(u8::is_ascii_digit)
-            .then(|| text.get(from..to)?.parse().ok())?
-    };
-    let is = |at: usize, byte: u8| (bytes.get(at) == Some(&byte)).then_some(());
-    for (at, byte) in [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')] {
-        is(at, byte)?;
+    // `YYYY-MM-DDThh:mm:ss` has a fixed width.
+    for (at, separator) in [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')] {
+        if text.as_bytes().get(at) != Some(&separator) {
+            return None;
+        }
     }
-    let day = Date::new(
-        digits(0, 4)? as i16,
-        digits(5, 7)? as i8,
-        digits(8, 10)? as i8,
-    )
-    .ok()?;
+    let field = |from: usize, to: usize| digits(text.get(from..to)?);
+    let day = Date::new(field(0, 4)? as i16, field(5, 7)? as i8, field(8, 10)? as i8).ok()?;
     let clock = Time::new(
-        digits(11, 13)? as i8,
-        digits(14, 16)? as i8,
-        digits(17, 19)? as i8,
+        field(11, 13)? as i8,
+        field(14, 16)? as i8,
+        field(17, 19)? as i8,
         0,
     )
     .ok()?;
-    let mut at = 19;
-    let mut fraction = 0;
-    if matches!(bytes.get(at), Some(b'.' | b',')) {
-        let length = bytes[at + 1..]
-            .iter()
-            .take_while(|byte| byte.is_ascii_digit())
-            .count();
+    let mut rest = text.get(19..)?;
+
+    // Digits beyond the microsecond are dropped.
+    let mut fraction_micros = 0;
+    if let Some(fraction) = rest.strip_prefix(['.', ',']) {
+        let length = fraction.bytes().take_while(u8::is_ascii_digit).count();
         if length == 0 {
             return None;
         }
-        let kept = &text[at + 1..at + 1 + length.min(6)];
-        fraction = format!("{kept:0<6}").parse().ok()?;
-        at += 1 + length;
+        let significant = &fraction[..length.min(6)];
+        fraction_micros = format!("{significant:0<6}").parse().ok()?;
+        rest = &fraction[length..];
     }
-    let offset = match bytes.get(at)? {
-        b'Z' if bytes.len() == at + 1 => 0,
-        sign @ (b'+' | b'-') if bytes.len() == at + 6 => {
-            is(at + 3, b':')?;
-            let (hours, minutes) = (digits(at + 1, at + 3)?, digits(at + 4, at + 6)?);
-            let seconds = (hours <= 24 && minutes < 60).then_some(hours * 3_600 + minutes * 60)?;
-            if *sign == b'-' { -seconds } else { seconds }
-        }
-        _ => return None,
-    };
-    let days = day.duration_since(date(1970, 1, 1)).as_secs();
-    let seconds = i64::from(clock.hour()) * 3_600
+
+    let offset_seconds = zone_offset(rest)?;
+    let midnight_seconds = day.duration_since(date(1970, 1, 1)).as_secs();
+    let seconds_of_day = i64::from(clock.hour()) * 3_600
         + i64::from(clock.minute()) * 60
         + i64::from(clock.second());
-    Some((days + seconds - offset) * 1_000_000 + fraction)
+    Some((midnight_seconds + seconds_of_day - offset_seconds) * 1_000_000 + fraction_micros)
+}
+
+/// Parses `Z`, `+hh:mm` or `-hh:mm` to seconds east of UTC.
+fn zone_offset(zone: &str) -> Option<i64> {
+    let sign = match zone.as_bytes() {
+        [b'Z'] => return Some(0),
+        [b'+', _, _, b':', _, _] => 1,
+        [b'-', _, _, b':', _, _] => -1,
+        _ => return None,
+    };
+
+    let hours = digits(zone.get(1..3)?)?;
+    let minutes = digits(zone.get(4..6)?)?;
+    if hours > 24 || minutes >= 60 {
+        return None;
+    }
+    Some(sign * (hours * 3_600 + minutes * 60))
+}
+
+/// Parses a number that consists of ASCII digits only, without a sign.
+fn digits(text: &str) -> Option<i64> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// A duration in nanoseconds: a number of them, `1h30m` with units from `ns` to `d`, or `hh:mm:ss`.
@@ -111,17 +121,19 @@ pub fn duration(text: &str) -> Result<i64, &'static str> {
     units(text).map_or_else(|| clock(text), Ok)
 }
 
+/// Parses a duration such as `1h30m` or `-1.5d` to nanoseconds.
 fn units(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
         _ => (false, text),
     };
-    let mut total = 0f64;
-    let mut whole = 0i64;
     if rest.is_empty() {
         return None;
     }
+
+    let mut fractional_nanos = 0f64;
+    let mut exact_nanos = 0i64;
     while !rest.is_empty() {
         let length = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (amount, tail) = rest.split_at(length);
@@ -129,6 +141,7 @@ fn units(text: &str) -> Option<i64> {
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_length);
+
         let scale: i64 = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
@@ -139,19 +152,23 @@ fn units(text: &str) -> Option<i64> {
             "d" => NANOS_PER_DAY,
             _ => return None,
         };
+
         // Whole amounts stay exact.
         match amount.parse::<i64>() {
-            Ok(amount) => whole = whole.checked_add(amount.checked_mul(scale)?)?,
-            Err(_) => total += amount.parse::<f64>().ok()? * scale as f64,
+            Ok(amount) => exact_nanos = exact_nanos.checked_add(amount.checked_mul(scale)?)?,
+            Err(_) => fractional_nanos += amount.parse::<f64>().ok()? * scale as f64,
         }
         rest = tail;
     }
-    let nanos = whole.checked_add(total as i64)?;
+
+    let nanos = exact_nanos.checked_add(fractional_nanos as i64)?;
     Some(if negative { -nanos } else { nanos })
 }
 
+/// Parses a duration of the form `hh:mm:ss` to nanoseconds.
 fn clock(text: &str) -> Result<i64, &'static str> {
     const INVALID: &str = "invalid duration";
+
     let mut parts = text.splitn(3, ':');
     let mut next = |is_last: bool| -> Option<i64> {
         let part = parts.next()?.trim_start_matches(' ');
@@ -166,11 +183,10 @@ fn clock(text: &str) -> Result<i64, &'static str> {
             part[..end].parse().ok()
         }
     };
-    let (hours, minutes, seconds) = (
-        next(false).ok_or(INVALID)?,
-        next(false).ok_or(INVALID)?,
-        next(true).ok_or(INVALID)?,
-    );
+    let hours = next(false).ok_or(INVALID)?;
+    let minutes = next(false).ok_or(INVALID)?;
+    let seconds = next(true).ok_or(INVALID)?;
+
     if hours < 0 {
         return Err("invalid duration: hours must be positive number");
     }
@@ -180,6 +196,7 @@ fn clock(text: &str) -> Result<i64, &'static str> {
     if !(0..60).contains(&seconds) {
         return Err("invalid duration: seconds must be from 0 to 59");
     }
+
     let total = hours
         .saturating_mul(3_600)
         .saturating_add(minutes * 60 + seconds);

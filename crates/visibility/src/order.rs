@@ -18,21 +18,23 @@ use mainstay_api::temporal::enums::v1::{
 use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use prost::Message;
 
+use crate::ast::OrderTerm;
 use crate::attributes::Attribute;
 use crate::condition::END_OF_TIME;
 use crate::literal::status_name;
 use crate::row::{Cell, is_closed, read};
 
-/// Attributes that one list can be ordered by.
+/// The most attributes that one list can be ordered by.
 pub(crate) const ATTRIBUTES_MAX: usize = 4;
 
+// The byte before each value in a key. It is never inverted, so rows without a value come last in both directions.
 const SOME: u8 = 0;
 const NONE: u8 = 1;
 
-/// What rows are ordered by, and whether it descends; then by what follows.
+/// The order of ORDER BY. Each term breaks the ties of those before it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Order {
-    by: Vec<(Attribute, bool)>,
+    terms: Vec<OrderTerm<Attribute>>,
 }
 
 /// A row as it was at an earlier time, as far as orders look at it: a run that has closed since is shown as running.
@@ -41,6 +43,7 @@ pub fn as_of(row: &VisibilityRecord, time_ns: i64) -> Cow<'_, VisibilityRecord> 
     if row.close_ns <= time_ns {
         return Cow::Borrowed(row);
     }
+
     Cow::Owned(VisibilityRecord {
         close_ns: 0,
         status: Status::Running as i32,
@@ -49,8 +52,8 @@ pub fn as_of(row: &VisibilityRecord, time_ns: i64) -> Cow<'_, VisibilityRecord> 
 }
 
 impl Order {
-    pub(crate) fn new(by: Vec<(Attribute, bool)>) -> Self {
-        Self { by }
+    pub(crate) fn new(terms: Vec<OrderTerm<Attribute>>) -> Self {
+        Self { terms }
     }
 
     /// Whether rows can be ordered by an attribute: it has at most one value, which is compared as a whole.
@@ -58,38 +61,37 @@ impl Order {
         !matches!(attribute.kind, Kind::Text | Kind::KeywordList)
     }
 
-    /// The attribute that decides first, and whether it descends; and whether others follow.
-    pub(crate) fn first(&self) -> Option<(&Attribute, bool, bool)> {
-        self.by
-            .first()
-            .map(|(attribute, descends)| (attribute, *descends, self.by.len() > 1))
+    /// The terms, beginning with the one that decides first.
+    pub(crate) fn terms(&self) -> &[OrderTerm<Attribute>] {
+        &self.terms
     }
 
     /// What the filter calls the attribute that decides first.
     #[must_use]
     pub fn first_name(&self) -> &str {
-        self.by
+        self.terms
             .first()
-            .map_or("", |(attribute, _)| attribute.alias.as_str())
+            .map_or("", |term| term.subject.alias.as_str())
     }
 
-    /// The place of a row as of a time: it comes before rows with greater keys. No two runs have the same.
+    /// The sort key of a row as it was at `time_ns`. A row comes before those with greater keys, and no two runs have the same key.
     #[must_use]
     pub fn key(&self, row: &VisibilityRecord, time_ns: i64) -> Vec<u8> {
         let row = as_of(row, time_ns);
         let mut key = Vec::new();
-        for (attribute, descends) in &self.by {
-            append(&mut key, cell(&row, attribute), *descends);
+        for term in &self.terms {
+            append(&mut key, cell(&row, &term.subject), term.descends);
         }
-        key.push(u8::from(is_closed(&row)));
-        key.extend(
-            (!sortable(if is_closed(&row) {
-                row.close_ns
-            } else {
-                row.start_ns
-            }))
-            .to_be_bytes(),
-        );
+
+        // Ties are in list order: open runs first, then the latest time, then the run id.
+        let is_closed = is_closed(&row);
+        let list_time_ns = if is_closed {
+            row.close_ns
+        } else {
+            row.start_ns
+        };
+        key.push(u8::from(is_closed));
+        key.extend((!sortable(list_time_ns)).to_be_bytes());
         key.extend(row.run_id.as_bytes());
         key
     }
@@ -97,20 +99,20 @@ impl Order {
 
 impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (number, (attribute, descends)) in self.by.iter().enumerate() {
+        for (number, term) in self.terms.iter().enumerate() {
             let comma = if number == 0 { "" } else { ", " };
-            write!(
-                f,
-                "{comma}{} {}",
-                attribute.alias,
-                if *descends { "descending" } else { "ascending" }
-            )?;
+            let direction = if term.descends {
+                "descending"
+            } else {
+                "ascending"
+            };
+            write!(f, "{comma}{} {direction}", term.subject.alias)?;
         }
         Ok(())
     }
 }
 
-/// What a row is ordered by.
+/// The value by which a row is ordered. Statuses are ordered by name, and an open run closes at the end of time.
 pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell<'a> {
     match read(row, attribute) {
         Cell::Int(status) if attribute.is_status() => {
@@ -127,10 +129,12 @@ pub(crate) fn cell<'a>(row: &'a VisibilityRecord, attribute: &Attribute) -> Cell
 /// Appends a value so that keys sort by it. For descending order its bytes are inverted, which works since no value's bytes are the beginning of
 /// another's.
 fn append(key: &mut Vec<u8>, cell: Cell<'_>, descends: bool) {
-    let start = key.len() + 1;
     key.push(SOME);
+    let value_start = key.len();
+
     match cell {
         Cell::Text(text) => {
+            // A zero byte becomes `00 ff`, and the end is `00 01`, so a text sorts before its continuations.
             for byte in text.bytes() {
                 key.push(byte);
                 if byte == 0 {
@@ -146,23 +150,29 @@ fn append(key: &mut Vec<u8>, cell: Cell<'_>, descends: bool) {
             key.push(NONE);
         }
     }
+
     if descends {
-        key.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
+        for byte in key.iter_mut().skip(value_start) {
+            *byte = !*byte;
+        }
     }
 }
 
+/// Maps a signed number to an unsigned one with the same order, by flipping the sign bit.
 pub(crate) fn sortable(value: i64) -> u64 {
     (value as u64) ^ (1 << 63)
 }
 
-/// Collects one page: of all rows that it is shown, it keeps the first ones in the order asked for that come behind the last page.
+/// Collects one page of an ordered list. Of the rows that are added, in any order, it keeps the first ones after the previous page.
 #[derive(Debug)]
 pub struct Best<'a> {
     order: &'a Order,
     as_of_ns: i64,
+    /// The key of the last row of the previous page.
     behind: &'a [u8],
     size: usize,
     rows: BTreeMap<Vec<u8>, VisibilityRecord>,
+    /// The encoded size of `rows`.
     bytes: usize,
 }
 
@@ -180,7 +190,7 @@ impl<'a> Best<'a> {
         }
     }
 
-    /// Takes a row into account.
+    /// Adds a row if it belongs on the page, and drops the last rows if they no longer fit.
     pub fn add(&mut self, row: VisibilityRecord) {
         let key = self.order.key(&row, self.as_of_ns);
         let is_beyond = self.is_full()
@@ -191,11 +201,12 @@ impl<'a> Best<'a> {
         if key.as_slice() <= self.behind || is_beyond {
             return;
         }
+
         self.bytes += row.encoded_len();
-        self.bytes -= self
-            .rows
-            .insert(key, row)
-            .map_or(0, |replaced| replaced.encoded_len());
+        if let Some(replaced) = self.rows.insert(key, row) {
+            self.bytes -= replaced.encoded_len();
+        }
+
         // A page that has dropped a row stays full, so it takes none from behind that row.
         while let Some(last) = self.rows.last_key_value().map(|(_, row)| row.encoded_len())
             && (self.rows.len() > self.size || self.bytes - last > LIST_PAGE_SIZE_MAX.get())

@@ -23,12 +23,12 @@ use crate::order::{Order, cell};
 use crate::plan::{Access, Point, Range, Span, equal, every_status, range, times};
 use crate::row::Cell;
 
-/// Integers below this are floats as well.
+/// 2^53: integers of a smaller magnitude are exact as floats.
 const EXACT_FLOATS: f64 = 9_007_199_254_740_992.0;
 /// Bytes of the longest letter. The index cuts texts between letters, so a text that was cut may be this much shorter than the limit.
 const LETTER_MAX: usize = 4;
 
-/// A value as its index has it; none of rows without a value.
+/// The value that the rows of a group share, encoded as in the index. `None` is the group of rows without a value.
 pub type Group = Option<Vec<u8>>;
 
 /// Which index is scanned.
@@ -60,15 +60,17 @@ pub struct OrderedScan {
     /// What all groups of the attribute begin with.
     prefix: Vec<u8>,
     attribute: Attribute,
-    /// Whether rows without a value matter.
+    /// Whether rows without a value can exist and match the filter.
     has_rest: bool,
-    is_alone: bool,
+    /// Whether the order has no further attribute.
+    is_only_attribute: bool,
 }
 
 impl OrderedScan {
-    /// The scan for an order, if there is an index with that of its first attribute. `condition` bounds it.
+    /// The scan for an order, if its first attribute has an ordered index. `condition` bounds the scan.
     pub(crate) fn of(order: &Order, condition: Option<&Condition>) -> Option<Self> {
-        let (attribute, descends, more) = order.first()?;
+        let first_term = order.terms().first()?;
+        let attribute = &first_term.subject;
         let (by, prefix, has_rest) = match (&attribute.place, attribute.kind) {
             (Place::Column(Column::WorkflowType), _) => {
                 (By::Type, index::of_type_prefix(""), false)
@@ -89,28 +91,33 @@ impl OrderedScan {
             (Place::Attribute(name), Kind::Datetime) => (By::Posting, index::of_times(name), true),
             _ => return None,
         };
+
         let bounds = (prefix.clone(), prefix.clone());
         let mut scan = Self {
             by,
-            descends,
+            descends: first_term.descends,
             bounds,
             prefix,
             attribute: attribute.clone(),
             has_rest,
-            is_alone: !more,
+            is_only_attribute: order.terms().len() == 1,
         };
-        condition
-            .into_iter()
-            .for_each(|condition| scan.bound(condition));
+        if let Some(condition) = condition {
+            scan.bound(condition);
+        }
         Some(scan)
     }
 
     /// Narrows the bounds to values that satisfy a condition.
     fn bound(&mut self, condition: &Condition) {
         if let Condition::And(parts) = condition {
-            return parts.iter().for_each(|part| self.bound(part));
+            for part in parts {
+                self.bound(part);
+            }
+            return;
         }
-        let of = match condition {
+
+        let tested = match condition {
             Condition::IsNull {
                 attribute,
                 negated: false,
@@ -129,24 +136,28 @@ impl OrderedScan {
             } => attribute,
             _ => return,
         };
-        if of.place != self.attribute.place {
+        if tested.place != self.attribute.place {
             return;
         }
+
+        // No row without a value satisfies any of these conditions.
         self.has_rest = false;
-        if let Some((from, to)) = self.ends(condition) {
-            let (first, last) = &mut self.bounds;
-            *first = std::mem::take(first).max(from);
-            // The upper bound is a prefix, so of two that begin alike the longer one is narrower.
-            if !last.starts_with(&to) {
-                *last = if to.starts_with(last) {
-                    to
-                } else {
-                    std::mem::take(last).min(to)
-                };
-            }
+
+        let Some((from, to)) = self.ends(condition) else {
+            return;
+        };
+        let (lower, upper) = &mut self.bounds;
+        if from > *lower {
+            *lower = from;
+        }
+        // The upper bound is a prefix, so of two that begin alike the longer one is narrower.
+        let is_narrower = !upper.starts_with(&to) && (to.starts_with(upper) || to < *upper);
+        if is_narrower {
+            *upper = to;
         }
     }
 
+    /// The lower and upper bound that a condition on the scanned attribute implies, in the form of [`Self::bounds`].
     fn ends(&self, condition: &Condition) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.by == By::Start {
             let (_, from, to) = times(condition)?;
@@ -156,6 +167,7 @@ impl OrderedScan {
         if self.by != By::Posting {
             return None;
         }
+
         if let Some((attribute, [value])) = crate::fixed_columns::values(condition)
             && let Some([Point::Posting(posting)]) = equal(attribute, value, None).as_deref()
         {
@@ -197,7 +209,7 @@ impl OrderedScan {
         })
     }
 
-    /// Whether a group can be one of this scan. One that a client's page token names need not be.
+    /// Whether a group is well-formed for this scan. One that comes from a client's page token need not be.
     #[must_use]
     pub fn knows(&self, group: &Group) -> bool {
         let Some(group) = group else {
@@ -212,12 +224,14 @@ impl OrderedScan {
         }
     }
 
-    /// Whether the rows of a group are in the order asked for.
+    /// Whether the index has the rows of a group in the requested order, so that the caller need not sort them.
     #[must_use]
     pub fn is_exact(&self, group: &Group) -> bool {
         let Some(group) = group else {
-            return self.is_alone;
+            return self.is_only_attribute;
         };
+
+        // The index truncates long texts and rounds large integers, so such a group may mix several values.
         let value = group.get(self.prefix.len()..).unwrap_or_default();
         let is_whole = match (self.by, self.attribute.kind) {
             (By::Type, _) | (By::Posting, Kind::Keyword) => value.len() + LETTER_MAX < TEXT_MAX,
@@ -226,7 +240,7 @@ impl OrderedScan {
             }
             _ => true,
         };
-        self.is_alone && is_whole
+        self.is_only_attribute && is_whole
     }
 
     /// Which of two groups comes first: rows without a value are last.
@@ -239,7 +253,7 @@ impl OrderedScan {
         }
     }
 
-    /// Whether rows without a value matter, which come last.
+    /// Whether rows without a value can match. They come last.
     #[must_use]
     pub fn has_rest(&self) -> bool {
         self.has_rest
@@ -252,19 +266,24 @@ impl OrderedScan {
         let Some(group) = group else {
             return (Access::Scan, Span::ALL);
         };
+
         let postings = |postings: Vec<Vec<u8>>| {
             Access::Points(postings.into_iter().map(Point::Posting).collect())
         };
-        let late = Span {
+        let closed_since_first_page = Span {
             from_ns: as_of_ns.saturating_add(1),
             to_ns: i64::MAX,
         };
-        let settled = Span {
+        let closed_by_first_page = Span {
             from_ns: i64::MIN,
             to_ns: as_of_ns,
         };
+
         match self.by {
-            By::Start if !is_closed => (Access::Scan, start_of(group).map_or(Span::ALL, micro)),
+            By::Start if !is_closed => (
+                Access::Scan,
+                start_of(group).map_or(Span::ALL, microsecond_span),
+            ),
             By::Posting | By::Start => (postings(vec![group.clone()]), Span::ALL),
             By::Type => {
                 let of_status = |status: i32| [group.as_slice(), &[status as u8]].concat();
@@ -281,24 +300,24 @@ impl OrderedScan {
             ),
             By::Close if !is_closed => (Access::Scan, Span::ALL),
             By::Close => match close_of(group) {
-                Some(END_OF_TIME) | None => (Access::Scan, late),
+                Some(END_OF_TIME) | None => (Access::Scan, closed_since_first_page),
                 Some(micros) => {
-                    let Span { from_ns, to_ns } = micro(micros);
-                    (
-                        Access::Scan,
-                        Span {
-                            from_ns,
-                            to_ns: to_ns.min(as_of_ns),
-                        },
-                    )
+                    let mut span = microsecond_span(micros);
+                    span.to_ns = span.to_ns.min(as_of_ns);
+                    (Access::Scan, span)
                 }
             },
             By::Status => match status_of(group) {
+                // Running has no posting, so its rows are scanned: the open runs, and those that have closed since the first page.
                 Some(status) if status != Status::Running => {
-                    let span = if is_closed { settled } else { Span::ALL };
+                    let span = if is_closed {
+                        closed_by_first_page
+                    } else {
+                        Span::ALL
+                    };
                     (postings(vec![index::of_status(status as i32)]), span)
                 }
-                _ if is_closed => (Access::Scan, late),
+                _ if is_closed => (Access::Scan, closed_since_first_page),
                 _ => (Access::Scan, Span::ALL),
             },
         }
@@ -309,12 +328,14 @@ impl OrderedScan {
     #[must_use]
     pub fn statuses(&self, is_closed: bool) -> Vec<Vec<u8>> {
         let open = [Status::Running as i32, Status::Paused as i32];
-        let can_have = |status: &i32| *status == open[0] || open.contains(status) != is_closed;
+        let can_have =
+            |status: &i32| *status == Status::Running as i32 || open.contains(status) != is_closed;
         let name = |status| {
             Status::try_from(status)
                 .ok()
                 .map(|status| status_name(status).as_bytes().to_vec())
         };
+
         let mut names: Vec<Vec<u8>> = every_status()
             .into_iter()
             .filter(can_have)
@@ -343,6 +364,7 @@ impl fmt::Display for OrderedScan {
     }
 }
 
+/// The status whose name a group is.
 fn status_of(group: &[u8]) -> Option<Status> {
     let known = |status: &i32| Status::try_from(*status).ok();
     every_status()
@@ -351,8 +373,8 @@ fn status_of(group: &[u8]) -> Option<Status> {
         .find(|status| status_name(*status).as_bytes() == group)
 }
 
-/// A time's microsecond, in nanoseconds.
-fn micro(micros: i64) -> Span {
+/// The span of nanoseconds that one microsecond covers.
+fn microsecond_span(micros: i64) -> Span {
     let from_ns = micros.saturating_mul(1_000);
     Span {
         from_ns,
@@ -366,7 +388,7 @@ pub fn close(micros: i64) -> Vec<u8> {
     crate::order::sortable(micros).to_be_bytes().to_vec()
 }
 
-/// The group of those that are open.
+/// The group of open runs in the order of close times: they close at the end of time.
 #[must_use]
 pub fn never_closed() -> Vec<u8> {
     close(END_OF_TIME)

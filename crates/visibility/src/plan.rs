@@ -23,7 +23,7 @@ use crate::literal::{Literal, status_name};
 use crate::order::Order;
 use crate::ordered_scan::OrderedScan;
 
-/// Rows that a range may bring, at most.
+/// A range is used only if it has fewer rows than this.
 pub const RANGE_MAX: usize = 10_000;
 /// To compare candidates, their rows are counted, but no further than this.
 pub const COUNTED_MAX: usize = 1_000;
@@ -32,10 +32,10 @@ pub const SORTED_MAX: usize = 20_000;
 /// A condition with more values than this (`IN (…)`) is no candidate: each value costs a seek.
 const POINTS_MAX: usize = 100;
 
-/// Candidates that are compared.
+/// The most candidates that are taken from one AND.
 const CANDIDATES_MAX: usize = 16;
 
-/// Rows that come in list order.
+/// The rows of one value, which come in list order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Point {
     /// Those of one posting.
@@ -46,7 +46,7 @@ pub enum Point {
     Run(String),
 }
 
-/// Rows that come in no order.
+/// The rows of a range of values, which come in no order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Range {
     /// Postings from the first, inclusive, to those that begin with the second, inclusive.
@@ -55,7 +55,7 @@ pub enum Range {
     WorkflowIds(String),
 }
 
-/// A way to the rows.
+/// An access path: how rows are read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Access {
     /// The lists themselves.
@@ -92,6 +92,7 @@ impl Span {
         to_ns: i64::MAX,
     };
 
+    /// Narrows the span to its intersection with another.
     fn cut(&mut self, from_ns: i64, to_ns: i64) {
         self.from_ns = self.from_ns.max(from_ns);
         self.to_ns = self.to_ns.min(to_ns);
@@ -101,7 +102,7 @@ impl Span {
 /// How a filter's rows are found.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Plan {
-    /// The way to them.
+    /// The access path.
     pub access: Access,
     /// Start times of open runs.
     pub open: Span,
@@ -111,54 +112,69 @@ pub struct Plan {
     pub openness: Option<Openness>,
     /// The index to scan instead, if an order is asked for and sorting would take more.
     pub walk: Option<OrderedScan>,
-    what: String,
-    /// Rows that the chosen candidate brings, and whether there may be more; none if there was nothing to choose from.
-    brings: Option<(usize, bool)>,
+    /// What the chosen candidate looks up, for the plan's description.
+    label: String,
+    /// How many rows the chosen candidate yields. `None` if no candidate was chosen by counting.
+    estimate: Option<Estimate>,
+}
+
+/// The number of a candidate's rows, counted up to a limit.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Estimate {
+    rows: usize,
+    /// Whether counting stopped at the limit, so that there may be more rows.
+    reached_limit: bool,
 }
 
 /// A condition that the index knows.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Candidate {
     pub(crate) access: Access,
-    what: String,
+    /// What it looks up, for the plan's description.
+    label: String,
     /// Whether its rows have the statuses that the filter asks for.
     has_status: bool,
 }
 
 impl Plan {
-    /// The way to all rows of some lists.
+    /// A plan that scans the list of open runs, that of closed runs, or both.
     #[must_use]
     pub fn scan(openness: Option<Openness>) -> Self {
-        let what = String::new();
         Self {
             access: Access::Scan,
             open: Span::ALL,
             closed: Span::ALL,
             openness,
             walk: None,
-            what,
-            brings: None,
+            label: String::new(),
+            estimate: None,
         }
     }
 
-    /// The way to all rows in an order.
+    /// The plan for a filter with ORDER BY: few rows are sorted, and otherwise an index with that order is scanned, if there is one.
     pub(crate) fn ordered(
         condition: Option<&Condition>,
         order: &Order,
         count: &mut dyn FnMut(&Access, usize) -> usize,
     ) -> Self {
         // Sorting is worth it up to SORTED_MAX rows, so candidates are counted that far.
-        let mut plan = condition.map_or_else(
-            || Self::scan(None),
-            |condition| Self::chosen(condition, Some(SORTED_MAX), count),
-        );
-        let is_small = plan.brings.is_some_and(|(_, more)| !more);
-        if let Some(walk) = OrderedScan::of(order, condition).filter(|_| !is_small) {
-            (plan.access, plan.walk, plan.brings) = (Access::Scan, Some(walk), None);
+        let mut plan = match condition {
+            Some(condition) => Self::chosen(condition, Some(SORTED_MAX), count),
+            None => Self::scan(None),
+        };
+
+        let is_small = plan
+            .estimate
+            .is_some_and(|estimate| !estimate.reached_limit);
+        if !is_small && let Some(walk) = OrderedScan::of(order, condition) {
+            plan.access = Access::Scan;
+            plan.walk = Some(walk);
+            plan.estimate = None;
         }
         plan
     }
 
+    /// The plan for a filter without ORDER BY.
     pub(crate) fn of(
         condition: &Condition,
         count: &mut dyn FnMut(&Access, usize) -> usize,
@@ -166,73 +182,65 @@ impl Plan {
         Self::chosen(condition, None, count)
     }
 
-    /// Chooses the candidate that brings the fewest rows. `bound` says how far they are counted; without it, each kind has its own limit.
+    /// Chooses the candidate with the fewest rows. They are counted up to `count_limit`; without it, each kind of access has its own limit.
     fn chosen(
         condition: &Condition,
-        bound: Option<usize>,
+        count_limit: Option<usize>,
         count: &mut dyn FnMut(&Access, usize) -> usize,
     ) -> Self {
         let mut plan = Self::scan(fixed_columns::openness(condition));
         plan.bound(condition);
-        let statuses = fixed_columns::statuses(condition);
-        let mut found = candidates(condition, statuses.as_deref());
-        // The postings of types name the status as well, so a candidate by status alone could only bring more rows.
-        let is_narrower = found.iter().any(|candidate| candidate.has_status);
-        // Running ones have no postings of their status.
-        let has_running = statuses
-            .iter()
-            .flatten()
-            .any(|status| *status == Status::Running as i32);
-        let has_postings = plan.openness == Some(Openness::Closed) || !has_running;
-        if let (Some(statuses), true, false) = (&statuses, has_postings, is_narrower) {
-            let points = statuses
-                .iter()
-                .map(|status| Point::Posting(index::of_status(*status)))
-                .collect();
-            found.push(Candidate {
-                access: Access::Points(points),
-                what: names(statuses),
-                has_status: true,
-            });
-        }
-        if let (
-            [
-                Candidate {
-                    access: Access::Points(_),
-                    ..
-                },
-            ],
-            None,
-        ) = (found.as_slice(), bound)
-        {
-            found.into_iter().for_each(|only| plan.take(only, None));
+        let mut candidates = candidates_with_status(condition, plan.openness);
+
+        // Points come in list order, so they are usable however many rows they have. A single such candidate needs no count.
+        let is_obvious = count_limit.is_none()
+            && matches!(candidates.as_slice(), [only] if matches!(only.access, Access::Points(_)));
+        if is_obvious && let Some(only) = candidates.pop() {
+            plan.take(only, None);
             return plan;
         }
-        let mut best = None;
-        for candidate in found {
-            let max = bound.unwrap_or_else(|| candidate.access.counted_max());
-            let brings = count(&candidate.access, max).min(max);
-            let is_usable = brings < max || matches!(candidate.access, Access::Points(_));
-            if is_usable && best.as_ref().is_none_or(|(least, _)| brings < *least) {
-                best = Some((brings, candidate));
+
+        let mut best: Option<(Estimate, Candidate)> = None;
+        for candidate in candidates {
+            let limit = count_limit.unwrap_or_else(|| candidate.access.counted_max());
+            let rows = count(&candidate.access, limit).min(limit);
+            let reached_limit = rows >= limit;
+
+            // A range is read whole for each page, so it must be small.
+            let is_usable = !reached_limit || matches!(candidate.access, Access::Points(_));
+            if is_usable && best.as_ref().is_none_or(|(least, _)| rows < least.rows) {
+                best = Some((
+                    Estimate {
+                        rows,
+                        reached_limit,
+                    },
+                    candidate,
+                ));
             }
         }
-        if let Some((brings, candidate)) = best {
-            let more = brings >= bound.unwrap_or_else(|| candidate.access.counted_max());
-            plan.take(candidate, Some((brings, more)));
+
+        if let Some((estimate, candidate)) = best {
+            plan.take(candidate, Some(estimate));
         }
         plan
     }
 
-    fn take(&mut self, candidate: Candidate, brings: Option<(usize, bool)>) {
-        (self.access, self.what, self.brings) = (candidate.access, candidate.what, brings);
+    /// Makes a candidate the plan's access path.
+    fn take(&mut self, candidate: Candidate, estimate: Option<Estimate>) {
+        self.access = candidate.access;
+        self.label = candidate.label;
+        self.estimate = estimate;
     }
 
-    /// Bounds the times by what every row must satisfy. A run closes no earlier than it starts.
+    /// Narrows the plan's spans of time by the conditions that every row must satisfy.
     fn bound(&mut self, condition: &Condition) {
         if let Condition::And(parts) = condition {
-            return parts.iter().for_each(|part| self.bound(part));
+            for part in parts {
+                self.bound(part);
+            }
+            return;
         }
+
         let Some((attribute, from, to)) = times(condition) else {
             return;
         };
@@ -240,9 +248,11 @@ impl Plan {
         let to_ns = to.map_or(i64::MAX, |micros| {
             micros.saturating_mul(1_000).saturating_add(999)
         });
+
         match attribute.place {
             Place::Column(Column::StartTime) => {
                 self.open.cut(from_ns, to_ns);
+                // A run closes no earlier than it starts, but any time later.
                 self.closed.cut(from_ns, i64::MAX);
             }
             Place::Column(Column::CloseTime) => self.closed.cut(from_ns, to_ns),
@@ -256,18 +266,28 @@ impl fmt::Display for Plan {
         match (&self.access, &self.walk) {
             (_, Some(walk)) => write!(f, "{walk}")?,
             (Access::Scan, _) => write!(f, "scan")?,
-            (Access::Points(_), _) => write!(f, "index on {}", self.what)?,
-            (Access::Range(_), _) => write!(f, "index range on {}, sorted", self.what)?,
+            (Access::Points(_), _) => write!(f, "index on {}", self.label)?,
+            (Access::Range(_), _) => write!(f, "index range on {}, sorted", self.label)?,
         }
-        if let Some((brings, more)) = self.brings {
-            write!(f, " ({brings}{} rows)", if more { " or more" } else { "" })?;
+        if let Some(Estimate {
+            rows,
+            reached_limit,
+        }) = self.estimate
+        {
+            write!(
+                f,
+                " ({rows}{} rows)",
+                if reached_limit { " or more" } else { "" }
+            )?;
         }
+
         match self.openness {
             Some(Openness::Open) => write!(f, " of open runs")?,
             Some(Openness::Closed) => write!(f, " of closed runs")?,
             None if self.walk.is_some() => write!(f, " of open and closed runs")?,
             None => write!(f, " of open runs, then closed ones")?,
         }
+
         for (what, span) in [("start", self.open), ("close", self.closed)] {
             if span != Span::ALL {
                 let from = if span.from_ns == i64::MIN {
@@ -283,6 +303,7 @@ impl fmt::Display for Plan {
                 write!(f, ", {what} {from} to {to} ns")?;
             }
         }
+
         write!(f, "; each row is tested")
     }
 }
@@ -318,7 +339,35 @@ fn ends<T: Copy>(comparison: Comparison, value: T) -> Option<(Option<T>, Option<
     })
 }
 
-/// All candidates of a condition.
+/// All candidates of a filter, with one more that looks up its statuses, where that can help.
+fn candidates_with_status(condition: &Condition, openness: Option<Openness>) -> Vec<Candidate> {
+    let statuses = fixed_columns::statuses(condition);
+    let mut candidates = candidates(condition, statuses.as_deref());
+    let Some(statuses) = statuses else {
+        return candidates;
+    };
+
+    // The postings of types name the status as well, so a candidate by status alone could only bring more rows.
+    let has_narrower = candidates.iter().any(|candidate| candidate.has_status);
+    // Running workflows have no postings of their status.
+    let has_running = statuses.contains(&(Status::Running as i32));
+    let has_postings = openness == Some(Openness::Closed) || !has_running;
+
+    if has_postings && !has_narrower {
+        let points = statuses
+            .iter()
+            .map(|status| Point::Posting(index::of_status(*status)))
+            .collect();
+        candidates.push(Candidate {
+            access: Access::Points(points),
+            label: status_label(&statuses),
+            has_status: true,
+        });
+    }
+    candidates
+}
+
+/// The candidates of a condition. `statuses` are those that the whole filter allows, if it restricts them.
 fn candidates(condition: &Condition, statuses: Option<&[i32]>) -> Vec<Candidate> {
     match condition {
         Condition::And(parts) => parts
@@ -337,29 +386,31 @@ fn candidates(condition: &Condition, statuses: Option<&[i32]>) -> Vec<Candidate>
 /// A candidate for an OR. There is one only if the index knows every part, else rows would be missed.
 fn either(parts: &[Condition], statuses: Option<&[i32]>) -> Option<Candidate> {
     let mut all = Vec::new();
-    let mut what = Vec::new();
+    let mut labels = Vec::new();
     for part in parts {
         let mut of_part = candidates(part, statuses).into_iter();
         let (points, name) = of_part.find_map(|candidate| match candidate.access {
-            Access::Points(points) => Some((points, candidate.what)),
+            Access::Points(points) => Some((points, candidate.label)),
             _ => None,
         })?;
+
         all.extend(points);
-        what.push(name);
+        labels.push(name);
         if all.len() > POINTS_MAX {
             return None;
         }
     }
+
     Some(Candidate {
         access: Access::Points(all),
-        what: what.join(" or "),
+        label: labels.join(" or "),
         has_status: false,
     })
 }
 
-/// A condition that fixes an attribute to some values.
+/// The candidate for a condition that fixes an attribute to some values, if the index has them and they are not too many.
 fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> {
-    let (attribute, found) = match condition {
+    let (attribute, points) = match condition {
         Condition::Holds {
             attribute,
             negated: false,
@@ -383,10 +434,12 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
             let Place::Attribute(name) = &attribute.place else {
                 return None;
             };
-            let firsts = phrases
+
+            // A text that has a phrase has each of its words, so it is enough to look up the longest.
+            let longest_words = phrases
                 .iter()
                 .filter_map(|phrase| phrase.iter().max_by_key(|word| word.len()));
-            let words = firsts.map(|word| index::of_word(name, word));
+            let words = longest_words.map(|word| index::of_word(name, word));
             (
                 attribute,
                 words
@@ -397,28 +450,31 @@ fn points(condition: &Condition, statuses: Option<&[i32]>) -> Option<Candidate> 
         }
         other => {
             let (attribute, values) = fixed_columns::values(other)?;
-            let mut found = Vec::new();
+            let mut points = Vec::new();
             for value in values {
-                found.extend(equal(attribute, value, statuses)?);
+                points.extend(equal(attribute, value, statuses)?);
             }
-            (attribute, found)
+            (attribute, points)
         }
     };
+    if points.is_empty() || points.len() > POINTS_MAX {
+        return None;
+    }
+
+    // Only the postings of types include the status.
     let is_type = attribute.place == Place::Column(Column::WorkflowType);
-    let what = match statuses.filter(|_| is_type) {
-        Some(statuses) => format!("{} and {}", attribute.alias, names(statuses)),
-        None => attribute.alias.clone(),
+    let label = match statuses {
+        Some(statuses) if is_type => format!("{} and {}", attribute.alias, status_label(statuses)),
+        _ => attribute.alias.clone(),
     };
-    let is_worth_it = !found.is_empty() && found.len() <= POINTS_MAX;
-    let has_status = is_type && statuses.is_some();
-    is_worth_it.then_some(Candidate {
-        access: Access::Points(found),
-        what,
-        has_status,
+    Some(Candidate {
+        access: Access::Points(points),
+        label,
+        has_status: is_type && statuses.is_some(),
     })
 }
 
-/// The points of one value; none if the index does not know it.
+/// The points with the rows in which `attribute` equals `value`. `None` if the index cannot look that up.
 pub(crate) fn equal(
     attribute: &Attribute,
     value: &Literal,
@@ -461,7 +517,7 @@ pub(crate) fn equal(
     }
 }
 
-/// A condition that bounds an attribute.
+/// The candidate for a condition that bounds an attribute or asks for a prefix, if the index has that range.
 pub(crate) fn range(condition: &Condition) -> Option<Candidate> {
     let (attribute, range) = match condition {
         Condition::StartsWith {
@@ -495,17 +551,20 @@ pub(crate) fn range(condition: &Condition) -> Option<Candidate> {
         } => (attribute, between(attribute, Some(from), Some(to))?),
         _ => return None,
     };
+
     Some(Candidate {
         access: Access::Range(range),
-        what: attribute.alias.clone(),
+        label: attribute.alias.clone(),
         has_status: false,
     })
 }
 
+/// The range of all postings that begin with `prefix`.
 fn begins(prefix: Vec<u8>) -> Range {
     Range::Postings(prefix.clone(), prefix)
 }
 
+/// The range of postings of a numeric or time search attribute between two values. A missing end is unbounded.
 fn between(attribute: &Attribute, from: Option<&Literal>, to: Option<&Literal>) -> Option<Range> {
     let Place::Attribute(name) = &attribute.place else {
         return None;
@@ -517,6 +576,8 @@ fn between(attribute: &Attribute, from: Option<&Literal>, to: Option<&Literal>) 
         (Kind::Datetime, Literal::Time(time)) => Some(index::of_time(name, *time)),
         _ => None,
     };
+
+    // The prefix of all of the attribute's postings serves as an open end, on either side.
     let all = if attribute.kind == Kind::Datetime {
         index::of_times(name)
     } else {
@@ -542,7 +603,8 @@ pub(crate) fn every_status() -> Vec<i32> {
         .collect()
 }
 
-fn names(statuses: &[i32]) -> String {
+/// Names statuses for a plan's description.
+fn status_label(statuses: &[i32]) -> String {
     let name = |status: &i32| status_name(Status::try_from(*status).unwrap_or_default());
     format!(
         "ExecutionStatus {}",

@@ -45,8 +45,10 @@ fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
         }
     };
     let if_closed = |value: Cell<'a>| if is_closed(row) { value } else { Cell::Null };
-    let own_if_empty =
-        |value: &'a str, own: &'a str| text(if value.is_empty() { own } else { value });
+    // A workflow without a stored root is its own root.
+    let root_or_self =
+        |root_id: &'a str, own_id: &'a str| text(if root_id.is_empty() { own_id } else { root_id });
+
     match column {
         Column::WorkflowId => text(&row.workflow_id),
         Column::RunId => text(&row.run_id),
@@ -65,12 +67,12 @@ fn read_column<'a>(row: &'a VisibilityRecord, column: Column) -> Cell<'a> {
         Column::HistorySizeBytes => if_closed(Cell::Int(row.history_size_bytes)),
         Column::ParentWorkflowId => optional(&row.parent_workflow_id),
         Column::ParentRunId => optional(&row.parent_run_id),
-        Column::RootWorkflowId => own_if_empty(&row.root_workflow_id, &row.workflow_id),
-        Column::RootRunId => own_if_empty(&row.root_run_id, &row.run_id),
+        Column::RootWorkflowId => root_or_self(&row.root_workflow_id, &row.workflow_id),
+        Column::RootRunId => root_or_self(&row.root_run_id, &row.run_id),
     }
 }
 
-/// A search attribute; a value that does not fit its type counts as none.
+/// Reads a search attribute. A value that does not fit its type counts as null.
 fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'static> {
     let payload = row
         .search_attributes
@@ -82,6 +84,7 @@ fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'stati
     let Ok(value) = serde_json::from_slice::<Value>(&payload.data) else {
         return Cell::Null;
     };
+
     // A list of one stands for its element.
     let value = match value {
         Value::Array(mut items) if kind != Kind::KeywordList && items.len() == 1 => {
@@ -92,18 +95,22 @@ fn read_attribute(row: &VisibilityRecord, name: &str, kind: Kind) -> Cell<'stati
     cell(value, kind).unwrap_or(Cell::Null)
 }
 
-/// Search attributes as a list shows them: a list of one stands for its element, unless the attribute is a list.
+/// Converts search attributes to the form that list responses have. The registered type becomes the payload's `type`, and a list of one
+/// element becomes that element, unless the attribute is a KeywordList.
 pub fn shown(mut attributes: SearchAttributes) -> SearchAttributes {
     for payload in attributes.indexed_fields.values_mut() {
         if let Some(registered) = payload.metadata.remove(mainstay_api::INDEXED_TYPE) {
             payload.metadata.insert("type".into(), registered);
         }
-        if payload.data.first() != Some(&b'[')
-            || payload
+
+        let is_json_array = payload.data.first() == Some(&b'[');
+        let is_keyword_list = || {
+            payload
                 .metadata
                 .get("type")
                 .is_some_and(|kind| kind == "KeywordList")
-        {
+        };
+        if !is_json_array || is_keyword_list() {
             continue;
         }
         if let Ok(Value::Array(items)) = serde_json::from_slice::<Value>(&payload.data)
@@ -115,6 +122,7 @@ pub fn shown(mut attributes: SearchAttributes) -> SearchAttributes {
     attributes
 }
 
+/// Converts a JSON value to a cell. Returns `None` if it is no value of the type `kind`.
 fn cell(value: Value, kind: Kind) -> Option<Cell<'static>> {
     Some(match (kind, value) {
         (Kind::Keyword | Kind::Text, Value::String(text)) => Cell::Text(Cow::Owned(text)),

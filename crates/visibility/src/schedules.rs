@@ -12,38 +12,40 @@ use crate::attributes::{Place, resolve};
 /// # Errors
 /// Temporal's text.
 pub fn check(ast: &Ast, custom: &BTreeMap<String, Kind>) -> Result<(), String> {
-    let each = |parts: &[Ast]| parts.iter().try_for_each(|part| check(part, custom));
     match ast {
         Ast::Paren(inner) | Ast::Not(inner) => check(inner, custom),
-        Ast::And(parts) | Ast::Or(parts) => each(parts),
+        Ast::And(parts) | Ast::Or(parts) => parts.iter().try_for_each(|part| check(part, custom)),
         Ast::Compare { left, .. } | Ast::Range { left, .. } => match left.as_ref() {
-            Ast::Column(name) => name_is_known(name, ast, custom),
+            Ast::Column(name) => check_name(name, ast, custom),
             _ => Ok(()),
         },
         Ast::Is {
             subject: Ok(name), ..
-        } => name_is_known(name, ast, custom),
+        } => check_name(name, ast, custom),
         _ => Ok(()),
     }
 }
 
-fn name_is_known(name: &str, whole: &Ast, custom: &BTreeMap<String, Kind>) -> Result<(), String> {
+/// Checks that schedules have the attribute `name`. `whole` is the condition that names it, for the error text.
+fn check_name(name: &str, whole: &Ast, custom: &BTreeMap<String, Kind>) -> Result<(), String> {
     let name = name.replace('`', "");
-    match resolve(&name, custom) {
-        None => Err(format!(
+    let Some(attribute) = resolve(&name, custom) else {
+        return Err(format!(
             "invalid query: unable to convert filter expression: unable to convert left side of \"{}\": \
              invalid search attribute: {name}",
             whole.show()
-        )),
-        Some(attribute)
-            if matches!(attribute.place, Place::Column(_)) && attribute.value_prefix.is_empty() =>
-        {
-            Err(format!(
-                "invalid query filter for schedules: cannot filter on \"{name}\""
-            ))
-        }
-        Some(_) => Ok(()),
+        ));
+    };
+
+    // `ScheduleId` is the only column with a prefix, and the only one that is allowed.
+    let is_workflow_column =
+        matches!(attribute.place, Place::Column(_)) && attribute.value_prefix.is_empty();
+    if is_workflow_column {
+        return Err(format!(
+            "invalid query filter for schedules: cannot filter on \"{name}\""
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::{grammar, literal};
 #[derive(Clone, Debug)]
 pub struct WorkerQuery(Option<Ast>);
 
-/// What a test could not decide.
+/// The filter has a part that means nothing for workers. Such a filter matches no worker.
 struct Meaningless;
 
 /// A worker's attribute.
@@ -26,7 +26,7 @@ enum Field {
 }
 
 impl WorkerQuery {
-    /// Reads a filter; an empty one lets all workers through.
+    /// Parses a filter. An empty one matches all workers.
     ///
     /// # Errors
     /// Temporal's text for INVALID_ARGUMENT.
@@ -34,6 +34,7 @@ impl WorkerQuery {
         if filter.trim().is_empty() {
             return Ok(Self(None));
         }
+
         grammar::check_operators(filter)?;
         let statement =
             grammar::parse_where(filter).map_err(|error| format!("malformed query: {error}"))?;
@@ -51,18 +52,23 @@ impl WorkerQuery {
     }
 }
 
+/// Evaluates a filter for a worker. AND and OR do not short-circuit, so a meaningless part is noticed wherever it stands.
 fn test(filter: &Ast, worker: &WorkerHeartbeat) -> Result<bool, Meaningless> {
     match filter {
         Ast::Paren(inner) => test(inner, worker),
-        Ast::And(all) => {
-            let tests: Result<Vec<bool>, Meaningless> =
-                all.iter().map(|one| test(one, worker)).collect();
-            Ok(tests?.into_iter().all(|yes| yes))
+        Ast::And(parts) => {
+            let mut all_match = true;
+            for part in parts {
+                all_match &= test(part, worker)?;
+            }
+            Ok(all_match)
         }
-        Ast::Or(any) => {
-            let tests: Result<Vec<bool>, Meaningless> =
-                any.iter().map(|one| test(one, worker)).collect();
-            Ok(tests?.into_iter().any(|yes| yes))
+        Ast::Or(parts) => {
+            let mut any_matches = false;
+            for part in parts {
+                any_matches |= test(part, worker)?;
+            }
+            Ok(any_matches)
         }
         Ast::Compare {
             left,
@@ -95,10 +101,12 @@ fn test(filter: &Ast, worker: &WorkerHeartbeat) -> Result<bool, Meaningless> {
     }
 }
 
+/// Reads the attribute that `name` names from a worker's heartbeat.
 fn field(name: &Ast, worker: &WorkerHeartbeat) -> Result<Field, Meaningless> {
     let Ast::Column(name) = name else {
         return Err(Meaningless);
     };
+
     let deployment = worker.deployment_version.clone().unwrap_or_default();
     let text = match name.as_str() {
         "WorkerInstanceKey" => worker.worker_instance_key.clone(),
@@ -132,6 +140,7 @@ fn status(worker: &WorkerHeartbeat) -> String {
         .collect()
 }
 
+/// A timestamp in microseconds since the epoch; 0 if there is none.
 fn micros(at: Option<&Timestamp>) -> i64 {
     at.map_or(0, |at| {
         at.seconds
@@ -140,6 +149,7 @@ fn micros(at: Option<&Timestamp>) -> i64 {
     })
 }
 
+/// Parses a value of the filter as a time in microseconds.
 fn time(value: &Ast) -> Result<i64, Meaningless> {
     match value {
         Ast::Value(_, text) => literal::time(text).ok_or(Meaningless),
@@ -147,16 +157,18 @@ fn time(value: &Ast) -> Result<i64, Meaningless> {
     }
 }
 
+/// Evaluates `field operator value`. Texts have equality and prefixes, and times have equality and order.
 fn compare(field: &Field, operator: &str, value: &Ast) -> Result<bool, Meaningless> {
     let Ast::Value(_, text) = value else {
         return Err(Meaningless);
     };
+
     match (field, operator) {
         (Field::Text(_), _) if text.is_empty() => Err(Meaningless),
-        (Field::Text(own), "=") => Ok(own == text),
-        (Field::Text(own), "!=") => Ok(own != text),
-        (Field::Text(own), "starts_with") => Ok(own.starts_with(text.as_str())),
-        (Field::Text(own), "not starts_with") => Ok(!own.starts_with(text.as_str())),
+        (Field::Text(actual), "=") => Ok(actual == text),
+        (Field::Text(actual), "!=") => Ok(actual != text),
+        (Field::Text(actual), "starts_with") => Ok(actual.starts_with(text.as_str())),
+        (Field::Text(actual), "not starts_with") => Ok(!actual.starts_with(text.as_str())),
         (Field::Text(_), _) => Err(Meaningless),
         (Field::Time(at), _) => {
             let order = at.cmp(&time(value)?);

@@ -18,6 +18,7 @@ enum Kind {
     Time,
 }
 
+/// The names that a query may use, each with its field and type.
 type Names = [(&'static str, Field, Kind)];
 
 const OF_ACTIVITY: &Names = &[
@@ -36,10 +37,10 @@ const OF_WORKFLOW: &Names = &[
     ("StartTime", Field::StartTime, Kind::Time),
 ];
 
-/// When a rule pauses an activity.
+/// Compiles a rule's predicate and its visibility query to the condition under which the rule pauses an activity.
 ///
 /// # Errors
-/// Why it never does.
+/// Why the rule can never pause one.
 pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
     let Some(Trigger::ActivityStart(trigger)) = &spec.trigger else {
         return Err("it has no trigger".into());
@@ -47,6 +48,7 @@ pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
     if spec.actions.iter().all(|action| action.variant.is_none()) {
         return Err("it has no action".into());
     }
+
     let mut parts =
         vec![parse(&trigger.predicate, OF_ACTIVITY).map_err(|why| format!("predicate: {why}"))?];
     if !spec.visibility_query.trim().is_empty() {
@@ -55,11 +57,13 @@ pub fn condition_of(spec: &WorkflowRuleSpec) -> Result<RuleCondition, String> {
                 .map_err(|why| format!("visibility_query: {why}"))?,
         );
     }
+
     Ok(RuleCondition {
         steps: combined(parts, false),
     })
 }
 
+/// Joins conditions in postfix order: their steps, then one step that is their OR if `is_any` is set, and otherwise their AND.
 fn combined(parts: Vec<Vec<RuleStep>>, is_any: bool) -> Vec<RuleStep> {
     let last = RuleStep {
         comparison: None,
@@ -69,15 +73,18 @@ fn combined(parts: Vec<Vec<RuleStep>>, is_any: bool) -> Vec<RuleStep> {
     parts.into_iter().flatten().chain([last]).collect()
 }
 
+/// Parses one query of a rule to steps in postfix order.
 fn parse(query: &str, names: &Names) -> Result<Vec<RuleStep>, String> {
     grammar::check_operators(query)?;
     let statement = grammar::parse(query)?;
     if statement.has_limit || !statement.order_by.is_empty() || !statement.group_by.is_empty() {
         return Err("it may have no clause but a condition".into());
     }
+
     condition(&statement.filter.ok_or("it is empty")?, names, 0)
 }
 
+/// Converts an expression to steps in postfix order. `depth` counts the ANDs and ORs around it.
 fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, String> {
     let group = |parts: Result<Vec<_>, String>, is_any| Ok(combined(parts?, is_any));
     match ast {
@@ -102,6 +109,7 @@ fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, St
             from,
             to,
         } => {
+            // BETWEEN is two comparisons joined by AND, and NOT BETWEEN is their opposites joined by OR.
             let [lower, upper] = if *negated { ["<", ">"] } else { [">=", "<="] };
             group(
                 [(lower, from), (upper, to)]
@@ -115,19 +123,22 @@ fn condition(ast: &Ast, names: &Names, depth: usize) -> Result<Vec<RuleStep>, St
     }
 }
 
+/// Converts `left sign right` to a single step.
 fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<RuleStep>, String> {
     let name = left.show();
     let known = names
         .iter()
         .find(|(known, ..)| matches!(left, Ast::Column(_)) && *known == name);
-    let all = || {
+    let all_names = || {
         names
             .iter()
             .map(|(name, ..)| *name)
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let (_, field, kind) = known.ok_or_else(|| format!("{name} is none of {}", all()))?;
+    let (_, field, kind) = known.ok_or_else(|| format!("{name} is none of {}", all_names()))?;
+
+    // `!=`, `>=` and `<=` are stored as the negations of `=`, `<` and `>`.
     let (operator, is_negated) = match (sign, *kind == Kind::Text) {
         ("=" | "!=", _) => (Operator::Equal, sign == "!="),
         ("starts_with" | "not starts_with", true) => (Operator::StartsWith, sign != "starts_with"),
@@ -135,6 +146,8 @@ fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<
         (">" | "<=", false) => (Operator::Greater, sign == "<="),
         _ => return Err(format!("{name} has no operator {sign}")),
     };
+
+    // A stored comparison has a text and a number, of which the field's type uses one.
     let value = match (kind, right) {
         (Kind::Text, Ast::Value(Form::Text, text)) => Some((text.clone(), 0)),
         (Kind::Number, Ast::Value(Form::Integer, text)) => {
@@ -146,6 +159,7 @@ fn comparison(left: &Ast, sign: &str, right: &Ast, names: &Names) -> Result<Vec<
         _ => None,
     };
     let (text, number) = value.ok_or_else(|| format!("{} is no value of {name}", right.show()))?;
+
     let comparison = RuleComparison {
         field: *field as i32,
         operator: operator as i32,
