@@ -55,7 +55,7 @@ impl Caller {
     /// A cluster admin.
     #[must_use]
     pub fn admin(kind: CallerKind, name: impl Into<String>) -> Self {
-        let all = Grant {
+        let cluster_admin = Grant {
             scope: Scope::Cluster,
             role: crate::Role::Admin,
         };
@@ -63,7 +63,7 @@ impl Caller {
             kind,
             name: name.into(),
             key_id: String::new(),
-            grants: vec![all],
+            grants: vec![cluster_admin],
             until: None,
         }
     }
@@ -79,11 +79,10 @@ impl Caller {
     /// Its cluster-wide rights.
     #[must_use]
     pub fn rights_in_cluster(&self) -> Rights {
-        let cluster = self
-            .grants
+        self.grants
             .iter()
-            .filter(|grant| grant.scope == Scope::Cluster);
-        cluster.fold(Rights::NONE, |rights, grant| rights | grant.role.rights())
+            .filter(|grant| grant.scope == Scope::Cluster)
+            .fold(Rights::NONE, |rights, grant| rights | grant.role.rights())
     }
 
     /// Whether it is authorized for a call. `namespace` is the call's target, or empty.
@@ -112,14 +111,15 @@ impl Caller {
     /// Whether it may grant all of these roles. It must be admin of their scopes, which prevents privilege escalation.
     #[must_use]
     pub fn may_grant(&self, grants: &[Grant]) -> bool {
-        let admin = self
+        let admin_grants: Vec<&Grant> = self
             .grants
             .iter()
-            .filter(|grant| grant.role == crate::Role::Admin);
-        let admin: Vec<&Grant> = admin.collect();
+            .filter(|grant| grant.role == crate::Role::Admin)
+            .collect();
+
         grants
             .iter()
-            .all(|wanted| admin.iter().any(|mine| mine.covers(wanted)))
+            .all(|wanted| admin_grants.iter().any(|held| held.covers(wanted)))
     }
 
     /// Its role in a namespace, for error messages: `worker in billing`.

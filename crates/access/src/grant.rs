@@ -48,7 +48,7 @@ impl Grant {
     /// Whether this grant allows everything that `other` allows.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        let wider = match (&self.scope, &other.scope) {
+        let covers_scope = match (&self.scope, &other.scope) {
             (Scope::Cluster, _) => true,
             (_, Scope::Cluster) | (Scope::Namespace(_), Scope::Prefix(_)) => false,
             (Scope::Namespace(mine), Scope::Namespace(theirs)) => mine == theirs,
@@ -56,7 +56,9 @@ impl Grant {
                 theirs.starts_with(mine.as_str())
             }
         };
-        wider && self.role.rights() | other.role.rights() == self.role.rights()
+        let covers_rights = self.role.rights() | other.role.rights() == self.role.rights();
+
+        covers_scope && covers_rights
     }
 }
 
@@ -67,8 +69,11 @@ impl Grant {
 #[must_use]
 pub fn split_grants(text: &str) -> Vec<&str> {
     let is_separator = |c: char| c == ',' || c == ';' || c.is_whitespace();
-    let (mut all, mut rest) = (Vec::new(), text);
+    let mut grants = Vec::new();
+    let mut rest = text;
+
     loop {
+        // After a colon, a comma always ends a grant. Other separators do so only directly after a valid role.
         let ends_grant = |(at, separator): &(usize, &str)| {
             rest[..*at]
                 .rsplit_once(':')
@@ -77,13 +82,15 @@ pub fn split_grants(text: &str) -> Vec<&str> {
         let Some((at, _)) = rest.match_indices(is_separator).find(ends_grant) else {
             break;
         };
-        all.push(&rest[..at]);
+        grants.push(&rest[..at]);
         rest = rest[at..].trim_start_matches(is_separator);
     }
-    if !rest.is_empty() || all.is_empty() {
-        all.push(rest);
+
+    // An empty text yields one empty grant, which then fails to parse.
+    if !rest.is_empty() || grants.is_empty() {
+        grants.push(rest);
     }
-    all
+    grants
 }
 
 impl FromStr for Grant {
@@ -96,6 +103,7 @@ impl FromStr for Grant {
         let role = Role::parse(role).ok_or_else(|| {
             format!("{role:?} is not a role; the roles are read, worker, write and admin")
         })?;
+
         let scope = match scope {
             "" => {
                 return Err(format!(

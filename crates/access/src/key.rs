@@ -58,6 +58,7 @@ impl ApiKey {
     /// A new secret for an existing id, for key rotation. `random` must be cryptographically secure.
     #[must_use]
     pub fn with_id(id: &str, random: [u128; 2]) -> Self {
+        // A `u128` fills up to 22 digits in base 62.
         let secret = digits(random[0], 22) + &digits(random[1], SECRET_LENGTH - 22);
         Self {
             id: id.to_owned(),
@@ -78,15 +79,19 @@ impl ApiKey {
     pub fn parse(text: &str) -> Result<Self, KeyProblem> {
         let rest = text.strip_prefix(PREFIX).ok_or(KeyProblem::NoKey)?;
         let (id, rest) = rest.split_once('_').ok_or(KeyProblem::Damaged)?;
-        let sound = rest.bytes().all(|byte| DIGITS.contains(&byte))
-            && id.bytes().all(|byte| DIGITS.contains(&byte));
-        if !sound || id.len() != ID_LENGTH || rest.len() != SECRET_LENGTH + CHECKSUM_LENGTH {
+
+        let is_base_62 = |text: &str| text.bytes().all(|byte| DIGITS.contains(&byte));
+        let has_right_lengths =
+            id.len() == ID_LENGTH && rest.len() == SECRET_LENGTH + CHECKSUM_LENGTH;
+        if !is_base_62(rest) || !is_base_62(id) || !has_right_lengths {
             return Err(KeyProblem::Damaged);
         }
+
         let (secret, sum) = rest.split_at(SECRET_LENGTH);
         if checksum(id, secret) != sum {
             return Err(KeyProblem::Mistyped);
         }
+
         Ok(Self {
             id: id.to_owned(),
             secret: secret.to_owned(),
@@ -130,6 +135,7 @@ impl fmt::Debug for ApiKey {
     }
 }
 
+/// The checksum at the end of a key: the first 8 bytes of the SHA-256 of `ID_SECRET`, as a number, cut to its last digits in base 62.
 fn checksum(id: &str, secret: &str) -> String {
     let digest = Sha256::digest(format!("{id}_{secret}").as_bytes());
     let number = digest

@@ -286,6 +286,7 @@ const SERVICES: [(&str, Table); 5] = [
     ("ServerReflection", REFLECTION),
 ];
 
+/// The table of a service, whose name may be given with its package.
 fn table_of(service: &str) -> Option<Table> {
     let service = service.rsplit('.').next().unwrap_or(service);
     SERVICES
@@ -329,6 +330,7 @@ pub const fn name_of(table: Table, method: &str) -> &'static str {
     row_of(table, method).1
 }
 
+/// Finds a method by its name in snake case, and returns what it needs and its name in the table. A `const fn` cannot use iterators.
 const fn row_of(table: Table, method: &str) -> (Needs, &'static str) {
     let mut row = 0;
     while row < table.len() {
@@ -347,18 +349,20 @@ const fn row_of(table: Table, method: &str) -> (Needs, &'static str) {
 
 /// Whether a name in camel case and one with underscores are the same.
 const fn is_same(camel: &[u8], snake: &[u8]) -> bool {
-    let (mut one, mut other) = (0, 0);
-    while one < camel.len() {
-        if other < snake.len() && snake[other] == b'_' {
-            other += 1;
+    let mut camel_at = 0;
+    let mut snake_at = 0;
+
+    while camel_at < camel.len() {
+        if snake_at < snake.len() && snake[snake_at] == b'_' {
+            snake_at += 1;
         }
-        if other == snake.len() || !camel[one].eq_ignore_ascii_case(&snake[other]) {
+        if snake_at == snake.len() || !camel[camel_at].eq_ignore_ascii_case(&snake[snake_at]) {
             return false;
         }
-        one += 1;
-        other += 1;
+        camel_at += 1;
+        snake_at += 1;
     }
-    other == snake.len()
+    snake_at == snake.len()
 }
 
 #[cfg(test)]

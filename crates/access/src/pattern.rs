@@ -11,6 +11,7 @@ pub(crate) type Captures = BTreeMap<String, String>;
 /// Longer input never matches, which bounds the matching time.
 const INPUT_MAX: usize = 1_000;
 
+/// A parsed glob pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pattern {
     parts: Vec<Part>,
@@ -20,14 +21,16 @@ pub(crate) struct Pattern {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
+    /// Literal text.
     Text(String),
     /// Any text, including none.
     Any,
+    /// A capture with this name, which matches at least one character.
     Name(String),
 }
 
 impl Pattern {
-    /// Reads a pattern.
+    /// Parses a pattern. The error says what is wrong with it, for the author of the rules file.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -35,6 +38,7 @@ impl Pattern {
             if at > 0 {
                 parts.push(Part::Text(rest[..at].to_owned()));
             }
+
             let (part, after) = match rest.as_bytes()[at] {
                 b'*' => (Part::Any, &rest[at + 1..]),
                 b'{' => {
@@ -48,6 +52,7 @@ impl Pattern {
                 }
                 _ => return Err(format!("{text:?} has a }} without a {{")),
             };
+
             if matches!(parts.last(), Some(Part::Any | Part::Name(_))) {
                 return Err(format!(
                     "{text:?} has two wildcards or captures with nothing between them"
@@ -59,22 +64,24 @@ impl Pattern {
         if !rest.is_empty() {
             parts.push(Part::Text(rest.to_owned()));
         }
+
         let pattern = Self {
             parts,
             separator: None,
         };
+
         let mut names: Vec<&str> = pattern.names().collect();
         names.sort_unstable();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(format!("{text:?} has the name {{{}}} twice", twice[0]));
         }
-        if pattern
+
+        let stars = pattern
             .parts
             .iter()
             .filter(|part| **part == Part::Any)
-            .count()
-            > 1
-        {
+            .count();
+        if stars > 1 {
             return Err(format!("{text:?} has more than one *"));
         }
         Ok(pattern)
@@ -116,65 +123,84 @@ impl Pattern {
         if text.len() > INPUT_MAX {
             return None;
         }
-        let mut names = Captures::new();
+
+        let mut captures = Captures::new();
         let mut failed = vec![false; (self.parts.len() + 1) * (text.len() + 1)];
-        self.matches_from(0, text, 0, &mut names, &mut failed)
-            .then_some(names)
+        if self.matches_from(0, text, 0, &mut captures, &mut failed) {
+            Some(captures)
+        } else {
+            None
+        }
     }
 
-    /// Backtracking match from `part` and offset `at`, with failures memoized.
+    /// Whether the parts from the index `part` on match the text from the offset `at` on. On success, it adds their captures.
+    ///
+    /// It backtracks. `failed` has a flag for each pair of part and offset, so that no pair is tried twice.
     fn matches_from(
         &self,
         part: usize,
         text: &str,
         at: usize,
-        names: &mut Captures,
+        captures: &mut Captures,
         failed: &mut [bool],
     ) -> bool {
         let place = part * (text.len() + 1) + at;
         if failed[place] {
             return false;
         }
+
         let rest = &text[at..];
         let matches = match self.parts.get(part) {
             None => rest.is_empty(),
             Some(Part::Text(wanted)) => {
                 rest.starts_with(wanted.as_str())
-                    && self.matches_from(part + 1, text, at + wanted.len(), names, failed)
+                    && self.matches_from(part + 1, text, at + wanted.len(), captures, failed)
             }
             Some(Part::Any) => {
-                let ends = rest.char_indices().map(|(end, _)| end).chain([rest.len()]);
-                ends.into_iter()
-                    .any(|end| self.matches_from(part + 1, text, at + end, names, failed))
+                let mut ends = rest.char_indices().map(|(end, _)| end).chain([rest.len()]);
+                ends.any(|end| self.matches_from(part + 1, text, at + end, captures, failed))
             }
             Some(Part::Name(name)) => {
-                let length = rest.chars().take_while(|c| self.may_be_in_name(*c)).count();
+                // Captures are ASCII, so this count of characters is also one of bytes.
+                let length = rest
+                    .chars()
+                    .take_while(|c| self.may_be_captured(*c))
+                    .count();
                 let end = (1..=length)
-                    .find(|end| self.matches_from(part + 1, text, at + end, names, failed));
-                end.is_some_and(|end| names.insert(name.clone(), rest[..end].to_owned()).is_none())
+                    .find(|end| self.matches_from(part + 1, text, at + end, captures, failed));
+
+                // The name is always new, since `parse` refuses duplicates.
+                match end {
+                    Some(end) => captures
+                        .insert(name.clone(), rest[..end].to_owned())
+                        .is_none(),
+                    None => false,
+                }
             }
         };
+
         failed[place] = !matches;
         matches
     }
 
-    /// These characters have one byte each.
-    fn may_be_in_name(&self, c: char) -> bool {
+    /// Whether a capture may contain this character. All such characters have one byte.
+    fn may_be_captured(&self, c: char) -> bool {
         (c.is_ascii_alphanumeric() || "-_.".contains(c)) && Some(c) != self.separator
     }
 }
 
+/// Whether a text is valid as the name of a capture.
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Substitutes captures into a template.
-pub(crate) fn fill(template: &str, names: &Captures) -> String {
-    names
-        .iter()
-        .fold(template.to_owned(), |text, (name, found)| {
-            text.replace(&format!("{{{name}}}"), found)
-        })
+pub(crate) fn fill(template: &str, captures: &Captures) -> String {
+    let mut text = template.to_owned();
+    for (name, value) in captures {
+        text = text.replace(&format!("{{{name}}}"), value);
+    }
+    text
 }
 
 #[cfg(test)]

@@ -56,8 +56,8 @@ impl Role {
         match self {
             Self::Read => Rights::READ,
             Self::Worker => Rights::WORK,
-            Self::Write => Rights(0b0111),
-            Self::Admin => Rights(0b1111),
+            Self::Write => Rights(Rights::READ.0 | Rights::WORK.0 | Rights::WRITE.0),
+            Self::Admin => Rights(Self::Write.rights().0 | Rights::ADMIN.0),
         }
     }
 }

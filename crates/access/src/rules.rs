@@ -70,7 +70,9 @@ pub struct Verdict<'a> {
 
 #[derive(Clone, Debug)]
 struct Rule {
+    /// The line of its condition in the file.
     line: usize,
+    /// Its condition as written, on one line.
     text: String,
     when: Condition,
     /// Templates that may use the condition's captures.
@@ -138,7 +140,7 @@ impl Rules {
             Condition::Claims(_) => Ok(Vec::new()),
             Condition::Certificate(all) => {
                 Ok(conjunction(all.iter().map(|(field, pattern)| {
-                    field.found_in(certificate, pattern)
+                    field.matches_in(certificate, pattern)
                 })))
             }
         })
@@ -160,34 +162,42 @@ impl Rules {
         &self,
         matches: impl Fn(&Condition) -> Result<Vec<Captures>, String>,
     ) -> Vec<Verdict<'_>> {
-        let verdict = |rule: &'_ Rule| {
-            let (found, mut remarks) = match matches(&rule.when) {
-                Ok(found) => (found, Vec::new()),
-                Err(remark) => (Vec::new(), vec![remark]),
-            };
-            let mut grants = Vec::new();
-            for names in &found {
-                for template in &rule.grants {
-                    match granted(template, names) {
-                        Ok(grant) if grants.contains(&grant) => {}
-                        Ok(grant) => grants.push(grant),
-                        Err(remark) => remarks.push(remark),
-                    }
+        self.rules
+            .iter()
+            .map(|rule| rule.verdict(matches(&rule.when)))
+            .collect()
+    }
+}
+
+impl Rule {
+    /// The verdict for this rule, given the captures of each way in which its condition holds, or a remark on why it does not.
+    fn verdict(&self, matches: Result<Vec<Captures>, String>) -> Verdict<'_> {
+        let mut verdict = Verdict {
+            line: self.line,
+            when: &self.text,
+            applies: false,
+            grants: Vec::new(),
+            remarks: Vec::new(),
+        };
+        let matches = match matches {
+            Ok(matches) => matches,
+            Err(remark) => {
+                verdict.remarks.push(remark);
+                return verdict;
+            }
+        };
+
+        verdict.applies = !matches.is_empty();
+        for captures in &matches {
+            for template in &self.grants {
+                match expand_grant(template, captures) {
+                    Ok(grant) if verdict.grants.contains(&grant) => {}
+                    Ok(grant) => verdict.grants.push(grant),
+                    Err(remark) => verdict.remarks.push(remark),
                 }
             }
-            (!found.is_empty(), grants, remarks)
-        };
-        let say = |rule| {
-            let (applies, grants, remarks) = verdict(rule);
-            Verdict {
-                line: rule.line,
-                when: &rule.text,
-                applies,
-                grants,
-                remarks,
-            }
-        };
-        self.rules.iter().map(say).collect()
+        }
+        verdict
     }
 }
 
@@ -207,38 +217,51 @@ pub fn sum(verdicts: &[Verdict<'_>]) -> Vec<Grant> {
 /// left out keeps from applying.
 fn match_claims(tests: &[(String, Test)], claims: &Claims) -> Result<Vec<Captures>, String> {
     let mut obstacle = None;
-    let found = conjunction(tests.iter().map(|(path, test)| {
+    let matches = conjunction(tests.iter().map(|(path, test)| {
+        // The test of an omitted claim passes for now, to learn whether the rule's other tests hold.
         if let Some(why) = why_omitted(claims, path) {
             obstacle = Some(why);
             return vec![Captures::new()];
         }
-        obstacle = obstacle.take().or_else(|| why_unverified(claims, path));
+
+        if obstacle.is_none() {
+            obstacle = why_unverified(claims, path);
+        }
         claim(claims, path)
-            .map(|value| test.found_in(path, value))
+            .map(|value| test.matches_in(path, value))
             .unwrap_or_default()
     }));
+
+    // With an obstacle, no match is ever returned.
     match obstacle {
-        Some(why) if !found.is_empty() => Err(why),
-        _ => Ok(found),
+        Some(why) if !matches.is_empty() => Err(why),
+        _ => Ok(matches),
     }
 }
 
 /// Combines the matches of conditions that must all hold. A name that several capture must have one value.
 fn conjunction(conditions: impl Iterator<Item = Vec<Captures>>) -> Vec<Captures> {
-    conditions.fold(vec![Captures::new()], |found, mut more| {
-        more.dedup();
-        found
+    let mut combinations = vec![Captures::new()];
+    for mut matches in conditions {
+        matches.dedup();
+        combinations = combinations
             .iter()
-            .flat_map(|names| more.iter().filter_map(|more| merge(names, more)))
-            .collect()
-    })
+            .flat_map(|earlier| {
+                matches
+                    .iter()
+                    .filter_map(|captures| merge(earlier, captures))
+            })
+            .collect();
+    }
+    combinations
 }
 
-/// A capture never expands to the cluster scope, which would let a claim escalate privileges. Only a literal `cluster`
-/// does.
-fn granted(template: &str, names: &Captures) -> Result<Grant, String> {
-    let text = fill(template, names);
+/// Fills a grant's template with captures, and parses it. A capture never expands to the cluster scope, which would let a claim
+/// escalate privileges. Only a literal `cluster` does.
+fn expand_grant(template: &str, captures: &Captures) -> Result<Grant, String> {
+    let text = fill(template, captures);
     let grant: Grant = text.parse()?;
+
     if grant.scope == Scope::Cluster && text != template {
         return Err(format!(
             "{template} would be {text}, which means the whole cluster and not a namespace, so it is ignored"
@@ -251,60 +274,62 @@ fn granted(template: &str, names: &Captures) -> Result<Grant, String> {
 fn merge(one: &Captures, other: &Captures) -> Option<Captures> {
     let agree = other
         .iter()
-        .all(|(name, found)| one.get(name).is_none_or(|known| known == found));
-    agree.then(|| {
-        one.iter()
-            .chain(other)
-            .map(|(name, found)| (name.clone(), found.clone()))
-            .collect()
-    })
+        .all(|(name, value)| one.get(name).is_none_or(|known| known == value));
+    if !agree {
+        return None;
+    }
+
+    let both = one.iter().chain(other);
+    Some(
+        both.map(|(name, value)| (name.clone(), value.clone()))
+            .collect(),
+    )
 }
 
 impl Test {
-    fn found_in(&self, path: &str, value: &Value) -> Vec<Captures> {
+    /// The captures of each way in which the claim at `path`, which has this `value`, passes the test. Empty if it fails.
+    fn matches_in(&self, path: &str, value: &Value) -> Vec<Captures> {
+        let pattern = match self {
+            Self::Equals(wanted) if wanted == value => return vec![Captures::new()],
+            Self::Equals(_) => return Vec::new(),
+            Self::Has(pattern) | Self::Matches(pattern) => pattern,
+        };
+
         let texts: Vec<&str> = match (self, value) {
-            (Self::Equals(wanted), value) => {
-                return if wanted == value {
-                    vec![Captures::new()]
-                } else {
-                    Vec::new()
-                };
-            }
-            (_, Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
+            (_, Value::Array(elements)) => elements.iter().filter_map(Value::as_str).collect(),
             (Self::Has(_), Value::String(words)) if SCOPE_CLAIMS.contains(&path) => {
                 words.split_whitespace().collect()
             }
             (_, Value::String(text)) => vec![text],
             _ => Vec::new(),
         };
-        match self {
-            Self::Equals(_) => Vec::new(),
-            Self::Has(pattern) | Self::Matches(pattern) => texts
-                .into_iter()
-                .filter_map(|text| pattern.matches(text))
-                .collect(),
-        }
+        texts
+            .into_iter()
+            .filter_map(|text| pattern.matches(text))
+            .collect()
     }
 }
 
 impl Field {
-    fn found_in(self, certificate: &Certificate, pattern: &Pattern) -> Vec<Captures> {
-        let one = std::slice::from_ref(&certificate.common_name);
+    /// The captures for each value of this field of the certificate that matches the pattern.
+    fn matches_in(self, certificate: &Certificate, pattern: &Pattern) -> Vec<Captures> {
         let texts = match self {
             Self::Any => return vec![Captures::new()],
             Self::Uri => &certificate.uris,
             Self::DnsName => &certificate.dns_names,
-            Self::CommonName => one,
+            Self::CommonName => std::slice::from_ref(&certificate.common_name),
             Self::Organisation => &certificate.organisations,
         };
-        let text = |text: &String| match self {
+
+        // DNS names are case-insensitive, and their patterns are in lower case.
+        let normalized = |text: &String| match self {
             Self::DnsName => text.to_ascii_lowercase(),
             _ => text.clone(),
         };
         texts
             .iter()
             .filter(|text| !text.is_empty())
-            .filter_map(|found| pattern.matches(&text(found)))
+            .filter_map(|text| pattern.matches(&normalized(text)))
             .collect()
     }
 }

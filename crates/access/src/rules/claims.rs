@@ -16,12 +16,11 @@ pub const VERIFIABLE_CLAIMS: [(&str, &str); 2] = [
 #[must_use]
 pub fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(|| {
-        let splits = path
-            .match_indices('.')
-            .map(|(at, _)| (&path[..at], &path[at + 1..]));
-        splits
-            .into_iter()
-            .find_map(|(name, rest)| claim(claims.get(name)?.as_object()?, rest))
+        // Any dot may be the one that ends the outer claim's name.
+        path.match_indices('.').find_map(|(at, _)| {
+            let outer = claims.get(&path[..at])?.as_object()?;
+            claim(outer, &path[at + 1..])
+        })
     })
 }
 
@@ -37,7 +36,13 @@ pub fn why_unverified(claims: &Claims, name: &str) -> Option<String> {
         Value::String(text) => text.eq_ignore_ascii_case("false"),
         _ => false,
     };
-    is_false.then(|| format!("the claim {name} is ignored because {flag} is false"))
+
+    if !is_false {
+        return None;
+    }
+    Some(format!(
+        "the claim {name} is ignored because {flag} is false"
+    ))
 }
 
 /// Why a claim is missing, if the provider says that it has left it out: a distributed claim of OpenID Connect.
@@ -46,11 +51,14 @@ pub fn why_omitted(claims: &Claims, name: &str) -> Option<String> {
     let is_distributed = claims
         .get("_claim_names")
         .is_some_and(|names| names.get(name).is_some());
-    let has_groups = name == "groups" && claims.get("hasgroups") == Some(&Value::Bool(true));
-    ((is_distributed || has_groups) && claim(claims, name).is_none()).then(|| {
-        format!(
-            "the identity provider left the claim {name} out of the token, as Microsoft Entra ID does for a user in too \
-             many groups (group overage); have it send only the groups assigned to the application, or use app roles"
-        )
-    })
+    let is_group_overage = name == "groups" && claims.get("hasgroups") == Some(&Value::Bool(true));
+    let is_omitted = (is_distributed || is_group_overage) && claim(claims, name).is_none();
+    if !is_omitted {
+        return None;
+    }
+
+    Some(format!(
+        "the identity provider left the claim {name} out of the token, as Microsoft Entra ID does for a user in too \
+         many groups (group overage); have it send only the groups assigned to the application, or use app roles"
+    ))
 }

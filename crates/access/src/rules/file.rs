@@ -14,6 +14,7 @@ use super::{Condition, DurationParser, Field, JwtSettings, Rule, RuleError, Rule
 use crate::pattern::{Captures, Pattern, fill};
 use crate::{Grant, split_grants};
 
+/// The rules file as TOML has it, before it is validated.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -42,6 +43,7 @@ struct RawRule {
     grant: Spanned<Vec<Spanned<String>>>,
 }
 
+/// One condition as written. [`read_when`] checks which fields may stand together.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct When {
@@ -89,12 +91,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for OneOrManyVisitor<T> {
     }
 }
 
+/// Parses and validates a rules file, and stops at its first error.
 pub(super) fn read(text: &str, read_duration: DurationParser) -> Result<Rules, RuleError> {
     let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
     let file: File = toml::from_str(text).map_err(|error| RuleError {
         line: line(error.span().map_or(text.len(), |span| span.start)),
         text: error.message().lines().collect::<Vec<_>>().join("; "),
     })?;
+
     let jwt = read_jwt(file.jwt, &line, read_duration)?;
     let rules = file
         .rule
@@ -104,64 +108,72 @@ pub(super) fn read(text: &str, read_duration: DurationParser) -> Result<Rules, R
     Ok(Rules { jwt, rules })
 }
 
+/// Maps a byte offset in the file to its line number.
 type Line<'a> = &'a dyn Fn(usize) -> usize;
 
+/// Validates the table `[jwt]`, and records the lines of its settings.
 fn read_jwt(
     raw: Jwt,
     line: Line<'_>,
     read_duration: DurationParser,
 ) -> Result<JwtSettings, RuleError> {
-    let mut read = JwtSettings::default();
-    let mut place = |name, text: Option<Spanned<String>>| {
+    let mut settings = JwtSettings::default();
+    let mut record_line = |name, text: Option<Spanned<String>>| {
         let text = text?;
-        read.lines.insert(name, line(text.span().start));
+        settings.lines.insert(name, line(text.span().start));
         Some(text.into_inner())
     };
-    let audience = place("audience", raw.audience);
-    let permissions_claim = place("permissions_claim", raw.permissions_claim);
-    let permissions_regex = place("permissions_regex", raw.permissions_regex);
-    let refresh = place("refresh", raw.refresh);
-    let ca = place("ca", raw.ca).map(PathBuf::from);
+    let audience = record_line("audience", raw.audience);
+    let permissions_claim = record_line("permissions_claim", raw.permissions_claim);
+    let permissions_regex = record_line("permissions_regex", raw.permissions_regex);
+    let refresh = record_line("refresh", raw.refresh);
+    let ca = record_line("ca", raw.ca).map(PathBuf::from);
+
     let refresh = refresh.map(|text| {
         let wrong = format!("refresh {text:?} is not a duration; write it as 10m or 1h");
         read_duration(&text).ok_or(RuleError {
-            line: read.lines["refresh"],
+            line: settings.lines["refresh"],
             text: wrong,
         })
     });
+
     if let Some(issuer) = raw.issuer {
         let line = line(issuer.span().start);
-        read.issuers = issuer.into_inner().0;
-        if read.issuers.is_empty() || read.issuers.iter().any(String::is_empty) {
+        settings.issuers = issuer.into_inner().0;
+        if settings.issuers.is_empty() || settings.issuers.iter().any(String::is_empty) {
             return Err(RuleError {
                 line,
                 text: "issuer is empty; write the iss claim of your tokens".into(),
             });
         }
     }
+
     for source in raw.key_sources {
         let line = line(source.span().start);
-        read.lines.entry("key_sources").or_insert(line);
+        settings.lines.entry("key_sources").or_insert(line);
         let source = source.into_inner();
-        if !["https:", "http:", "file:"]
+
+        let has_known_scheme = ["https:", "http:", "file:"]
             .iter()
-            .any(|scheme| source.starts_with(scheme))
-        {
+            .any(|scheme| source.starts_with(scheme));
+        if !has_known_scheme {
             let text = format!("the key source {source:?} must begin with https:, http: or file:");
             return Err(RuleError { line, text });
         }
-        read.key_sources.push(source);
+        settings.key_sources.push(source);
     }
+
     Ok(JwtSettings {
         audience,
         permissions_claim,
         permissions_regex,
         refresh: refresh.transpose()?,
         ca,
-        ..read
+        ..settings
     })
 }
 
+/// Validates one rule. `file` is the text of the whole file, from which the condition is quoted.
 fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError> {
     let at = raw.when.span();
     let when_line = line(at.start);
@@ -170,21 +182,24 @@ fn read_rule(raw: RawRule, file: &str, line: Line<'_>) -> Result<Rule, RuleError
         .unwrap_or_default()
         .trim_matches(['{', '}', ' ']);
     let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ");
-    let wrong = |line| move |text| RuleError { line, text };
-    let when = read_conditions(raw.when.into_inner().0).map_err(wrong(when_line))?;
+
+    let error_at = |line| move |text| RuleError { line, text };
+    let when = read_conditions(raw.when.into_inner().0).map_err(error_at(when_line))?;
+
     let grant_line = line(raw.grant.span().start);
     let mut grants = Vec::new();
     for list in raw.grant.into_inner() {
         for grant in split_grants(list.get_ref()) {
-            check_grant(grant, &when).map_err(wrong(line(list.span().start)))?;
+            check_grant(grant, &when).map_err(error_at(line(list.span().start)))?;
             grants.push(grant.to_owned());
         }
     }
     if grants.is_empty() {
-        return Err(wrong(grant_line)(
+        return Err(error_at(grant_line)(
             "the rule grants nothing; write grant = [\"NAMESPACE:ROLE\"]".to_owned(),
         ));
     }
+
     Ok(Rule {
         line: when_line,
         text,
@@ -200,13 +215,15 @@ const MIXED_CONDITIONS: &str =
 
 /// Joins conditions that must all hold.
 fn read_conditions(list: Vec<When>) -> Result<Condition, String> {
-    let (mut claims, mut fields) = (Vec::new(), Vec::new());
+    let mut claims = Vec::new();
+    let mut fields = Vec::new();
     for when in list {
         match read_when(when)? {
             Condition::Claims(more) => claims.extend(more),
             Condition::Certificate(more) => fields.extend(more),
         }
     }
+
     match (claims.is_empty(), fields.is_empty()) {
         (false, true) => Ok(Condition::Claims(claims)),
         (true, false) => Ok(Condition::Certificate(fields)),
@@ -215,6 +232,7 @@ fn read_conditions(list: Vec<When>) -> Result<Condition, String> {
     }
 }
 
+/// Validates one condition, which tests either one claim or some fields of a certificate.
 fn read_when(when: When) -> Result<Condition, String> {
     let fields = read_fields(&when)?;
     let Some(path) = when.claim else {
@@ -229,6 +247,7 @@ fn read_when(when: When) -> Result<Condition, String> {
     if !fields.is_empty() {
         return Err(MIXED_CONDITIONS.into());
     }
+
     let test = match (when.equals, when.has, when.matches) {
         (Some(value), None, None) => Test::Equals(read_value(value)?),
         (None, Some(text), None) => {
@@ -250,6 +269,7 @@ fn read_when(when: When) -> Result<Condition, String> {
     Ok(Condition::Claims(vec![(path, test)]))
 }
 
+/// Converts the value of `equals` to JSON, in which claims are compared.
 fn read_value(value: toml::Value) -> Result<Value, String> {
     match value {
         toml::Value::String(text) => Ok(Value::String(text)),
@@ -261,6 +281,7 @@ fn read_value(value: toml::Value) -> Result<Value, String> {
     }
 }
 
+/// The certificate fields that a condition tests, each with its pattern.
 fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
     let mut fields = Vec::new();
     if let Some(text) = &when.certificate {
@@ -277,6 +298,7 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
         };
         fields.push((field, pattern));
     }
+
     if let Some(text) = &when.dns_name {
         // DNS names are case-insensitive. A capture matches one label, because the owner of b.example can also get a
         // certificate for a.b.example.
@@ -285,6 +307,7 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
             Pattern::parse(text)?.in_lower_case().separated_by('.'),
         ));
     }
+
     for (field, text) in [
         (Field::CommonName, &when.common_name),
         (Field::Organisation, &when.organisation),
@@ -298,7 +321,7 @@ fn read_fields(when: &When) -> Result<Vec<(Field, Pattern)>, String> {
 
 /// Checks that a grant parses whatever its captures match.
 fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
-    let known: Vec<&str> = match when {
+    let capture_names: Vec<&str> = match when {
         Condition::Claims(all) => {
             let patterns = all.iter().filter_map(|(_, test)| match test {
                 Test::Equals(_) => None,
@@ -311,16 +334,19 @@ fn check_grant(grant: &str, when: &Condition) -> Result<(), String> {
             .flat_map(|(_, pattern)| pattern.names())
             .collect(),
     };
-    if grant
+
+    let role_has_capture = grant
         .rsplit(':')
         .next()
-        .is_some_and(|role| role.contains('{'))
-    {
+        .is_some_and(|role| role.contains('{'));
+    if role_has_capture {
         return Err(format!(
             "the role of {grant:?} must be written out: read, worker, write or admin"
         ));
     }
-    let example: Captures = known
+
+    // Captures are never empty and never contain `*` or `:`, so one sample value stands for all.
+    let example: Captures = capture_names
         .iter()
         .map(|name| ((*name).to_owned(), "a".to_owned()))
         .collect();

@@ -30,6 +30,7 @@ pub struct JwtSettings {
 /// Parses a duration; `None` if the text is not one.
 pub type DurationParser = fn(&str) -> Option<Duration>;
 
+/// The units of a duration, each with its length in nanoseconds.
 const UNITS: [(&str, i64); 5] = [
     ("ms", 1_000_000),
     ("s", 1_000_000_000),
@@ -41,7 +42,12 @@ const UNITS: [(&str, i64); 5] = [
 /// Parses a duration such as `30s`, `10m` or `1h30m`.
 #[must_use]
 pub fn read_span(text: &str) -> Option<Duration> {
-    let (mut rest, mut nanos) = (text, 0_i64);
+    if text.is_empty() {
+        return None;
+    }
+
+    let mut rest = text;
+    let mut nanos = 0_i64;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
         let (number, after) = rest.split_at(digits);
@@ -49,11 +55,12 @@ pub fn read_span(text: &str) -> Option<Duration> {
             .find(|c: char| c.is_ascii_digit())
             .unwrap_or(after.len());
         let (unit, after) = after.split_at(end);
+
         let (_, length) = UNITS.iter().find(|(name, _)| *name == unit)?;
         nanos = nanos.checked_add(number.parse::<i64>().ok()?.checked_mul(*length)?)?;
         rest = after;
     }
-    (!text.is_empty()).then_some(Duration::from_nanos(nanos))
+    Some(Duration::from_nanos(nanos))
 }
 
 #[cfg(test)]
