@@ -15,7 +15,7 @@ use crate::{cron, fields, span};
 const COMMENT_LENGTH_MAX: usize = 200;
 const CONFLICTING_ZONES: &str = "conflicting timezone names";
 
-/// A spec that cannot be read, and why, in Temporal's words.
+/// Why a spec is invalid, in Temporal's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid schedule spec: {0}")]
 pub struct SpecError(pub(crate) String);
@@ -42,7 +42,7 @@ pub fn canonical(spec: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
     canonical_at(features::NEWEST, spec)
 }
 
-/// The same as a feature level reads it.
+/// The canonical form of a spec at the feature level `level`.
 ///
 /// # Errors
 /// The first thing that is wrong.
@@ -56,6 +56,23 @@ pub fn canonical_at(level: u32, spec: &ScheduleSpec) -> Result<ScheduleSpec, Spe
         spec.exclude_structured_calendar
             .push(fields::parse(&calendar)?);
     }
+    convert_cron_strings(level, &mut spec)?;
+
+    for calendar in spec
+        .structured_calendar
+        .iter()
+        .chain(&spec.exclude_structured_calendar)
+    {
+        check_calendar(calendar)?;
+    }
+    for interval in &spec.interval {
+        check_interval(interval)?;
+    }
+    Ok(spec)
+}
+
+/// Replaces a spec's cron strings with structured calendars and intervals. The zone that they name becomes the spec's.
+fn convert_cron_strings(level: u32, spec: &mut ScheduleSpec) -> Result<(), SpecError> {
     let mut zone: Option<String> = None;
     for text in std::mem::take(&mut spec.cron_string) {
         let cron = parse_cron(level, &text)?;
@@ -67,20 +84,17 @@ pub fn canonical_at(level: u32, spec: &ScheduleSpec) -> Result<ScheduleSpec, Spe
         spec.structured_calendar.extend(cron.calendar);
         spec.interval.extend(cron.interval);
     }
-    if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
-        if !(spec.timezone_name.is_empty() || spec.timezone_name == zone)
-            || !spec.timezone_data.is_empty()
-        {
+
+    if let Some(zone) = zone
+        && !zone.is_empty()
+    {
+        let names_other_zone = !spec.timezone_name.is_empty() && spec.timezone_name != zone;
+        if names_other_zone || !spec.timezone_data.is_empty() {
             return Err(SpecError(CONFLICTING_ZONES.into()));
         }
         spec.timezone_name = zone;
     }
-    spec.structured_calendar
-        .iter()
-        .chain(&spec.exclude_structured_calendar)
-        .try_for_each(check_calendar)?;
-    spec.interval.iter().try_for_each(check_interval)?;
-    Ok(spec)
+    Ok(())
 }
 
 /// Fills in the ends and steps that ranges leave out, as a spec is shown.
@@ -100,18 +114,18 @@ pub fn show_defaults(spec: &mut ScheduleSpec) {
 }
 
 fn ranges_mut(calendar: &mut StructuredCalendarSpec) -> [&mut Vec<Range>; 7] {
-    let c = calendar;
     [
-        &mut c.second,
-        &mut c.minute,
-        &mut c.hour,
-        &mut c.day_of_month,
-        &mut c.month,
-        &mut c.year,
-        &mut c.day_of_week,
+        &mut calendar.second,
+        &mut calendar.minute,
+        &mut calendar.hour,
+        &mut calendar.day_of_month,
+        &mut calendar.month,
+        &mut calendar.year,
+        &mut calendar.day_of_week,
     ]
 }
 
+/// Parses a schedule's cron string: an optional zone, then `@every …`, a nickname or 5 to 7 fields, then an optional `#` comment.
 fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
     let mut rest = text.trim();
     let mut zone = String::new();
@@ -125,6 +139,7 @@ fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
         zone = name.to_string();
         rest = fields;
     }
+
     let (rest, comment) = rest.split_once('#').unwrap_or((rest, ""));
     let rest = rest.trim();
     if rest.starts_with("@every") {
@@ -134,6 +149,8 @@ fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
             zone,
         });
     }
+
+    // Six fields add a year at the end, and seven also a second at the start.
     let parts: Vec<&str> = cron::without_nickname(rest).split_whitespace().collect();
     let (second, year, five) = match parts.as_slice() {
         five if five.len() == 5 => ("", "", five),
@@ -141,6 +158,7 @@ fn parse_cron(level: u32, text: &str) -> Result<Cron, String> {
         [second, five @ .., year] if five.len() == 5 => (*second, *year, five),
         _ => return Err("CronString does not have 5-7 fields".into()),
     };
+
     let at = |index: usize| five.get(index).copied().unwrap_or_default().to_string();
     let calendar = CalendarSpec {
         second: second.into(),
@@ -175,6 +193,7 @@ fn parse_every(level: u32, text: &str) -> Result<IntervalSpec, String> {
     })
 }
 
+/// Checks the ranges and the comment of a calendar. The error lists all problems.
 fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
     let mut wrong: Vec<String> = Vec::new();
     let mut check = |name: &str, ranges: &[Range], (low, high): (i32, i32)| {
@@ -192,6 +211,7 @@ fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
             }
         }
     };
+
     check("Second", &calendar.second, (0, 59));
     check("Minute", &calendar.minute, (0, 59));
     check("Hour", &calendar.hour, (0, 23));
@@ -202,6 +222,7 @@ fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
     if calendar.comment.len() > COMMENT_LENGTH_MAX {
         wrong.push("comment is too long".into());
     }
+
     if wrong.is_empty() {
         Ok(())
     } else {
@@ -213,11 +234,10 @@ fn check_calendar(calendar: &StructuredCalendarSpec) -> Result<(), SpecError> {
 }
 
 fn check_interval(interval: &IntervalSpec) -> Result<(), SpecError> {
-    let (length, phase) = (
-        nanos(interval.interval.as_ref()),
-        nanos(interval.phase.as_ref()),
-    );
-    let wrong = if length < NANOS_PER_SECOND {
+    let length = nanos(interval.interval.as_ref());
+    let phase = nanos(interval.phase.as_ref());
+
+    let problem = if length < NANOS_PER_SECOND {
         "interval is too small"
     } else if phase < 0 {
         "phase is negative"
@@ -226,7 +246,7 @@ fn check_interval(interval: &IntervalSpec) -> Result<(), SpecError> {
     } else {
         return Ok(());
     };
-    Err(SpecError(wrong.into()))
+    Err(SpecError(problem.into()))
 }
 
 fn proto_duration(nanos: i64) -> Duration {

@@ -17,10 +17,11 @@ use crate::fields::YEARS;
 
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
+/// The bit set of all seconds of a minute, or all minutes of an hour.
 pub(crate) const ALL_SIXTY: u64 = (1 << 60) - 1;
 const ALL_HOURS: u64 = (1 << 24) - 1;
 
-/// Bit sets of the values that match; for years, bit 0 is the first of [`YEARS`].
+/// A calendar, as bit sets of the values that match. For years, bit 0 is the first of [`YEARS`].
 #[derive(Clone, Debug)]
 pub(crate) struct Calendar {
     pub(crate) seconds: u64,
@@ -50,9 +51,12 @@ impl Hours {
     pub(crate) fn add(&mut self, range: &Range) {
         let hours = bits(std::slice::from_ref(range));
         self.all |= hours;
-        if range.step <= 1 && range.end > range.start {
+
+        let is_consecutive = range.step <= 1 && range.end > range.start;
+        if is_consecutive {
             self.hour_by_hour |= hours;
         }
+        // A calendar that names every hour is hourly, however it was written.
         if self.all == ALL_HOURS {
             self.hour_by_hour = ALL_HOURS;
         }
@@ -76,26 +80,38 @@ pub(crate) struct Hit {
     pub(crate) local: DateTime,
 }
 
-/// A part of time in which local times are read with one offset. Only some of the calendar's hours may count in it.
+/// A span of time in which local times are read with one offset. Only some of the calendar's hours may count in it.
 struct Piece {
+    /// Its first second since the epoch.
     from: i64,
+    /// The first second after it.
     to: i64,
+    /// The seconds by which local time is ahead of UTC.
     offset: i64,
+    /// The bit set of the hours that match in it.
     hours: u64,
 }
 
 /// Hour, minute, second.
 type Clock = (u32, u32, u32);
 
+const MIDNIGHT: Clock = (0, 0, 0);
+
 impl Calendar {
+    /// Compiles a calendar of a schedule.
     pub(crate) fn new(spec: &StructuredCalendarSpec) -> Self {
-        let years = (!spec.year.is_empty()).then(|| {
-            values(&spec.year)
-                .filter(|year| (YEARS.0..=YEARS.1).contains(year))
-                .fold(0, |bits, year| bits | 1 << (year - YEARS.0))
-        });
+        let years = if spec.year.is_empty() {
+            None
+        } else {
+            let in_range = values(&spec.year).filter(|year| (YEARS.0..=YEARS.1).contains(year));
+            Some(in_range.fold(0, |bits, year| bits | 1 << (year - YEARS.0)))
+        };
+
         let mut hours = Hours::default();
-        spec.hour.iter().for_each(|range| hours.add(range));
+        for range in &spec.hour {
+            hours.add(range);
+        }
+
         Self {
             seconds: bits(&spec.second),
             minutes: bits(&spec.minute),
@@ -124,29 +140,35 @@ impl Calendar {
         let mut from = after.checked_add(1)?;
         loop {
             let period = OffsetPeriod::at(zone, from)?;
-            let mut best: Option<Hit> = None;
-            for piece in self.pieces(&period) {
-                let from = from.max(piece.from);
-                if from < piece.to
-                    && best.is_none_or(|best| from < best.second)
-                    && let Some(hit) = self.first(&piece, from)
-                    && best.is_none_or(|best| hit.second < best.second)
-                {
-                    best = Some(hit);
-                }
+            if let Some(hit) = self.first_in_period(&period, from) {
+                return Some(hit);
             }
-            if best.is_some() {
-                return best;
-            }
+
             // The next time that matches may be years ahead. Periods before it are skipped; offsets differ by less than two days.
-            let behind = local(period.end.checked_add(period.offset.min(period.after))?)?;
-            from = period
-                .end
-                .max(seconds(self.next_local(behind, self.hours.all)?) - 2 * DAY);
+            let local_end = local(period.end.checked_add(period.offset.min(period.after))?)?;
+            let next_match = seconds(self.next_local(local_end, self.hours.all)?);
+            from = period.end.max(next_match - 2 * DAY);
         }
     }
 
-    /// Whether it comes at an instant, and as which local times.
+    /// The first time in a period from an instant on. The pieces of a period can overlap, so each of them is searched.
+    fn first_in_period(&self, period: &OffsetPeriod, from: i64) -> Option<Hit> {
+        let mut earliest: Option<Hit> = None;
+        for piece in self.pieces(period) {
+            let from = from.max(piece.from);
+            let may_improve =
+                from < piece.to && earliest.is_none_or(|earliest| from < earliest.second);
+            if may_improve
+                && let Some(hit) = self.first(&piece, from)
+                && earliest.is_none_or(|earliest| hit.second < earliest.second)
+            {
+                earliest = Some(hit);
+            }
+        }
+        earliest
+    }
+
+    /// The calendar's times that fall on this instant. There can be two: the local time that clocks show, and one that they have skipped.
     pub(crate) fn hits(&self, zone: &TimeZone, second: i64) -> impl Iterator<Item = Hit> {
         let pieces = OffsetPeriod::at(zone, second)
             .into_iter()
@@ -166,8 +188,15 @@ impl Calendar {
             offset,
             after,
         } = *period;
-        let (skipped, repeated) = ((offset - before).max(0), (before - offset).max(0));
-        let repeats = (offset - after).max(0);
+
+        // By how many seconds the clocks jump at each end of the period.
+        let skipped_at_start = (offset - before).max(0);
+        let repeated_at_start = (before - offset).max(0);
+        let repeated_at_end = (offset - after).max(0);
+        let plain_from = start.saturating_add(repeated_at_start).min(end);
+        let plain_to = end.saturating_sub(repeated_at_end).max(start);
+
+        // Fixed hours match in only one pass of an hour that repeats. The others match in both.
         let hours_of = |counts: bool| {
             if counts {
                 self.hours.all
@@ -175,33 +204,34 @@ impl Calendar {
                 self.hours.hour_by_hour
             }
         };
-        let counts_second = |before: i64| self.pass == Pass::ByLongitude && before > 0;
-        let (plain, last) = (
-            start.saturating_add(repeated).min(end),
-            end.saturating_sub(repeats).max(start),
-        );
+        let second_pass_counts =
+            |offset_of_first: i64| self.pass == Pass::ByLongitude && offset_of_first > 0;
+
         [
+            // The second pass of the hour that repeats at the start.
             Piece {
                 from: start,
-                to: plain,
+                to: plain_from,
                 offset,
-                hours: hours_of(counts_second(before)),
+                hours: hours_of(second_pass_counts(before)),
             },
             Piece {
-                from: plain,
-                to: last,
+                from: plain_from,
+                to: plain_to,
                 offset,
                 hours: self.hours.all,
             },
+            // The first pass of the hour that repeats at the end.
             Piece {
-                from: last.max(plain),
+                from: plain_to.max(plain_from),
                 to: end,
                 offset,
-                hours: hours_of(!counts_second(offset)),
+                hours: hours_of(!second_pass_counts(offset)),
             },
+            // Fixed hours that were skipped come at the same instant as they would have without the change.
             Piece {
                 from: start,
-                to: start.saturating_add(skipped),
+                to: start.saturating_add(skipped_at_start),
                 offset: before,
                 hours: self.hours.all & !self.hours.hour_by_hour,
             },
@@ -210,12 +240,13 @@ impl Calendar {
 
     /// The first time in a piece from an instant on.
     fn first(&self, piece: &Piece, from: i64) -> Option<Hit> {
-        let found = self.next_local(local(from.checked_add(piece.offset)?)?, piece.hours)?;
-        let second = seconds(found) - piece.offset;
-        (second < piece.to).then_some(Hit {
-            second,
-            local: found,
-        })
+        let local = self.next_local(local(from.checked_add(piece.offset)?)?, piece.hours)?;
+        let second = seconds(local) - piece.offset;
+        if second < piece.to {
+            Some(Hit { second, local })
+        } else {
+            None
+        }
     }
 
     /// How many seconds in a row match, from this time to the end of its local hour at most; 0 if it does not match itself. Excluded hours are
@@ -228,12 +259,15 @@ impl Calendar {
         if self.seconds != ALL_SIXTY || shown(zone, second) != Some(at) {
             return 1;
         }
-        let (minute, second_of) = (i64::from(at.minute()), i64::from(at.second()));
+
+        let minute = i64::from(at.minute());
+        let second_of_minute = i64::from(at.second());
         let span = if self.minutes == ALL_SIXTY {
-            HOUR - minute * 60 - second_of
+            HOUR - minute * 60 - second_of_minute
         } else {
-            60 - second_of
+            60 - second_of_minute
         };
+
         // Near a change of the clocks the next second may stand for a local time that was skipped, so only this one is certain.
         let offset = |second| {
             Timestamp::from_second(second)
@@ -245,6 +279,7 @@ impl Calendar {
         if is_changed { 1 } else { span }
     }
 
+    /// Whether the calendar names this local time.
     pub(crate) fn matches(&self, at: DateTime) -> bool {
         has(self.hours.all, at.hour() as u32)
             && has(self.minutes, at.minute() as u32)
@@ -275,18 +310,21 @@ impl Calendar {
         if hours == 0 || self.minutes == 0 || self.seconds == 0 {
             return None;
         }
+
         let mut date = from.date();
         let mut clock = (
             from.hour() as u32,
             from.minute() as u32,
             from.second() as u32,
         );
+
         while i32::from(date.year()) <= YEARS.1 {
+            // Jump over years and months that do not match.
             let jump = if !self.has_year(date.year()) {
-                Some(first_of_year(date)?)
+                Some(first_of_next_year(date)?)
             } else {
                 match next_bit(self.months, date.month() as u32) {
-                    None => Some(first_of_year(date)?),
+                    None => Some(first_of_next_year(date)?),
                     Some(month) if month != date.month() as u32 => {
                         Date::new(date.year(), month as i8, 1).ok()
                     }
@@ -294,33 +332,41 @@ impl Calendar {
                 }
             };
             if let Some(jump) = jump {
-                (date, clock) = (jump, (0, 0, 0));
+                date = jump;
+                clock = MIDNIGHT;
                 continue;
             }
+
             if self.has_day(date)
                 && let Some((hour, minute, second)) = self.next_clock(clock, hours)
             {
                 return Some(date.at(hour as i8, minute as i8, second as i8, 0));
             }
-            (date, clock) = (date.tomorrow().ok()?, (0, 0, 0));
+            date = date.tomorrow().ok()?;
+            clock = MIDNIGHT;
         }
         None
     }
 
+    /// The first matching time of day from this one on, with these hours in place of the calendar's. `None` if the day has no more.
     fn next_clock(&self, (hour, minute, second): Clock, hours: u64) -> Option<Clock> {
         if has(hours, hour) {
+            // In this minute.
             if has(self.minutes, minute)
                 && let Some(second) = next_bit(self.seconds, second)
             {
                 return Some((hour, minute, second));
             }
-            if let (Some(minute), Some(second)) = (
-                next_bit(self.minutes, minute + 1),
-                next_bit(self.seconds, 0),
-            ) {
+
+            // In a later minute of this hour.
+            if let Some(minute) = next_bit(self.minutes, minute + 1)
+                && let Some(second) = next_bit(self.seconds, 0)
+            {
                 return Some((hour, minute, second));
             }
         }
+
+        // In a later hour.
         Some((
             next_bit(hours, hour + 1)?,
             next_bit(self.minutes, 0)?,
@@ -346,23 +392,24 @@ impl OffsetPeriod {
         let at = |second: i64| Timestamp::from_second(second).ok();
         let now = at(second)?;
         let offset = i64::from(zone.to_offset(now).seconds());
-        let (mut start, mut before) = (i64::MIN, offset);
+
+        let mut start = i64::MIN;
+        let mut before = offset;
         // Changes are looked for strictly before an instant.
         if let Some(change) = at(second + 1).and_then(|next| zone.preceding(next).next())
             && let Some(last) = at(change.timestamp().as_second() - 1)
         {
-            (start, before) = (
-                change.timestamp().as_second(),
-                i64::from(zone.to_offset(last).seconds()),
-            );
+            start = change.timestamp().as_second();
+            before = i64::from(zone.to_offset(last).seconds());
         }
-        let next = zone.following(now).next();
-        let (end, after) = next.map_or((i64::MAX, offset), |change| {
-            (
-                change.timestamp().as_second(),
-                i64::from(change.offset().seconds()),
-            )
-        });
+
+        let mut end = i64::MAX;
+        let mut after = offset;
+        if let Some(change) = zone.following(now).next() {
+            end = change.timestamp().as_second();
+            after = i64::from(change.offset().seconds());
+        }
+
         Some(Self {
             start,
             end,
@@ -387,17 +434,18 @@ fn local(seconds: i64) -> Option<DateTime> {
         .map(|at| Offset::UTC.to_datetime(at))
 }
 
-/// The other way round. All dates up to the end of [`YEARS`] are in range.
+/// The inverse of [`local`]. All dates up to the end of [`YEARS`] are in range.
 fn seconds(local: DateTime) -> i64 {
     Offset::UTC
         .to_timestamp(local)
         .map_or(i64::MAX / 2, Timestamp::as_second)
 }
 
-fn first_of_year(date: Date) -> Option<Date> {
+fn first_of_next_year(date: Date) -> Option<Date> {
     Date::new(date.year().checked_add(1)?, 1, 1).ok()
 }
 
+/// All values of some ranges. An end before the start counts as the start, and a step below 1 as 1.
 fn values(ranges: &[Range]) -> impl Iterator<Item = i32> + '_ {
     ranges.iter().flat_map(|range| {
         let step = usize::try_from(range.step).unwrap_or(1).max(1);
@@ -405,12 +453,14 @@ fn values(ranges: &[Range]) -> impl Iterator<Item = i32> + '_ {
     })
 }
 
+/// The values of some ranges as a bit set. Those outside of 0 to 63 are dropped.
 pub(crate) fn bits(ranges: &[Range]) -> u64 {
     values(ranges)
         .filter(|value| (0..64).contains(value))
         .fold(0, |bits, value| bits | 1 << value)
 }
 
+/// Whether the bit `at` is set.
 fn has(bits: u64, at: u32) -> bool {
     at < u64::BITS && bits >> at & 1 == 1
 }
@@ -418,5 +468,9 @@ fn has(bits: u64, at: u32) -> bool {
 /// The lowest set bit from `at` on.
 fn next_bit(bits: u64, at: u32) -> Option<u32> {
     let rest = bits.checked_shr(at)?;
-    (rest != 0).then(|| at + rest.trailing_zeros())
+    if rest == 0 {
+        None
+    } else {
+        Some(at + rest.trailing_zeros())
+    }
 }

@@ -1,7 +1,7 @@
 //! Workflow cron, as robfig/cron v3 reads it, which Temporal uses: five fields, or `@hourly` and its like, or `@every <duration>`, after an
 //! optional `CRON_TZ=Zone`. Besides, Sunday may be 7.
 //!
-//! Clocks that are changed are another matter: see [`crate::civil`].
+//! For daylight saving time, see [`crate::civil`].
 
 use jiff::tz::TimeZone;
 use mainstay_api::temporal::schedule::v1::Range;
@@ -15,16 +15,16 @@ use crate::{span, zones};
 /// Why a cron expression is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
-    /// It cannot be read: which part of it, and what is wrong there.
+    /// It cannot be parsed. The text says which part is wrong, and how.
     #[error("invalid CronSchedule. {0}")]
     Unreadable(String),
-    /// It names no time that there is, as the 30th of February.
+    /// It never matches, like the 30th of February.
     #[error("invalid CronSchedule, no time can be found to satisfy the schedule")]
     Never,
 }
 
 impl CronError {
-    /// Temporal's text.
+    /// The error without its details, which is Temporal's text.
     #[must_use]
     pub fn in_short(&self) -> String {
         match self {
@@ -46,7 +46,7 @@ enum Rule {
     /// Every so many seconds after the previous time.
     Every(i64),
     Calendar(Box<Calendar>),
-    /// As level 1 has it.
+    /// The whole expression as feature level 1 interprets it, with its own zone.
     Skipping(SkippingCron),
 }
 
@@ -60,10 +60,17 @@ struct Field {
     names: &'static [&'static str],
 }
 
-/// What a field says.
+/// A parsed field.
 struct FieldRanges {
     ranges: Vec<Range>,
     /// Whether every value matches because of a `*` or `?` without a step.
+    is_open: bool,
+}
+
+/// One comma-separated part of a field.
+struct Part {
+    range: Range,
+    /// Whether it is a `*` or `?` without a step.
     is_open: bool,
 }
 
@@ -108,7 +115,7 @@ const DAY_OF_WEEK: Field = Field {
 };
 
 impl CronSchedule {
-    /// Reads an expression.
+    /// Parses an expression as the newest feature level does.
     ///
     /// # Errors
     /// Names the field and what is wrong with it, or says that it never comes.
@@ -126,13 +133,14 @@ impl CronSchedule {
             }
             None => (TimeZone::UTC, text),
         };
+
         Ok(Self {
             zone,
             rule: parse_rule(rest)?,
         })
     }
 
-    /// Reads an expression as a feature level does.
+    /// Parses an expression as the feature level `level` does.
     ///
     /// # Errors
     /// Names the field and what is wrong with it, or says that it never comes.
@@ -158,27 +166,31 @@ impl CronSchedule {
         }
     }
 
-    /// How long the next run waits, in nanoseconds and whole seconds: from `now_ns` to the first time that has not passed. Times are counted
-    /// from the one at which the last run was due, so that `@every 4s` keeps its step however long runs take.
+    /// How long the next run waits, in nanoseconds rounded up to whole seconds: from `now_ns` to the first time that has not passed. Times are
+    /// counted from `due_ns`, when the last run was due, so that `@every 4s` keeps its step however long runs take.
     #[must_use]
     pub fn backoff(&self, due_ns: i64, now_ns: i64) -> Option<i64> {
         if let Rule::Skipping(cron) = &self.rule {
             return cron.backoff(due_ns, now_ns);
         }
+
         let next_ns = if now_ns < due_ns {
             due_ns
         } else {
             self.next_due(due_ns, now_ns)?
                 .checked_mul(NANOS_PER_SECOND)?
         };
+
         let wait = next_ns.saturating_sub(now_ns);
         Some(wait.saturating_add(NANOS_PER_SECOND - 1) / NANOS_PER_SECOND * NANOS_PER_SECOND)
     }
 
+    /// The first time after `due_ns` that is not before `now_ns`, in seconds since the epoch.
     fn next_due(&self, due_ns: i64, now_ns: i64) -> Option<i64> {
         let due = due_ns.div_euclid(NANOS_PER_SECOND);
         // The last whole second before now. A time that is exactly now still counts as ahead.
         let passed = now_ns.saturating_sub(1).div_euclid(NANOS_PER_SECOND);
+
         match &self.rule {
             Rule::Every(seconds) => {
                 let steps = passed
@@ -209,6 +221,7 @@ pub(crate) fn unreadable(why: impl Into<String>) -> CronError {
     CronError::Unreadable(why.into())
 }
 
+/// The time zone with this name; UTC if the name is empty.
 fn zone(name: &str) -> Result<TimeZone, CronError> {
     if name.is_empty() {
         return Ok(TimeZone::UTC);
@@ -216,15 +229,17 @@ fn zone(name: &str) -> Result<TimeZone, CronError> {
     zones::get(name).ok_or_else(|| unreadable(format!("unknown time zone {name}")))
 }
 
+/// Parses an expression without its zone. The order in which fields are parsed decides which mistake is reported.
 fn parse_rule(text: &str) -> Result<Rule, CronError> {
     if let Some(span) = text.strip_prefix("@every ") {
         // Schedules know days as a unit, cron does not.
-        let nanos = span::parse(features::NEWEST, span.trim())
-            .ok()
-            .filter(|_| !span.contains('d'));
-        let nanos = nanos.ok_or_else(|| unreadable(format!("bad duration {span}")))?;
+        let nanos = match span::parse(features::NEWEST, span.trim()) {
+            Ok(nanos) if !span.contains('d') => nanos,
+            _ => return Err(unreadable(format!("bad duration {span}"))),
+        };
         return Ok(Rule::Every((nanos / NANOS_PER_SECOND).max(1)));
     }
+
     let parts: Vec<&str> = without_nickname(text).split_whitespace().collect();
     let [minutes, hours, days, months, weekdays] = parts.as_slice() else {
         return Err(unreadable(format!(
@@ -232,17 +247,17 @@ fn parse_rule(text: &str) -> Result<Rule, CronError> {
             parts.len()
         )));
     };
-    let (days, weekdays) = (
-        parse_field(&DAY_OF_MONTH, days)?,
-        parse_field(&DAY_OF_WEEK, weekdays)?,
-    );
+
+    let days = parse_field(&DAY_OF_MONTH, days)?;
+    let weekdays = parse_field(&DAY_OF_WEEK, weekdays)?;
     let weekday_bits = bits(&weekdays.ranges);
     let mut hours_of_day = Hours::default();
-    parse_field(&HOUR, hours)?
-        .ranges
-        .iter()
-        .for_each(|range| hours_of_day.add(range));
+    for range in &parse_field(&HOUR, hours)?.ranges {
+        hours_of_day.add(range);
+    }
+
     let calendar = Calendar {
+        // A bit set: only second 0 matches.
         seconds: 1,
         minutes: bits(&parse_field(&MINUTE, minutes)?.ranges),
         hours: hours_of_day,
@@ -255,6 +270,7 @@ fn parse_rule(text: &str) -> Result<Rule, CronError> {
         years: None,
         pass: Pass::First,
     };
+
     if calendar.ever_comes() {
         Ok(Rule::Calendar(Box::new(calendar)))
     } else {
@@ -268,7 +284,7 @@ fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
         is_open: false,
     };
     for part in text.split(',').filter(|part| !part.is_empty()) {
-        let (range, is_open) = parse_part(field, part)
+        let Part { range, is_open } = parse_part(field, part)
             .ok_or_else(|| unreadable(format!("bad {}: {part}", field.name)))?;
         parsed.ranges.push(range);
         parsed.is_open |= is_open;
@@ -276,7 +292,8 @@ fn parse_field(field: &Field, text: &str) -> Result<FieldRanges, CronError> {
     Ok(parsed)
 }
 
-fn parse_part(field: &Field, part: &str) -> Option<(Range, bool)> {
+/// Parses `*`, `5` or `1-5`, each with an optional `/STEP`. Returns `None` if it is malformed or out of the field's bounds.
+fn parse_part(field: &Field, part: &str) -> Option<Part> {
     let (span, step) = match part.split_once('/') {
         Some((span, step)) => (
             span,
@@ -287,6 +304,7 @@ fn parse_part(field: &Field, part: &str) -> Option<(Range, bool)> {
     let (first, last) = span
         .split_once('-')
         .map_or((span, None), |(first, last)| (first, Some(last)));
+
     let is_star = matches!(first, "*" | "?");
     let (start, end) = match last {
         // `*-5` is read as `*`, as robfig/cron does.
@@ -298,14 +316,23 @@ fn parse_part(field: &Field, part: &str) -> Option<(Range, bool)> {
             (start, if step.is_some() { field.top } else { start })
         }
     };
+    let is_in_bounds = field.low <= start && start <= end && end <= field.high;
+    if !is_in_bounds {
+        return None;
+    }
+
     let step = step.unwrap_or(1);
-    let is_good = field.low <= start && start <= end && end <= field.high;
-    is_good.then_some((Range { start, end, step }, is_star && step == 1))
+    Some(Part {
+        range: Range { start, end, step },
+        is_open: is_star && step == 1,
+    })
 }
 
+/// Parses a number, or the name of a month or a weekday.
 fn parse_value(field: &Field, text: &str) -> Option<i32> {
     let lower = text.to_ascii_lowercase();
     match field.names.iter().position(|name| *name == lower) {
+        // Months count from 1, and weekdays from 0.
         Some(at) => Some(at as i32 + i32::from(field.names.len() == MONTHS.len())),
         None => text.parse().ok(),
     }

@@ -18,45 +18,54 @@ const TOO_LONG: &str = "that is longer than a hundred years";
 /// # Errors
 /// Why it is none, or that it is longer than a hundred years.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    unbounded(text).and_then(|span| {
-        if span > LONGEST {
-            Err(TOO_LONG.into())
-        } else {
-            Ok(span)
-        }
-    })
+    let span = unbounded(text)?;
+    if span > LONGEST {
+        return Err(TOO_LONG.into());
+    }
+    Ok(span)
 }
 
+/// Like [`parse`], without the limit of a hundred years.
 fn unbounded(text: &str) -> Result<Duration, String> {
     let text = text.trim();
+
     // jiff takes `1,500s` as one and a half seconds.
-    if text
+    let has_comma_in_number = text
         .match_indices(',')
-        .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_digit()))
-    {
+        .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_digit()));
+    if has_comma_in_number {
         return Err("a comma in a number is ambiguous; write 1.5h or 1500s".into());
     }
+
     if let Ok(span) = text.parse() {
         return Ok(length(span)?);
     }
+
     // Temporal takes units in any order, a fraction before a further unit, and fractions of days; jiff does not.
-    terms(text)
-        .into_iter()
-        .try_fold(Duration::ZERO, |sum, term| {
-            let (term, times) = term
-                .strip_suffix('d')
-                .map_or_else(|| (term.to_owned(), 1), |days| (format!("{days}h"), 24));
-            Ok(sum.saturating_add(length(term.parse().map_err(|_| HOW)?)?.saturating_mul(times)))
-        })
+    let mut sum = Duration::ZERO;
+    for term in terms(text) {
+        // Days are parsed as hours, which may have a fraction, and then multiplied.
+        let (term, factor) = match term.strip_suffix('d') {
+            Some(days) => (format!("{days}h"), 24),
+            None => (term.to_owned(), 1),
+        };
+        let span = term.parse().map_err(|_| HOW)?;
+        sum = sum.saturating_add(length(span)?.saturating_mul(factor));
+    }
+    Ok(sum)
 }
 
 /// The text, cut between each unit and the next number.
 fn terms(text: &str) -> Vec<&str> {
-    let (mut terms, mut start, mut has_unit) = (Vec::new(), 0, false);
+    let mut terms = Vec::new();
+    let mut start = 0;
+    let mut has_unit = false;
+
     for (at, c) in text.char_indices() {
         if has_unit && c.is_ascii_digit() {
             terms.push(text[start..at].trim());
-            (start, has_unit) = (at, false);
+            start = at;
+            has_unit = false;
         }
         has_unit |= c.is_alphabetic();
     }
@@ -64,6 +73,7 @@ fn terms(text: &str) -> Vec<&str> {
     terms
 }
 
+/// Converts a span to a duration, with 24 hours a day and 365 days a year. Months and negative spans are refused.
 fn length(span: Span) -> Result<Duration, &'static str> {
     if span.is_negative() {
         return Err("a duration cannot be negative");
@@ -71,6 +81,7 @@ fn length(span: Span) -> Result<Duration, &'static str> {
     if span.get_months() != 0 {
         return Err("months differ in length; write days, such as 30d");
     }
+
     let years = DAY * 365 * u32::from(span.get_years().unsigned_abs());
     let rest = span
         .years(0)

@@ -80,10 +80,10 @@ const SUNDAY_AS_SEVEN: i32 = 7;
 /// # Errors
 /// What is wrong with each bad field, in Temporal's words.
 pub(crate) fn parse(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, String> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     let mut ranges = |field: &Field, text: &str| {
         parse_field(field, text).unwrap_or_else(|why| {
-            wrong.push(why);
+            problems.push(why);
             Vec::new()
         })
     };
@@ -97,13 +97,15 @@ pub(crate) fn parse(calendar: &CalendarSpec) -> Result<StructuredCalendarSpec, S
         day_of_week: ranges(&DAY_OF_WEEK, &calendar.day_of_week),
         comment: calendar.comment.clone(),
     };
-    if wrong.is_empty() {
+
+    if problems.is_empty() {
         Ok(structured)
     } else {
-        Err(wrong.join(", "))
+        Err(problems.join(", "))
     }
 }
 
+/// Parses a field's comma-separated parts. An empty text stands for the field's default.
 fn parse_field(field: &Field, text: &str) -> Result<Vec<Range>, String> {
     let text = match text.trim() {
         "" => field.default,
@@ -113,6 +115,7 @@ fn parse_field(field: &Field, text: &str) -> Result<Vec<Range>, String> {
     if text == "*" && field.names == Names::Years {
         return Ok(Vec::new());
     }
+
     let mut ranges = Vec::new();
     for part in text.split(',') {
         push_part(&mut ranges, field, part)?;
@@ -120,6 +123,7 @@ fn parse_field(field: &Field, text: &str) -> Result<Vec<Range>, String> {
     Ok(ranges)
 }
 
+/// Parses `*`, `5` or `1-5`, each with an optional `/STEP`, and adds its ranges.
 fn push_part(ranges: &mut Vec<Range>, field: &Field, part: &str) -> Result<(), String> {
     let (span, step) = match part.split_once('/') {
         Some((_, step)) if step.contains('/') => {
@@ -134,6 +138,7 @@ fn push_part(ranges: &mut Vec<Range>, field: &Field, part: &str) -> Result<(), S
     if step.is_some_and(|step| step < 1) {
         return Err(format!("{} has invalid Step", field.name));
     }
+
     let (start, end) = bounds(field, span, step.is_some())?;
     let step = step.unwrap_or(1);
     if field.names == Names::Weekdays && end == SUNDAY_AS_SEVEN {
@@ -144,6 +149,7 @@ fn push_part(ranges: &mut Vec<Range>, field: &Field, part: &str) -> Result<(), S
     Ok(())
 }
 
+/// The first and the last value of a part without its step.
 fn bounds(field: &Field, span: &str, has_step: bool) -> Result<(i32, i32), String> {
     let Field {
         name, low, high, ..
@@ -151,12 +157,14 @@ fn bounds(field: &Field, span: &str, has_step: bool) -> Result<(i32, i32), Strin
     if span == "*" {
         return Ok((*low, *high));
     }
+
     let Some((first, last)) = span.split_once('-') else {
         let start = value(field, span, *low)
             .ok_or_else(|| format!("{name} is not in range [{low}-{high}]"))?;
         // `5/10` means from 5 to the end of the field in steps of 10.
         return Ok((start, if has_step { *high } else { start }));
     };
+
     if last.contains('-') {
         return Err(format!("{name} has too many dashes"));
     }
@@ -169,6 +177,7 @@ fn bounds(field: &Field, span: &str, has_step: bool) -> Result<(i32, i32), Strin
 
 /// Adds a range that ends at 7: Sunday is 0, so it may need a range of its own.
 fn push_through_sunday(ranges: &mut Vec<Range>, mut start: i32, step: i32) {
+    // A range from Sunday or Monday through Sunday is the whole week.
     if step == 1 && start <= 1 {
         start = 0;
     } else if (SUNDAY_AS_SEVEN - start) % step == 0 && start > 0 {
@@ -178,6 +187,7 @@ fn push_through_sunday(ranges: &mut Vec<Range>, mut start: i32, step: i32) {
             step: 1,
         });
     }
+
     if start < SUNDAY_AS_SEVEN {
         ranges.push(Range {
             start,
@@ -187,6 +197,7 @@ fn push_through_sunday(ranges: &mut Vec<Range>, mut start: i32, step: i32) {
     }
 }
 
+/// Parses a number, or a name of which at least [`NAME_LENGTH_MIN`] letters are written. It must lie between `low` and the field's last value.
 fn value(field: &Field, text: &str, low: i32) -> Option<i32> {
     let names: &[&str] = match field.names {
         Names::Months => &MONTHS,
@@ -194,12 +205,19 @@ fn value(field: &Field, text: &str, low: i32) -> Option<i32> {
         Names::None | Names::Years => &[],
     };
     let lower = text.to_ascii_lowercase();
-    let named = (text.len() >= NAME_LENGTH_MIN)
-        .then(|| names.iter().position(|name| name.starts_with(&lower)))
-        .flatten()
-        .map(|at| at as i32 + i32::from(field.names == Names::Months));
-    let number = named.or_else(|| text.parse().ok())?;
-    (low..=field.high).contains(&number).then_some(number)
+
+    let number = match names.iter().position(|name| name.starts_with(&lower)) {
+        // Months count from 1, and weekdays from 0.
+        Some(at) if text.len() >= NAME_LENGTH_MIN => {
+            at as i32 + i32::from(field.names == Names::Months)
+        }
+        _ => text.parse().ok()?,
+    };
+    if (low..=field.high).contains(&number) {
+        Some(number)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -32,12 +32,17 @@ impl SkippingCalendar {
         let mut from = local
             .checked_sub(jiff::SignedDuration::from_secs(behind))
             .ok()?;
+
         loop {
-            let found = self.0.next_local(from, self.0.hours.all)?;
-            if let Some(second) = instant(zone, found).filter(|second| *second > after) {
+            let candidate = self.0.next_local(from, self.0.hours.all)?;
+            if let Some(second) = instant(zone, candidate)
+                && second > after
+            {
                 return Some(second);
             }
-            from = found.checked_add(jiff::SignedDuration::from_secs(1)).ok()?;
+            from = candidate
+                .checked_add(jiff::SignedDuration::from_secs(1))
+                .ok()?;
         }
     }
 
@@ -49,12 +54,16 @@ impl SkippingCalendar {
         if self.0.seconds != ALL_SIXTY {
             return 1;
         }
-        let (minute, second_of) = (i64::from(at.minute()), i64::from(at.second()));
+
+        let minute = i64::from(at.minute());
+        let second_of_minute = i64::from(at.second());
         let span = if self.0.minutes == ALL_SIXTY {
-            3_600 - minute * 60 - second_of
+            3_600 - minute * 60 - second_of_minute
         } else {
-            60 - second_of
+            60 - second_of_minute
         };
+
+        // If the clocks change within the span, only this second is certain.
         let offset = |second| {
             Timestamp::from_second(second)
                 .map(|at| zone.to_offset(at))
@@ -81,9 +90,12 @@ pub(crate) fn instant(zone: &TimeZone, at: DateTime) -> Option<i64> {
         let at = Timestamp::from_second(second).ok()?;
         Some(i64::from(zone.to_offset(at).seconds()))
     };
+
     // The offset depends on the instant that is looked for. So it is guessed from the local time taken as UTC, and corrected once.
     let naive = at.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second();
     let guess = naive - offset(naive)?;
     let second = naive - offset(guess)?;
-    (second + offset(second)? == naive).then_some(second)
+
+    let maps_back = second + offset(second)? == naive;
+    if maps_back { Some(second) } else { None }
 }

@@ -1,6 +1,6 @@
 //! Workflow cron of level 1, which skips times that the clocks skip, and joins both days of month and of week if one begins with a star.
 //!
-//! Never changed: old logs are applied with it for ever. Since [`mainstay_base::features::STEADY_CALENDARS`], [`crate::cron`] is used.
+//! Its results never change: old logs are applied with it for ever. Since [`mainstay_base::features::STEADY_CALENDARS`], [`crate::cron`] is used.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -36,7 +36,9 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
+    /// Whether the day of the month begins with `*` or `?`, even if a step follows.
     any_day: bool,
+    /// The same for the day of the week.
     any_weekday: bool,
 }
 
@@ -86,7 +88,7 @@ const FIELDS: [Field; 5] = [
 ];
 
 impl SkippingCron {
-    /// Reads an expression.
+    /// Parses an expression.
     pub(crate) fn parse(text: &str) -> Result<Self, CronError> {
         let text = text.trim();
         let (zone, rest) = match text
@@ -118,19 +120,22 @@ impl SkippingCron {
         }
     }
 
-    /// Nanoseconds from `now` to the next time after the previous execution.
+    /// Nanoseconds from `now` to the first time after the previous execution, or after `now` if that has passed. Rounded up to whole seconds.
     pub(crate) fn backoff(&self, previous_ns: i64, now: i64) -> Option<i64> {
         let mut fire = self.next_after(previous_ns.div_euclid(SECOND))?;
         if fire.saturating_mul(SECOND) <= now {
             fire = self.next_after(now.div_euclid(SECOND))?;
         }
+
         let wait = fire.saturating_mul(SECOND).saturating_sub(now);
         Some(wait.saturating_add(SECOND - 1) / SECOND * SECOND)
     }
 
+    /// Looks for the first matching time after `after`, day by day.
     fn search(&self, fields: &Fields, after: i64) -> Option<i64> {
         let start = Timestamp::from_second(after).ok()?;
         let mut date = self.zone.to_datetime(start).date();
+
         for _ in 0..SEARCH_DAYS_MAX {
             if fields.matches_date(date)
                 && let Some(found) = self.search_day(fields, date, after)
@@ -142,6 +147,7 @@ impl SkippingCron {
         None
     }
 
+    /// The first matching time of a local date that is after `after`. Of an hour that repeats, only the first pass counts.
     fn search_day(&self, fields: &Fields, date: Date, after: i64) -> Option<i64> {
         let mut best: Option<i64> = None;
         for hour in (0..24i8).filter(|h| fields.hours >> h & 1 == 1) {
@@ -152,6 +158,7 @@ impl SkippingCron {
                 if matches!(ambiguous.offset(), AmbiguousOffset::Gap { .. }) {
                     continue;
                 }
+
                 let second = ambiguous.compatible().ok()?.as_second();
                 if second > after && best.is_none_or(|b| second < b) {
                     best = Some(second);
@@ -171,6 +178,7 @@ impl Fields {
         if self.months >> date.month() & 1 == 0 {
             return false;
         }
+
         let day = self.days >> date.day() & 1 == 1;
         let weekday = self.weekdays >> date.weekday().to_sunday_zero_offset() & 1 == 1;
         if self.any_day || self.any_weekday {
@@ -181,12 +189,14 @@ impl Fields {
     }
 }
 
+/// Parses an expression without its zone.
 fn parse_rule(text: &str) -> Result<Rule, CronError> {
     if let Some(span) = text.strip_prefix("@every ") {
         let seconds =
             parse_span(span.trim()).ok_or_else(|| unreadable(format!("bad duration {span}")))?;
         return Ok(Rule::Every(seconds.max(1)));
     }
+
     let parts: Vec<&str> = without_nickname(text).split_whitespace().collect();
     let [minutes, hours, days, months, weekdays] = parts.as_slice() else {
         return Err(unreadable(format!(
@@ -194,6 +204,7 @@ fn parse_rule(text: &str) -> Result<Rule, CronError> {
             parts.len()
         )));
     };
+
     let weekday_bits = parse_field(&FIELDS[4], weekdays)?;
     Ok(Rule::Fields(Fields {
         minutes: parse_field(&FIELDS[0], minutes)?,
@@ -211,6 +222,7 @@ fn is_any(text: &str) -> bool {
     text.starts_with('*') || text.starts_with('?')
 }
 
+/// Parses a field's comma-separated parts to a bit set.
 fn parse_field(field: &Field, text: &str) -> Result<u64, CronError> {
     let mut bits = 0;
     for part in text.split(',') {
@@ -219,6 +231,7 @@ fn parse_field(field: &Field, text: &str) -> Result<u64, CronError> {
     Ok(bits)
 }
 
+/// Parses `*`, `5` or `1-5`, each with an optional `/STEP`, to a bit set.
 fn parse_part(field: &Field, part: &str) -> Result<u64, CronError> {
     let bad = || unreadable(format!("bad {}: {part}", field.name));
     let (range, step) = match part.split_once('/') {
@@ -228,6 +241,8 @@ fn parse_part(field: &Field, part: &str) -> Result<u64, CronError> {
         ),
         None => (part, 1),
     };
+
+    // An open range of weekdays ends at Saturday, since Sunday is both 0 and 7.
     let top = if field.names.len() == 7 {
         6
     } else {
@@ -247,11 +262,13 @@ fn parse_part(field: &Field, part: &str) -> Result<u64, CronError> {
     if low < field.low || high > field.high || low > high {
         return Err(bad());
     }
+
     Ok((low..=high)
         .step_by(usize::from(step))
         .fold(0, |bits, value| bits | 1 << value))
 }
 
+/// Parses a number, or the name of a month (from 1) or a weekday (from 0).
 fn parse_value(field: &Field, text: &str) -> Option<u8> {
     if let Ok(number) = text.parse() {
         return Some(number);
@@ -263,11 +280,13 @@ fn parse_value(field: &Field, text: &str) -> Option<u8> {
 
 /// A duration like `1h30m`, in whole seconds.
 fn parse_span(text: &str) -> Option<i64> {
-    let (mut total, mut number) = (0f64, String::new());
-    let mut chars = text.chars().peekable();
     if text.is_empty() {
         return None;
     }
+
+    let mut total = 0f64;
+    let mut number = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(ch) = chars.next() {
         if ch.is_ascii_digit() || ch == '.' {
             number.push(ch);
@@ -286,6 +305,8 @@ fn parse_span(text: &str) -> Option<i64> {
         total += number.parse::<f64>().ok()? * unit;
         number.clear();
     }
+
+    // A number without a unit is an error.
     if number.is_empty() {
         Some(total as i64)
     } else {

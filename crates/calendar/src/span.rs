@@ -6,7 +6,7 @@ const NANOS_PER_SECOND: i128 = mainstay_base::time::NANOS_PER_SECOND as i128;
 /// A number of more digits is longer than any span, even in nanoseconds.
 const DIGITS_MAX: usize = 19;
 
-/// Characters of a number at level 1.
+/// The most characters that a number may have at feature level 1.
 const LENGTH_MAX: usize = 18;
 
 /// A span in nanoseconds, as a feature level reads it.
@@ -22,6 +22,7 @@ pub(crate) fn parse(level: u32, text: &str) -> Result<i64, String> {
     read(text, length_max).ok_or_else(|| format!("time: invalid duration \"{text}\""))
 }
 
+/// Parses an optional sign and one or more numbers with units. Each number may have at most `length_max` characters.
 fn read(text: &str, length_max: usize) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -30,14 +31,16 @@ fn read(text: &str, length_max: usize) -> Option<i64> {
     if rest == "0" {
         return Some(0);
     }
+
     let mut total: i128 = 0;
-    while !rest.is_empty() || total == 0 {
+    loop {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(digits);
         let unit_end = tail
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_end);
+
         if number.len() > length_max {
             return None;
         }
@@ -47,9 +50,11 @@ fn read(text: &str, length_max: usize) -> Option<i64> {
             break;
         }
     }
+
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
+/// The length of a unit in nanoseconds.
 fn nanos_of(unit: &str) -> Option<i128> {
     Some(match unit {
         "ns" => 1,
@@ -63,14 +68,15 @@ fn nanos_of(unit: &str) -> Option<i128> {
     })
 }
 
-/// A decimal number of units, exactly.
+/// Multiplies a decimal number by a unit's nanoseconds without floating point. A fraction of a nanosecond is dropped.
 fn scaled(number: &str, unit: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || whole.len() > DIGITS_MAX || fraction.contains('.')
-    {
+    let has_no_digits = whole.is_empty() && fraction.is_empty();
+    if has_no_digits || whole.len() > DIGITS_MAX || fraction.contains('.') {
         return None;
     }
-    // Far below a nanosecond.
+
+    // Further digits are far below a nanosecond.
     let fraction = fraction.get(..DIGITS_MAX).unwrap_or(fraction);
     let digits = |text: &str| {
         if text.is_empty() {
@@ -79,6 +85,7 @@ fn scaled(number: &str, unit: i128) -> Option<i128> {
             text.parse::<i128>().ok()
         }
     };
+
     let part = digits(fraction)?.checked_mul(unit)? / 10i128.pow(fraction.len() as u32);
     digits(whole)?.checked_mul(unit)?.checked_add(part)
 }

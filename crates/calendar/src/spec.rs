@@ -20,32 +20,63 @@ const END_OF_TIME_SECONDS: i64 = 4_133_980_800;
 /// One time of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Occurrence {
-    /// As the spec says, in whole seconds. Ids are made from it.
+    /// The time that the spec names, in whole seconds. The ids of scheduled workflows are made from it.
     pub nominal: Timestamp,
-    /// With jitter.
+    /// The nominal time plus its jitter.
     pub actual: Timestamp,
 }
 
-/// A spec that can be asked for times.
+/// A compiled schedule spec, which computes the schedule's times.
 #[derive(Clone, Debug)]
 pub struct Spec {
     zone: TimeZone,
     calendars: Calendars,
-    /// Length and phase in seconds.
-    intervals: Vec<(i64, i64)>,
+    intervals: Vec<Interval>,
     start: Option<Timestamp>,
     end: Option<Timestamp>,
     jitter_ns: i64,
 }
 
+/// Names the times that are `phase` after a multiple of `length`, counted from the epoch. Both are in seconds.
+#[derive(Clone, Copy, Debug)]
+struct Interval {
+    length: i64,
+    phase: i64,
+}
+
+impl Interval {
+    /// Rounds an interval down to whole seconds.
+    fn new(spec: &IntervalSpec) -> Self {
+        let seconds = |duration: Option<&prost_types::Duration>| nanos(duration) / NANOS_PER_SECOND;
+        Self {
+            length: seconds(spec.interval.as_ref()).max(1),
+            phase: seconds(spec.phase.as_ref()).max(0),
+        }
+    }
+
+    /// Whether it names this second.
+    fn matches(self, second: i64) -> bool {
+        (second - self.phase).rem_euclid(self.length) == 0
+    }
+
+    /// The first second after this one that it names.
+    fn next(self, after: i64) -> Option<i64> {
+        let periods = (after - self.phase)
+            .div_euclid(self.length)
+            .checked_add(1)?;
+        periods.checked_mul(self.length)?.checked_add(self.phase)
+    }
+}
+
 /// The calendars that name times, and those that exclude some.
 #[derive(Clone, Debug)]
 enum Calendars {
+    /// From the feature level `STEADY_CALENDARS` on: see [`crate::civil`].
     Steady {
         named: Vec<Calendar>,
         excluded: Vec<Calendar>,
     },
-    /// As level 1 has them.
+    /// At feature level 1: see [`crate::skipping_civil`].
     Skipping {
         named: Vec<SkippingCalendar>,
         excluded: Vec<SkippingCalendar>,
@@ -54,23 +85,19 @@ enum Calendars {
 
 impl Calendars {
     fn new(level: u32, spec: &ScheduleSpec) -> Self {
-        let (named, excluded) = (
-            spec.structured_calendar.iter(),
-            spec.exclude_structured_calendar.iter(),
-        );
+        let named = spec.structured_calendar.iter();
+        let excluded = spec.exclude_structured_calendar.iter();
+
         if level >= features::STEADY_CALENDARS {
-            return Self::Steady {
+            Self::Steady {
                 named: named.map(Calendar::new).collect(),
                 excluded: excluded.map(Calendar::new).collect(),
-            };
-        }
-        let (named, excluded) = (
-            named.map(SkippingCalendar::new),
-            excluded.map(SkippingCalendar::new),
-        );
-        Self::Skipping {
-            named: named.collect(),
-            excluded: excluded.collect(),
+            }
+        } else {
+            Self::Skipping {
+                named: named.map(SkippingCalendar::new).collect(),
+                excluded: excluded.map(SkippingCalendar::new).collect(),
+            }
         }
     }
 
@@ -109,7 +136,7 @@ impl Spec {
         Ok(Self {
             zone: zone(&spec)?,
             calendars: Calendars::new(level, &spec),
-            intervals: spec.interval.iter().map(in_seconds).collect(),
+            intervals: spec.interval.iter().map(Interval::new).collect(),
             start: spec.start_time.map(time),
             end: spec.end_time.map(time),
             jitter_ns: nanos(spec.jitter.as_ref()),
@@ -120,26 +147,30 @@ impl Spec {
     /// at one moment.
     pub fn next_after(&self, after: Timestamp, seed: u64) -> Option<Occurrence> {
         let mut second = after.to_parts().0;
-        if let Some(start) = self.start.filter(|start| after < *start) {
+        if let Some(start) = self.start
+            && after < start
+        {
             // The second of the start itself belongs to the range.
             let (seconds, nanos) = start.to_parts();
             second = seconds - i64::from(nanos == 0);
         }
+
         for _ in 0..SKIPS_MAX {
             let nominal = self.next_raw(second)?;
             let at = Timestamp::from_parts(nominal, 0);
             if self.end.is_some_and(|end| at > end) || nominal >= END_OF_TIME_SECONDS {
                 return None;
             }
-            match self.excluded_from(nominal) {
-                0 => {
-                    return Some(Occurrence {
-                        nominal: at,
-                        actual: self.jittered(nominal, seed),
-                    });
-                }
-                span => second = nominal + span - 1,
+
+            let excluded_seconds = self.excluded_from(nominal);
+            if excluded_seconds == 0 {
+                return Some(Occurrence {
+                    nominal: at,
+                    actual: self.jittered(nominal, seed),
+                });
             }
+            // Search on from the last excluded second.
+            second = nominal + excluded_seconds - 1;
         }
         None
     }
@@ -157,6 +188,7 @@ impl Spec {
                     .unwrap_or(0);
             }
         };
+
         // Exclusions look at the local time that the calendar names, which clocks may have skipped. If two calendars name two local times
         // that come at this instant, both must be excluded.
         let by_calendar = named
@@ -165,28 +197,35 @@ impl Spec {
         let is_interval = self
             .intervals
             .iter()
-            .any(|(length, phase)| (nominal - phase).rem_euclid(*length) == 0);
-        let shown = shown(&self.zone, nominal).filter(|_| is_interval);
-        let hits = by_calendar.chain(shown.map(|local| Hit {
-            second: nominal,
-            local,
-        }));
-        let excluded = |hit: Hit| {
+            .any(|interval| interval.matches(nominal));
+        let by_interval = match shown(&self.zone, nominal) {
+            Some(local) if is_interval => Some(Hit {
+                second: nominal,
+                local,
+            }),
+            _ => None,
+        };
+
+        let longest_exclusion = |hit: Hit| {
             excluded
                 .iter()
                 .map(|calendar| calendar.covers(&self.zone, hit))
                 .max()
         };
-        hits.filter_map(excluded).min().unwrap_or(0)
+        by_calendar
+            .chain(by_interval)
+            .filter_map(longest_exclusion)
+            .min()
+            .unwrap_or(0)
     }
 
-    /// The first second after this one that a calendar or an interval names.
+    /// The first second after this one that a calendar or an interval names, without regard to exclusions, start and end.
     fn next_raw(&self, after: i64) -> Option<i64> {
         let by_calendar = self.calendars.next(&self.zone, after);
-        let by_interval = self.intervals.iter().filter_map(|(length, phase)| {
-            let periods = (after - phase).div_euclid(*length).checked_add(1)?;
-            periods.checked_mul(*length)?.checked_add(*phase)
-        });
+        let by_interval = self
+            .intervals
+            .iter()
+            .filter_map(|interval| interval.next(after));
         by_calendar.into_iter().chain(by_interval).min()
     }
 
@@ -198,6 +237,8 @@ impl Spec {
         {
             bound_ns = bound_ns.min((following - nominal).saturating_mul(NANOS_PER_SECOND));
         }
+
+        // The jitter depends on the seed and the nominal time alone, so it is the same whenever it is computed.
         let millis = u64::try_from(bound_ns / NANOS_PER_MILLI).unwrap_or(0);
         let mut prng = Prng::new((u128::from(seed) << 64) | u128::from(nominal.unsigned_abs()));
         let jitter_ns = prng.below(millis) as i64 * NANOS_PER_MILLI;
@@ -209,26 +250,20 @@ impl Spec {
     }
 }
 
-fn in_seconds(interval: &IntervalSpec) -> (i64, i64) {
-    let seconds = |duration: Option<&prost_types::Duration>| nanos(duration) / NANOS_PER_SECOND;
-    (
-        seconds(interval.interval.as_ref()).max(1),
-        seconds(interval.phase.as_ref()).max(0),
-    )
-}
-
+/// The spec's time zone: the one in its own TZif data if it has any, and else the bundled one of that name.
 fn zone(spec: &ScheduleSpec) -> Result<TimeZone, SpecError> {
     if !spec.timezone_data.is_empty() {
         let malformed = |_| SpecError("malformed time zone information".into());
         return TimeZone::tzif(&spec.timezone_name, &spec.timezone_data).map_err(malformed);
     }
+
     match spec.timezone_name.as_str() {
         "" | "UTC" => Ok(TimeZone::UTC),
         name => zones::get(name).ok_or_else(|| SpecError(format!("unknown time zone {name}"))),
     }
 }
 
-/// A time as RFC 3339 writes it, in universal time and whole seconds: what ids of scheduled workflows end with.
+/// Formats a time in RFC 3339, in UTC and whole seconds. The ids of scheduled workflows end with this.
 #[must_use]
 pub fn rfc3339(at: Timestamp) -> String {
     jiff::Timestamp::from_second(at.to_parts().0)
@@ -236,20 +271,20 @@ pub fn rfc3339(at: Timestamp) -> String {
         .unwrap_or_default()
 }
 
-/// The same with three digits behind the second, whatever they are.
+/// Like [`rfc3339`], always with three decimal places.
 #[must_use]
 pub fn rfc3339_millis(at: Timestamp) -> String {
     let nanos = at.as_nanos().rem_euclid(NANOS_PER_SECOND);
     rfc3339(at).replace('Z', &format!(".{:03}Z", nanos / NANOS_PER_MILLI))
 }
 
-/// The same with nine digits behind the second: as the query language reads a time, and as exact as it is.
+/// Like [`rfc3339`], always with nine decimal places. Nothing is lost, and the filter language can parse it.
 #[must_use]
 pub fn rfc3339_nanos(at: Timestamp) -> String {
     rfc3339(at).replace('Z', &format!(".{:09}Z", at.to_parts().1))
 }
 
-/// Reads a time as people write it: as RFC 3339 does, or without a zone, which is universal time then, or without seconds.
+/// Parses a time in RFC 3339. The seconds may be left out, and so may the zone, which is then UTC.
 #[must_use]
 pub fn read_time(text: &str) -> Option<Timestamp> {
     let text = text.trim();
@@ -260,6 +295,7 @@ pub fn read_time(text: &str) -> Option<Timestamp> {
             .to_zoned(jiff::tz::TimeZone::UTC)
             .ok()
     };
+
     let time = exact.or_else(|| civil().map(|time| time.timestamp()))?;
     i64::try_from(time.as_nanosecond())
         .ok()
