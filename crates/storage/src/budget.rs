@@ -18,7 +18,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Of two stores on one disk.
+    /// The combined usage of two stores on one disk.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self {
@@ -28,10 +28,11 @@ impl Usage {
         }
     }
 
-    fn free_beyond(self, kept: u64) -> u64 {
+    /// The free bytes that are left beside those for compactions and `reserve`.
+    fn free_beyond(self, reserve: u64) -> u64 {
         self.available
             .saturating_sub(self.for_compaction)
-            .saturating_sub(kept)
+            .saturating_sub(reserve)
     }
 }
 
@@ -48,19 +49,21 @@ impl Budget {
     /// Bytes that may still be added.
     #[must_use]
     pub fn room(&self, usage: Usage) -> u64 {
-        let own = self
+        let below_max = self
             .max_bytes
             .map_or(u64::MAX, |max| max.saturating_sub(usage.used));
-        own.min(usage.free_beyond(self.reserve_bytes))
+        below_max.min(usage.free_beyond(self.reserve_bytes))
     }
 
-    /// Bytes that results of tasks may still take: less of the reserve than replicas take, so that deletions still reach those afterwards.
+    /// Bytes that results of tasks may still take. They may use 3/8 of the reserve. That is less than replication may use, so that deletions
+    /// still reach the replicas afterwards.
     #[must_use]
     pub fn room_for_results(&self, usage: Usage) -> u64 {
         usage.free_beyond(self.reserve_bytes / 8 * 5)
     }
 
-    /// Bytes that a replica may still take from its leader: also half of the reserve, so that deletions reach it while no new work is accepted.
+    /// Bytes that a replica may still take from its leader. It may use half of the reserve, so that deletions reach it while no new work is
+    /// accepted.
     #[must_use]
     pub fn room_for_replication(&self, usage: Usage) -> u64 {
         usage.free_beyond(self.reserve_bytes / 2)

@@ -90,6 +90,7 @@ impl LogBounds {
                 reason,
             })
         };
+
         let mut next = self.clone();
         match op {
             LogOp::Append { entries, .. } if entries.is_empty() => {}
@@ -98,14 +99,15 @@ impl LogBounds {
                     .last
                     .is_none_or(|last| last.checked_add(1) == Some(*first));
                 let last = first.checked_add(entries.len() as u64 - 1);
-                let (true, Some(last)) = (follows, last) else {
+                if !follows || last.is_none() {
                     return refuse(format!(
                         "entries from {first} do not follow {:?}",
                         self.last
                     ));
-                };
+                }
+
                 next.first = self.first.or(Some(*first));
-                next.last = Some(last);
+                next.last = last;
             }
             LogOp::Truncate { from, .. } => {
                 if self.purged.is_some_and(|purged| *from <= purged) {
@@ -114,7 +116,9 @@ impl LogBounds {
                         self.purged
                     ));
                 }
-                if self.first.is_some_and(|first| *from <= first) {
+
+                let removes_all = self.first.is_some_and(|first| *from <= first);
+                if removes_all {
                     next.first = None;
                     next.last = self.purged;
                 } else {
@@ -131,7 +135,9 @@ impl LogBounds {
                 next.purged = Some(*upto);
                 next.purge_mark = Some(mark.clone());
                 next.purge_position = Some(position.clone());
-                if self.last.is_none_or(|last| last <= *upto) {
+
+                let removes_all = self.last.is_none_or(|last| last <= *upto);
+                if removes_all {
                     next.first = None;
                     next.last = Some(*upto);
                 } else {
@@ -188,17 +194,17 @@ pub trait LogStore: Send + Sync + 'static {
         range: Range<u64>,
         max_bytes: u64,
     ) -> Result<Vec<(u64, Bytes)>, StorageError> {
-        let mut found: Vec<(u64, Bytes)> = Vec::new();
+        let mut entries: Vec<(u64, Bytes)> = Vec::new();
         let mut size = 0;
         self.scan(group, range, &mut |index, entry| {
             size += entry.len() as u64;
-            let fits = found.is_empty() || size <= max_bytes;
+            let fits = entries.is_empty() || size <= max_bytes;
             if fits {
-                found.push((index, entry));
+                entries.push((index, entry));
             }
             fits
         })?;
-        Ok(found)
+        Ok(entries)
     }
 
     /// What the log holds.

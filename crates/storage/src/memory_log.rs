@@ -20,6 +20,7 @@ struct GroupLog {
 impl GroupLog {
     fn apply(&mut self, op: &LogOp) -> Result<(), StorageError> {
         let bounds = self.bounds.after(op)?;
+
         match op {
             LogOp::Append { first, entries, .. } => {
                 self.entries.extend((*first..).zip(entries.iter().cloned()))
@@ -32,6 +33,7 @@ impl GroupLog {
             LogOp::Vote { value, .. } => self.vote = Some(value.clone()),
             LogOp::Committed { value, .. } => self.committed = Some(value.clone()),
         }
+
         self.bounds = bounds;
         Ok(())
     }
@@ -44,13 +46,17 @@ impl GroupLog {
 type Groups = BTreeMap<u32, GroupLog>;
 
 fn apply(groups: &mut Groups, ops: &[LogOp]) -> Result<(), StorageError> {
-    ops.iter()
-        .try_for_each(|op| groups.entry(op.group()).or_default().apply(op))
+    for op in ops {
+        groups.entry(op.group()).or_default().apply(op)?;
+    }
+    Ok(())
 }
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// The logs that reads see.
     written: Groups,
+    /// The logs that survive a crash.
     synced: Groups,
     /// Batches between the two.
     unsynced: Vec<Vec<LogOp>>,
@@ -96,16 +102,17 @@ impl MemoryLog {
     #[must_use]
     pub fn after_crash(&self, batches: usize) -> Self {
         let inner = lock(&self.inner);
-        let (synced, unsynced) = (inner.synced.clone(), inner.unsynced.clone());
         let copy = Inner {
             written: Groups::default(),
-            synced,
-            unsynced,
+            synced: inner.synced.clone(),
+            unsynced: inner.unsynced.clone(),
         };
         let copy = Self {
             inner: Mutex::new(copy),
             budget: self.budget,
         };
+
+        // This also fills in `written`.
         copy.crash_keeping(batches);
         copy
     }
@@ -116,6 +123,7 @@ impl MemoryLog {
         lock(&self.inner).unsynced.len()
     }
 
+    /// Calls `read` with a group's log, under the lock. An unknown group has an empty log.
     fn read<T>(&self, group: u32, read: impl FnOnce(&GroupLog) -> T) -> T {
         read(
             lock(&self.inner)
@@ -147,6 +155,7 @@ impl LogStore for MemoryLog {
             )?;
         }
         check(&inner.written, ops)?;
+
         apply(&mut inner.written, ops)?;
         inner.unsynced.push(ops.to_vec());
         Ok(())
@@ -155,9 +164,10 @@ impl LogStore for MemoryLog {
     fn sync(&self) -> Result<(), StorageError> {
         let mut inner = lock(&self.inner);
         let unsynced = std::mem::take(&mut inner.unsynced);
-        unsynced
-            .iter()
-            .try_for_each(|ops| apply(&mut inner.synced, ops))
+        for ops in &unsynced {
+            apply(&mut inner.synced, ops)?;
+        }
+        Ok(())
     }
 
     fn scan(
@@ -169,14 +179,19 @@ impl LogStore for MemoryLog {
         if range.is_empty() {
             return Ok(());
         }
+
         // Collected first: `visit` may use this store.
-        let found: Vec<_> = self.read(group, |log| {
+        let entries: Vec<_> = self.read(group, |log| {
             log.entries
                 .range(range)
-                .map(|(i, e)| (*i, e.clone()))
+                .map(|(index, entry)| (*index, entry.clone()))
                 .collect()
         });
-        let _ = found.into_iter().all(|(index, entry)| visit(index, entry));
+        for (index, entry) in entries {
+            if !visit(index, entry) {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -197,15 +212,14 @@ impl LogStore for MemoryLog {
     }
 }
 
-/// Whether all operations follow from what the groups hold, so that a batch is never half applied.
+/// Checks that all operations follow from what the groups hold, so that a batch is never half applied.
 fn check(groups: &Groups, ops: &[LogOp]) -> Result<(), StorageError> {
     let mut bounds: BTreeMap<u32, LogBounds> = BTreeMap::new();
     for op in ops {
-        let of_group = bounds.entry(op.group());
-        let of_group = of_group.or_insert_with(|| {
+        let of_group = bounds.entry(op.group()).or_insert_with(|| {
             groups
                 .get(&op.group())
-                .map(|g| g.bounds.clone())
+                .map(|log| log.bounds.clone())
                 .unwrap_or_default()
         });
         *of_group = of_group.after(op)?;

@@ -13,11 +13,13 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Shared with views, and copied by the first write that finds it shared.
+    /// The rows that reads see. Shared with views, and copied by the first write that finds it shared.
     written: Arc<Rows>,
+    /// The rows that survive a crash.
     flushed: Rows,
     /// Batches between the two.
     unflushed: Vec<StateBatch>,
+    /// The bytes of keys and values in `written`.
     used: u64,
 }
 
@@ -49,6 +51,7 @@ impl MemoryState {
     /// Forgets what was not flushed, except the first few batches, as if the store had flushed those by itself.
     pub fn crash_keeping(&self, batches: usize) {
         self.flush_some(batches);
+
         let mut inner = lock(&self.inner);
         inner.unflushed.clear();
         inner.used = inner
@@ -64,17 +67,18 @@ impl MemoryState {
     #[must_use]
     pub fn after_crash(&self, batches: usize) -> Self {
         let inner = lock(&self.inner);
-        let (flushed, unflushed) = (inner.flushed.clone(), inner.unflushed.clone());
         let copy = Inner {
             written: Arc::default(),
-            flushed,
-            unflushed,
+            flushed: inner.flushed.clone(),
+            unflushed: inner.unflushed.clone(),
             used: 0,
         };
         let copy = Self {
             inner: Mutex::new(copy),
             budget: self.budget,
         };
+
+        // This also fills in `written` and `used`.
         copy.crash_keeping(batches);
         copy
     }
@@ -84,12 +88,13 @@ impl MemoryState {
         let mut inner = lock(&self.inner);
         let count = batches.min(inner.unflushed.len());
         let rest = inner.unflushed.split_off(count);
+
         for batch in std::mem::replace(&mut inner.unflushed, rest) {
-            let mut used = 0;
-            batch
-                .into_ops()
-                .into_iter()
-                .for_each(|op| apply(&mut inner.flushed, &mut used, op));
+            // The size of the flushed rows is not tracked.
+            let mut ignored_size = 0;
+            for op in batch.into_ops() {
+                apply(&mut inner.flushed, &mut ignored_size, op);
+            }
         }
     }
 
@@ -108,6 +113,7 @@ fn size(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
 }
 
+/// Applies a change to `rows`, and keeps their size in `used` up to date.
 fn apply(rows: &mut Rows, used: &mut u64, op: StateOp) {
     match op {
         StateOp::Put(key, value) => {
@@ -123,10 +129,10 @@ fn apply(rows: &mut Rows, used: &mut u64, op: StateOp) {
             }
         }
         StateOp::DeleteRange(from, to) if from < to => {
-            let doomed: Vec<_> = rows.range(from..to).map(|(key, _)| key.clone()).collect();
-            doomed
-                .into_iter()
-                .for_each(|key| apply(rows, used, StateOp::Delete(key)));
+            let keys: Vec<_> = rows.range(from..to).map(|(key, _)| key.clone()).collect();
+            for key in keys {
+                apply(rows, used, StateOp::Delete(key));
+            }
         }
         StateOp::DeleteRange(..) => {}
     }
@@ -150,15 +156,20 @@ impl StateView for Moment {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let _ = self.range(from, to).all(|(key, value)| visit(key, value));
+        for (key, value) in self.range(from, to) {
+            if !visit(key, value) {
+                break;
+            }
+        }
         Ok(())
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        let _ = self
-            .range(from, to)
-            .rev()
-            .all(|(key, value)| visit(key, value));
+        for (key, value) in self.range(from, to).rev() {
+            if !visit(key, value) {
+                break;
+            }
+        }
         Ok(())
     }
 }
@@ -191,11 +202,11 @@ impl StateStore for MemoryState {
                 batch.size(),
             )?;
         }
+
         let rows = Arc::make_mut(&mut inner.written);
-        batch
-            .ops()
-            .iter()
-            .for_each(|op| apply(rows, &mut inner.used, op.clone()));
+        for op in batch.ops() {
+            apply(rows, &mut inner.used, op.clone());
+        }
         inner.unflushed.push(batch);
         Ok(())
     }

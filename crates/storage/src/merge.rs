@@ -24,7 +24,7 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// For a `BTreeMap`, which panics if the end is before the beginning.
+    /// The range as bounds for a `BTreeMap`. An end before the beginning, on which the map would panic, gives an empty range.
     pub fn bounds(self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
         (
             Bound::Included(self.from),
@@ -63,23 +63,30 @@ impl<'a> Scan<'a> {
                 one < other
             }
         };
+
         let mut wants_more = true;
         below(&mut |key, value| {
+            // First the changes that come before this row. A deletion is not visited.
             while wants_more
-                && let Some((own, change)) = changes.next_if(|(own, _)| precedes(own, key))
+                && let Some((changed_key, change)) =
+                    changes.next_if(|(changed_key, _)| precedes(changed_key, key))
             {
-                wants_more = change.is_none_or(|value| visit(own, value));
+                wants_more = change.is_none_or(|value| visit(changed_key, value));
             }
+
+            // Then the row itself, unless a change replaces or deletes it.
             if wants_more {
-                wants_more = match changes.next_if(|(own, _)| *own == key) {
+                wants_more = match changes.next_if(|(changed_key, _)| *changed_key == key) {
                     Some((_, change)) => change.is_none_or(|value| visit(key, value)),
                     None => visit(key, value),
                 };
             }
             wants_more
         })?;
-        while wants_more && let Some((own, change)) = changes.next() {
-            wants_more = change.is_none_or(|value| visit(own, value));
+
+        // The changes after the last row below.
+        while wants_more && let Some((changed_key, change)) = changes.next() {
+            wants_more = change.is_none_or(|value| visit(changed_key, value));
         }
         Ok(())
     }

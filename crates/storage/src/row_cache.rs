@@ -1,7 +1,7 @@
 //! Write-through row cache over any state store, with two generations as an approximation of LRU.
 //!
 //! Most reads are of rows that the entry before wrote, and the look-up in an ordered store costs many times what it
-//! costs here. Nobody may see an older value after a newer one. So a row leaves the cache before the store changes it,
+//! costs here. No reader may see an older value after a newer one. So a row leaves the cache before the store changes it,
 //! and is not cached again until the store has the change.
 
 use std::collections::HashMap;
@@ -14,66 +14,102 @@ use mainstay_base::sync::lock;
 
 use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, StoreFigures, Usage, Visit};
 
-/// Keys whose first four bytes are equal share a part, and its lock: they are written together.
+/// The number of parts of the cache, each with its own lock.
 const PARTS: usize = 32;
+/// Keys that are equal in this many first bytes share a part, and its lock: they are written together.
 pub(crate) const PREFIX: usize = 4;
 
-/// The same for all keys of a shard.
+/// Hashes the prefix of a key. The result is the same for all keys of a shard.
 pub(crate) fn prefix_hash(key: &[u8]) -> usize {
     key.iter()
         .take(PREFIX)
         .fold(0, |sum, byte| sum * 31 + usize::from(*byte))
 }
+
 /// What a row takes beside its key and value.
 const ROW_BYTES: usize = 96;
 
-/// None for a key that the store does not have.
+/// Cached values by key. `None` records that the store does not have the key.
 type Rows = HashMap<Vec<u8>, Option<Bytes>>;
+/// The new values of a batch's keys, in the batch's order. `None` is a deletion.
 type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
 
-/// A write in flight: which parts it concerns, each with its number of writes.
-type PendingWrite = Vec<(usize, u64)>;
+/// A write in flight, from [`RowCache::begin`] to [`RowCache::end`].
+struct PendingWrite {
+    /// The parts that it changes.
+    parts: Vec<PartWrite>,
+    /// The rows to cache once the store has them.
+    changes: Changes,
+}
 
-/// Rows in two generations. When the young one is full, it becomes the old one, and the rows that nobody asked for
-/// meanwhile are forgotten.
+/// A write's registration in one part.
+struct PartWrite {
+    part: usize,
+    /// The part's [`Part::writes_begun`] just after this write began.
+    sequence: u64,
+}
+
+impl PendingWrite {
+    /// Registers the write in the part with the index `at`, unless it already is.
+    fn register(&mut self, at: usize, part: &mut Part) {
+        if self.parts.iter().any(|write| write.part == at) {
+            return;
+        }
+
+        part.writes_in_flight += 1;
+        part.writes_begun += 1;
+        self.parts.push(PartWrite {
+            part: at,
+            sequence: part.writes_begun,
+        });
+    }
+}
+
+/// Rows in two generations. When the young one is full, it becomes the old one, and the rows of the previous old one are evicted.
 #[derive(Default)]
 struct Part {
     young: Rows,
     old: Rows,
     young_bytes: usize,
-    /// When it became the old one.
+    /// The size of `old` when it became the old generation. Removals since then are not subtracted.
     old_bytes: usize,
-    /// Writes that have pending and not ended.
-    writing: usize,
-    /// Writes that have pending.
-    writes: u64,
+    /// Writes that have begun and not ended.
+    writes_in_flight: usize,
+    /// All writes that have ever begun. A reader compares it to notice a write during its own read of the store.
+    writes_begun: u64,
 }
 
 impl Part {
+    /// Looks a key up, and moves its row to the young generation. Returns `None` on a miss, and `Some(None)` if the key is known to be absent.
     fn get(&mut self, key: &[u8], limit: usize) -> Option<Option<Bytes>> {
         if let Some(value) = self.young.get(key) {
             return Some(value.clone());
         }
+
         let (key, value) = self.old.remove_entry(key)?;
         self.put(key, value.clone(), limit);
         Some(value)
     }
 
+    /// Caches a row in the young generation, which holds up to `limit` bytes. A row that is larger than that is not cached.
     fn put(&mut self, key: Vec<u8>, value: Option<Bytes>, limit: usize) {
-        if bytes(&key, value.as_ref()) > limit {
+        let row_bytes = bytes(&key, value.as_ref());
+        if row_bytes > limit {
             return self.forget(&key);
         }
-        self.young_bytes += bytes(&key, value.as_ref());
-        if self.young_bytes > limit {
+
+        if self.young_bytes + row_bytes > limit {
+            // Swapped and cleared, so that the map's allocation is reused.
             swap(&mut self.young, &mut self.old);
-            // Its room is used again.
             self.young.clear();
-            self.old_bytes = self.young_bytes - bytes(&key, value.as_ref());
-            self.young_bytes = bytes(&key, value.as_ref());
+            self.old_bytes = self.young_bytes;
+            self.young_bytes = 0;
         }
-        let length = key.len();
+
+        self.young_bytes += row_bytes;
+        let key_length = key.len();
         if let Some(replaced) = self.young.insert(key, value) {
-            self.young_bytes -= ROW_BYTES + length + replaced.map_or(0, |value| value.len());
+            self.young_bytes -= ROW_BYTES + key_length + replaced.map_or(0, |value| value.len());
         }
     }
 
@@ -85,12 +121,14 @@ impl Part {
     }
 
     fn forget_all(&mut self) {
-        (self.young_bytes, self.old_bytes) = (0, 0);
+        self.young_bytes = 0;
+        self.old_bytes = 0;
         self.young.clear();
         self.old.clear();
     }
 }
 
+/// About how much memory a cached row takes.
 fn bytes(key: &[u8], value: Option<&Bytes>) -> usize {
     ROW_BYTES + key.len() + value.map_or(0, Bytes::len)
 }
@@ -101,7 +139,7 @@ pub struct RowCache {
     /// Whether a key is one that is looked up: others are only found by scans, which the store answers.
     is_looked_up: fn(&[u8]) -> bool,
     parts: Vec<Mutex<Part>>,
-    /// Of a part's generation.
+    /// The most bytes of one generation of one part.
     limit: AtomicUsize,
 }
 
@@ -128,7 +166,7 @@ impl RowCache {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// How many parts so many prefixes use.
+    /// How many parts are in use, at most, if keys have this many different prefixes.
     #[must_use]
     pub fn parts_for(prefixes: usize) -> usize {
         prefixes.clamp(1, PARTS)
@@ -144,78 +182,86 @@ impl RowCache {
             .sum()
     }
 
+    /// The index of a key's part.
     fn part(&self, key: &[u8]) -> usize {
         prefix_hash(key) % self.parts.len()
     }
 
-    /// Invalidates what a batch changes, and caches nothing from the store until `end`. Returns what is to be cached
-    /// then.
-    fn begin(&self, batch: &StateBatch) -> (PendingWrite, Changes) {
-        let (mut pending, mut changed) = (
-            PendingWrite::new(),
-            Changes::with_capacity(batch.ops().len()),
-        );
-        let mut begin = |at: usize, part: &mut Part| {
-            if !pending.iter().any(|(known, _)| *known == at) {
-                part.writing += 1;
-                part.writes += 1;
-                pending.push((at, part.writes));
-            }
+    /// Invalidates the rows that a batch changes. Until [`Self::end`], their parts cache nothing that is read from the store.
+    fn begin(&self, batch: &StateBatch) -> PendingWrite {
+        let mut pending = PendingWrite {
+            parts: Vec::new(),
+            changes: Changes::with_capacity(batch.ops().len()),
         };
-        let (mut held, mut kept) = (None, 0);
+        // The last part stays locked, since the keys of a batch mostly share one.
+        let mut locked = None;
+        let mut value_bytes = 0;
+
         for op in batch.ops() {
             let (key, value) = match op {
                 StateOp::Put(key, value) => (key, Some(value)),
                 StateOp::Delete(key) => (key, None),
                 StateOp::DeleteRange(..) => {
-                    held = None;
-                    for (at, part) in self.parts.iter().enumerate() {
-                        let mut part = lock(part);
-                        begin(at, &mut part);
-                        part.forget_all();
-                    }
-                    // Rows that were put before may be in the range.
-                    changed.clear();
+                    // Unlock first: every part is locked in turn.
+                    locked = None;
+                    self.invalidate_all(&mut pending);
                     continue;
                 }
             };
             if !(self.is_looked_up)(key) {
                 continue;
             }
+
             let at = self.part(key);
-            let (_, part) = match held.take() {
-                Some((known, part)) if known == at => held.insert((at, part)),
+            let (_, part) = match locked.take() {
+                Some((locked_at, part)) if locked_at == at => locked.insert((at, part)),
                 other => {
-                    // One lock at a time.
+                    // Only one lock is held at a time, so writers cannot deadlock.
                     drop(other);
-                    held.insert((at, lock(&self.parts[at])))
+                    locked.insert((at, lock(&self.parts[at])))
                 }
             };
-            begin(at, part);
+            pending.register(at, part);
             part.forget(key);
-            // The store frees a large batch while it copies it.
-            kept += value.map_or(0, Bytes::len);
-            if kept <= 8 * self.limit() {
-                changed.push((key.clone(), value.cloned()));
+
+            // A large batch is not cached. The store frees its values while it copies them, which these clones would prevent.
+            value_bytes += value.map_or(0, Bytes::len);
+            if value_bytes <= 8 * self.limit() {
+                pending.changes.push((key.clone(), value.cloned()));
             } else {
-                changed.clear();
+                pending.changes.clear();
             }
         }
-        (pending, changed)
+        pending
     }
 
-    /// The batch is in the store, or `changed` is empty.
-    fn end(&self, pending: PendingWrite, changed: Changes) {
-        let mut changed = changed
+    /// Empties the whole cache for a write that deletes a range, since a hash map cannot find the keys of a range.
+    fn invalidate_all(&self, pending: &mut PendingWrite) {
+        for (at, part) in self.parts.iter().enumerate() {
+            let mut part = lock(part);
+            pending.register(at, &mut part);
+            part.forget_all();
+        }
+
+        // Rows that the batch has put before may be in the range.
+        pending.changes.clear();
+    }
+
+    /// Ends a write and caches its changes. If the store has refused the batch, the caller must clear them first.
+    fn end(&self, pending: PendingWrite) {
+        let mut changes = pending
+            .changes
             .into_iter()
             .map(|(key, value)| (self.part(&key), key, value))
             .collect::<Vec<_>>();
-        for (at, writes) in pending {
-            let mut part = lock(&self.parts[at]);
-            part.writing -= 1;
-            // After another write nobody knows which of the two was the later one.
-            let is_last = part.writing == 0 && part.writes == writes;
-            for (_, key, value) in changed.extract_if(.., |(part, ..)| *part == at) {
+
+        for write in pending.parts {
+            let mut part = lock(&self.parts[write.part]);
+            part.writes_in_flight -= 1;
+
+            // If another write is in flight, or has begun since this one, it is unknown which of them the store applied last.
+            let is_last = part.writes_in_flight == 0 && part.writes_begun == write.sequence;
+            for (_, key, value) in changes.extract_if(.., |(at, ..)| *at == write.part) {
                 if is_last {
                     part.put(key, value, self.limit());
                 }
@@ -229,18 +275,24 @@ impl StateView for RowCache {
         if !(self.is_looked_up)(key) {
             return self.store.get(key);
         }
+
         let part = &self.parts[self.part(key)];
-        let (is_quiet, writes) = {
+        let was_quiet;
+        let writes_before;
+        {
             let mut part = lock(part);
             if let Some(value) = part.get(key, self.limit()) {
                 return Ok(value);
             }
-            (part.writing == 0, part.writes)
-        };
+            was_quiet = part.writes_in_flight == 0;
+            writes_before = part.writes_begun;
+        }
+
+        // The store is read without the lock. If a write overlaps with this read, the value may be stale, and is not cached.
         let value = self.store.get(key)?;
-        if is_quiet {
+        if was_quiet {
             let mut part = lock(part);
-            if part.writes == writes {
+            if part.writes_begun == writes_before {
                 part.forget(key);
                 part.put(key.to_vec(), value.clone(), self.limit());
             }
@@ -259,9 +311,13 @@ impl StateView for RowCache {
 
 impl StateStore for RowCache {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        let (pending, changed) = self.begin(&batch);
+        let mut pending = self.begin(&batch);
         let written = self.store.write(batch);
-        self.end(pending, if written.is_ok() { changed } else { Vec::new() });
+
+        if written.is_err() {
+            pending.changes.clear();
+        }
+        self.end(pending);
         written
     }
 

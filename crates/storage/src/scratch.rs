@@ -10,7 +10,7 @@ use mainstay_base::sync::lock;
 use crate::merge::{Scan, Visit};
 use crate::{StateBatch, StateOp, StateStore, StateView, StorageError, Usage};
 
-/// What was written: later than the state below.
+/// What was written to a [`Scratch`]. It takes precedence over the state below.
 #[derive(Clone, Debug, Default)]
 struct Changes {
     /// None for a row that was removed.
@@ -22,8 +22,12 @@ struct Changes {
 impl Changes {
     fn apply(&mut self, op: StateOp) {
         match op {
-            StateOp::Put(key, value) => drop(self.rows.insert(key, Some(value))),
-            StateOp::Delete(key) => drop(self.rows.insert(key, None)),
+            StateOp::Put(key, value) => {
+                self.rows.insert(key, Some(value));
+            }
+            StateOp::Delete(key) => {
+                self.rows.insert(key, None);
+            }
             StateOp::DeleteRange(from, to) if from < to => {
                 self.rows.retain(|key, _| *key < from || *key >= to);
                 self.removed.push((from, to));
@@ -32,6 +36,7 @@ impl Changes {
         }
     }
 
+    /// Whether a deleted range hides this key of the state below.
     fn is_removed(&self, key: &[u8]) -> bool {
         self.removed
             .iter()
@@ -63,6 +68,7 @@ impl Scratch {
     }
 }
 
+/// A view of a [`Scratch`] at one moment.
 struct Moment<'a> {
     below: &'a dyn StateView,
     changes: Arc<Changes>,
@@ -71,6 +77,7 @@ struct Moment<'a> {
 impl Moment<'_> {
     fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let changes = self.changes.rows.range::<[u8], _>(scan.bounds());
+        // A removed row is skipped, and the scan goes on.
         let below = |visit: Visit<'_>| {
             scan.of(self.below, &mut |key, value| {
                 self.changes.is_removed(key) || visit(key, value)
@@ -134,10 +141,9 @@ impl StateStore for Scratch {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         let mut changes = lock(&self.changes);
         let changes = Arc::make_mut(&mut changes);
-        batch
-            .into_ops()
-            .into_iter()
-            .for_each(|op| changes.apply(op));
+        for op in batch.into_ops() {
+            changes.apply(op);
+        }
         Ok(())
     }
 

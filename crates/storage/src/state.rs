@@ -26,7 +26,7 @@ pub struct StateBatch {
 }
 
 impl StateBatch {
-    /// Nothing yet.
+    /// An empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -140,7 +140,7 @@ pub trait StateStore: StateView + 'static {
     /// About how many bytes the keys in `from..to` take on the medium. Blocks.
     fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let mut bytes = 0;
-        // Whoever needs the rows reports their damage.
+        // A read error only makes the estimate too low. Code that needs the rows will report it.
         let _read = self.scan(from, to, &mut |key, value| {
             bytes += (key.len() + value.len()) as u64;
             true

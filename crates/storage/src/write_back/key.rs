@@ -12,10 +12,12 @@ pub(super) struct Key<'a> {
 
 impl<'a> Key<'a> {
     pub fn new(bytes: impl Into<Cow<'a, [u8]>>) -> Self {
-        let (bytes, mut head) = (bytes.into(), [0; size_of::<u128>()]);
-        head.iter_mut()
-            .zip(bytes.iter())
-            .for_each(|(to, byte)| *to = *byte);
+        let bytes = bytes.into();
+        let mut head = [0; size_of::<u128>()];
+        for (to, byte) in head.iter_mut().zip(bytes.iter()) {
+            *to = *byte;
+        }
+
         Self {
             head: u128::from_be_bytes(head),
             bytes,

@@ -28,13 +28,16 @@ pub struct WriteBackCache {
     dirty: Arc<Dirty>,
 }
 
+/// The rows that have changed and that the store does not have yet.
 struct Dirty {
     parts: Vec<Mutex<Part>>,
-    /// Of the rows that are not frozen. Changed under the lock of a part.
+    /// The size of the rows that are not frozen. It changes only under the lock of a part.
     bytes: AtomicUsize,
+    /// The value of `bytes` above which the next write first writes the rows back.
     limit: usize,
     /// Held while the store is written.
     writer: Mutex<()>,
+    /// Called with the number of row changes in each batch that reaches the store.
     on_written: Box<dyn Fn(usize) + Send + Sync>,
 }
 
@@ -91,16 +94,23 @@ impl WriteBackCache {
         self.write_back_as(&lock(&self.dirty.writer))
     }
 
+    /// Like [`Self::write_back`], for a caller that holds the writer's lock.
     fn write_back_as(&self, writer: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
-        // What a failed write-back has left.
+        // A failed write-back leaves frozen rows. They are older, so they go first.
         self.write_frozen(writer)?;
+
+        // All parts are frozen at one moment, so that the store gets the state as it was after some write.
         let mut parts = self.lock_all();
-        parts.iter_mut().for_each(|part| part.freeze());
+        for part in &mut parts {
+            part.freeze();
+        }
         self.dirty.bytes.store(0, Ordering::Relaxed);
         drop(parts);
+
         self.write_frozen(writer)
     }
 
+    /// Writes the frozen rows of all parts to the store as one batch, and drops them. After an error they stay frozen.
     fn write_frozen(&self, writer: &MutexGuard<'_, ()>) -> Result<(), StorageError> {
         let frozen: Vec<_> = self
             .dirty
@@ -111,8 +121,10 @@ impl WriteBackCache {
         if frozen.iter().all(|rows| rows.is_empty()) {
             return Ok(());
         }
+
         // A view, so that these keys do not fill a cache below.
-        let (stored, mut batch) = (self.store.view(), StateBatch::new());
+        let stored = self.store.view();
+        let mut batch = StateBatch::new();
         for (key, row) in frozen.iter().flat_map(|rows| rows.iter()) {
             let key = key.bytes();
             match &row.value {
@@ -125,24 +137,26 @@ impl WriteBackCache {
             }
         }
         drop(stored);
+
         self.write_through(batch, writer)?;
+
         // `frozen` frees the rows afterwards, outside the locks.
-        self.dirty
-            .parts
-            .iter()
-            .for_each(|part| lock(part).drop_frozen());
+        for part in &self.dirty.parts {
+            lock(part).drop_frozen();
+        }
         Ok(())
     }
 
+    /// Writes a batch directly to the store. `_writer` proves that the caller holds the writer's lock.
     fn write_through(
         &self,
         batch: StateBatch,
         _writer: &MutexGuard<'_, ()>,
     ) -> Result<(), StorageError> {
         let changes = batch.ops().len();
-        self.store
-            .write(batch)
-            .inspect(|()| (self.dirty.on_written)(changes))
+        self.store.write(batch)?;
+        (self.dirty.on_written)(changes);
+        Ok(())
     }
 
     fn is_full(&self) -> bool {
@@ -153,7 +167,9 @@ impl WriteBackCache {
         self.dirty.parts.iter().map(lock).collect()
     }
 
-    // Here and in `read`, the store's view is taken under the lock: no newer change can be frozen and reach it first.
+    /// A view of all dirty rows and the store, as they are now.
+    ///
+    /// Here and in `read`, the store's view is taken under the lock: no newer change can be frozen and reach it first.
     fn snapshot(&self) -> Snapshot<'_> {
         let parts = self.lock_all();
         Snapshot {
@@ -162,10 +178,12 @@ impl WriteBackCache {
         }
     }
 
+    /// Scans the store with the dirty rows laid over it. A scan within one part locks only that part.
     fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let Some(at) = part::of_scan(scan) else {
             return self.snapshot().read(scan, visit);
         };
+
         let (part, stored) = {
             let part = lock(&self.dirty.parts[at]);
             (part.snapshot_for(scan), self.store.view())
@@ -174,14 +192,18 @@ impl WriteBackCache {
     }
 }
 
-/// The part that can take a whole batch, if there is one.
+/// The part that has all keys of a batch. `None` if the batch is empty, spans several parts or deletes a range.
 fn part_of(batch: &StateBatch) -> Option<usize> {
     let mut parts = batch.ops().iter().map(|op| match op {
         StateOp::Put(key, _) | StateOp::Delete(key) => Some(part::of_key(key)),
         StateOp::DeleteRange(..) => None,
     });
     let first = parts.next()??;
-    parts.all(|at| at == Some(first)).then_some(first)
+    if parts.all(|at| at == Some(first)) {
+        Some(first)
+    } else {
+        None
+    }
 }
 
 impl StateView for WriteBackCache {
@@ -189,7 +211,10 @@ impl StateView for WriteBackCache {
         let dirty = lock(&self.dirty.parts[part::of_key(key)])
             .get(key)
             .map(|row| row.value.clone());
-        dirty.map_or_else(|| self.store.get(key), Ok)
+        match dirty {
+            Some(value) => Ok(value),
+            None => self.store.get(key),
+        }
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
@@ -217,12 +242,15 @@ impl StateView for WriteBackCache {
 
 impl StateStore for WriteBackCache {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        // A batch that is larger than the cache would only be held in memory once more.
-        let Some(at) = part_of(&batch).filter(|_| batch.size() < self.dirty.limit as u64) else {
+        // A batch is cached only if one lock makes it atomic. One that is larger than the cache would only be held in memory once more.
+        let part_for_batch = part_of(&batch).filter(|_| batch.size() < self.dirty.limit as u64);
+        let Some(at) = part_for_batch else {
+            // Earlier writes must reach the store before this one.
             let writer = lock(&self.dirty.writer);
             self.write_back_as(&writer)?;
             return self.write_through(batch, &writer);
         };
+
         if self.is_full() {
             let writer = lock(&self.dirty.writer);
             // Another writer may have made room meanwhile.
@@ -231,15 +259,20 @@ impl StateStore for WriteBackCache {
                 self.write_back_as(&writer)?;
             }
         }
-        let (mut part, mut taken, mut freed) = (lock(&self.dirty.parts[at]), 0, 0);
+
+        let mut part = lock(&self.dirty.parts[at]);
+        let mut taken = 0;
+        let mut freed = 0;
         for op in batch.into_ops() {
-            let (more, less) = match op {
+            let size_change = match op {
                 StateOp::Put(key, value) => part.change(key, Some(value)),
                 StateOp::Delete(key) => part.change(key, None),
                 StateOp::DeleteRange(..) => unreachable!("no part takes a range"),
             };
-            (taken, freed) = (taken + more, freed + less);
+            taken += size_change.taken;
+            freed += size_change.freed;
         }
+
         // Adding wraps around, so this subtracts if more was freed.
         self.dirty
             .bytes
@@ -278,10 +311,9 @@ impl StateStore for WriteBackCache {
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        let (stored, dirty) = (
-            self.store.usage()?,
-            self.dirty.bytes.load(Ordering::Relaxed) as u64,
-        );
+        let stored = self.store.usage()?;
+        let dirty = self.dirty.bytes.load(Ordering::Relaxed) as u64;
+
         Ok(Usage {
             used: stored.used.saturating_add(dirty),
             available: stored.available.saturating_sub(dirty),

@@ -23,9 +23,21 @@ pub(super) fn of_key(key: &[u8]) -> usize {
 
 /// The number of the part that has all keys of a scan, if there is one.
 pub(super) fn of_scan(scan: Scan<'_>) -> Option<usize> {
-    (scan.from.get(..PREFIX)? == scan.to.get(..PREFIX)?).then(|| of_key(scan.from))
+    let is_within_one_prefix = scan.from.get(..PREFIX)? == scan.to.get(..PREFIX)?;
+    if is_within_one_prefix {
+        Some(of_key(scan.from))
+    } else {
+        None
+    }
 }
 
+/// How many bytes of memory a change of a row takes, and how many it frees.
+pub(super) struct SizeChange {
+    pub taken: usize,
+    pub freed: usize,
+}
+
+/// The last change of a row that the store does not have yet.
 #[derive(Clone)]
 pub(super) struct DirtyRow {
     /// None if the row was deleted.
@@ -45,7 +57,7 @@ pub(super) fn within<'a>(
     rows.range((from.map(Key::new), to.map(Key::new)))
 }
 
-/// Clones are snapshots: the maps are copied on write.
+/// The dirty rows of one part. Clones are snapshots: the maps are copied on write.
 #[derive(Clone, Default)]
 pub(super) struct Part {
     /// Takes the changes.
@@ -63,27 +75,37 @@ impl Part {
             .find_map(|rows: &BTreeMap<Key<'a>, _>| rows.get(&key))
     }
 
-    /// Sets or deletes a row. Returns how many bytes that takes, and how many it frees.
-    pub fn change(&mut self, key: Vec<u8>, value: Option<Bytes>) -> (usize, usize) {
+    /// Sets a row, or deletes it if `value` is `None`.
+    pub fn change(&mut self, key: Vec<u8>, value: Option<Bytes>) -> SizeChange {
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let taken = size(&value);
+
         match Arc::make_mut(&mut self.active).entry(Key::new(key)) {
-            Entry::Occupied(known) => (
-                taken,
-                size(&std::mem::replace(&mut known.into_mut().value, value)),
-            ),
+            Entry::Occupied(row) => {
+                let replaced = std::mem::replace(&mut row.into_mut().value, value);
+                SizeChange {
+                    taken,
+                    freed: size(&replaced),
+                }
+            }
             Entry::Vacant(place) => {
                 let key_bytes = place.key().bytes().len();
                 place.insert(DirtyRow {
                     may_be_new: value.is_some(),
                     value,
                 });
-                (ROW_BYTES + key_bytes + taken, 0)
+                SizeChange {
+                    taken: ROW_BYTES + key_bytes + taken,
+                    freed: 0,
+                }
             }
         }
     }
 
-    /// Begins a new generation of changes.
+    /// Freezes the changes so far for a write-back. Later ones go to an empty map.
+    ///
+    /// # Panics
+    /// If frozen changes are left from an earlier write-back.
     pub fn freeze(&mut self) {
         assert!(
             self.frozen.is_empty(),
@@ -96,7 +118,7 @@ impl Part {
         Arc::clone(&self.frozen)
     }
 
-    /// The store has the frozen changes.
+    /// Drops the frozen changes. Call it only once the store has them.
     pub fn drop_frozen(&mut self) {
         self.frozen = Arc::default();
     }
@@ -112,6 +134,7 @@ impl Part {
         if rows.clone().nth(COPIED_MAX).is_some() {
             return self.clone();
         }
+
         Self {
             active: Arc::new(
                 rows.map(|(key, row)| (Key::new(key.bytes().to_vec()), row.clone()))

@@ -13,8 +13,14 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
+    /// Scans the store with the dirty rows laid over it.
     pub fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
-        let parts = part::of_scan(scan).map_or(&self.parts[..], |at| &self.parts[at..=at]);
+        let parts = match part::of_scan(scan) {
+            Some(at) => &self.parts[at..=at],
+            None => &self.parts[..],
+        };
+
+        // Each key is in one part only, so the order of layers matters only within a part.
         let has_rows = |layer: &&DirtyRows| part::within(layer, scan).next().is_some();
         let layers: Vec<&DirtyRows> = parts
             .iter()
@@ -41,9 +47,10 @@ pub(super) fn read(
 
 impl StateView for Snapshot<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.parts[part::of_key(key)]
-            .get(key)
-            .map_or_else(|| self.store.get(key), |row| Ok(row.value.clone()))
+        match self.parts[part::of_key(key)].get(key) {
+            Some(row) => Ok(row.value.clone()),
+            None => self.store.get(key),
+        }
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
