@@ -1,4 +1,4 @@
-//! The identity in a verified X.509 certificate. Whoever creates one of these has checked the chain and the validity
+//! The identity in a verified X.509 certificate. The code that creates one must have checked the chain and the validity
 //! period.
 
 use std::net::IpAddr;
@@ -53,19 +53,22 @@ impl Certificate {
     #[must_use]
     pub fn names_host(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']']);
-        if self
+        let is_listed = self
             .dns_names
             .iter()
-            .any(|dns| dns.eq_ignore_ascii_case(host))
-        {
+            .any(|dns| dns.eq_ignore_ascii_case(host));
+        if is_listed {
             return true;
         }
+
         if let Ok(address) = host.parse::<IpAddr>() {
             return self
                 .addresses
                 .iter()
                 .any(|known| known.parse() == Ok(address));
         }
+
+        // A wildcard needs at least two labels after it, so `*.com` matches nothing.
         let Some((label, parent)) = host.split_once('.') else {
             return false;
         };

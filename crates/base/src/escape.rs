@@ -48,14 +48,17 @@ pub fn printable_json(json: &str) -> String {
     shown
 }
 
+/// Whether a character is a line end or a tab.
 fn is_blank(c: char) -> bool {
     matches!(c, '\n' | '\r' | '\t')
 }
 
+/// Escapes the characters for which `is_escaped` holds. Allocates only if there is one.
 fn escaped(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&is_escaped) {
         return Cow::Borrowed(text);
     }
+
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
         if is_escaped(c) {

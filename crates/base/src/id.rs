@@ -60,6 +60,7 @@ impl RunId {
         Self::of_version(7, (millis << MILLIS_AT) | (bits & ((1 << MILLIS_AT) - 1)))
     }
 
+    /// Sets the four version bits and the two variant bits of a UUID, as RFC 9562 places them.
     const fn of_version(version: u128, bits: u128) -> Self {
         let versioned = (bits & !(0xf << 76)) | (version << 76);
         Self((versioned & !(0x3 << 62)) | (0x2 << 62))
@@ -97,6 +98,7 @@ impl FromStr for RunId {
         if HYPHENS.iter().any(|&at| bytes[at] != b'-') {
             return Err(InvalidRunId);
         }
+
         let mut bits = 0u128;
         for group in GROUPS {
             let mut part = 0u64;

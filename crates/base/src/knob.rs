@@ -118,22 +118,34 @@ mod simulated {
         CHANGED.with_borrow(Clone::clone)
     }
 
+    /// The alternative that a knob has in this thread's run, which is recorded for [`changed`]. `None` for production's value.
     pub(super) fn drawn<T: Copy + std::fmt::Debug>(
         name: &'static str,
         alternatives: &[T],
     ) -> Option<T> {
-        let Draw { seed, percent } = DRAW.get();
         let index = CHOSEN
             .with_borrow(|chosen| chosen.get(name).copied())
-            .or_else(|| {
-                // A development server shares this crate with the simulator, and draws nothing.
-                let hash = (percent > 0).then(|| xxh3_64_with_seed(name.as_bytes(), seed))?;
-                (hash % 100 < percent).then(|| (hash / 100 % alternatives.len() as u64) as usize)
-            })?;
+            .or_else(|| drawn_index(name, alternatives.len()))?;
         let value = *alternatives.get(index)?;
+
         CHANGED.with_borrow_mut(|changed| {
             changed.entry(name).or_insert_with(|| format!("{value:?}"));
         });
         Some(value)
+    }
+
+    /// Which of its `count` alternatives the run's seed gives a knob, if any.
+    fn drawn_index(name: &str, count: usize) -> Option<usize> {
+        // A development server shares this crate with the simulator, and draws nothing.
+        let Draw { seed, percent } = DRAW.get();
+        if percent == 0 {
+            return None;
+        }
+
+        let hash = xxh3_64_with_seed(name.as_bytes(), seed);
+        if hash % 100 >= percent {
+            return None;
+        }
+        Some((hash / 100 % count as u64) as usize)
     }
 }

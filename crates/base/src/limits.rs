@@ -67,19 +67,19 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Those that are in force at a feature level.
+    /// The limits in force at a feature level: those that the level cannot configure yet are reset.
     #[must_use]
     pub fn at_level(mut self, level: u32) -> Self {
         if level < features::CONFIGURED_DEFAULTS {
-            (
-                self.task_timeout_ns,
-                self.operation_timeout_ns,
-                self.session_skips,
-            ) = (0, 0, 0);
+            self.task_timeout_ns = 0;
+            self.operation_timeout_ns = 0;
+            self.session_skips = 0;
         }
         if level >= features::LARGE_PAYLOADS {
             return self;
         }
+
+        // Before that level, the blob size can only be lowered, and the other two sizes are fixed.
         let Self {
             blob_size,
             transaction_size,
@@ -133,6 +133,7 @@ impl Limits {
         }
     }
 
+    /// The size of a message with two blobs of the largest size. While the blob size is not raised, it is the default transaction size.
     fn two_blobs(&self) -> usize {
         match self.raised_by() {
             0 => TRANSACTION_SIZE_MAX,

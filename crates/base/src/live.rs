@@ -16,7 +16,7 @@ impl<T: Clone> Live<T> {
             .clone()
     }
 
-    /// Changes it for everybody.
+    /// Changes the value for all clones.
     pub fn set(&self, value: T) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = value;
     }

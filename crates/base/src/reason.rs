@@ -73,13 +73,18 @@ impl Reason {
             Self::OtherCluster,
             Self::ReplicaDiverged,
         ];
-        let found = refusals
-            .into_iter()
-            .chain(others)
-            .find(|reason| text.starts_with(reason.text()));
-        found.or(text
-            .ends_with(Self::DeepEntry.text())
-            .then_some(Self::DeepEntry))
+
+        // The first match wins, so `ClusterHeld` stands before `AboutCluster`, whose text is a prefix of its own.
+        for reason in refusals.into_iter().chain(others) {
+            if text.starts_with(reason.text()) {
+                return Some(reason);
+            }
+        }
+
+        if text.ends_with(Self::DeepEntry.text()) {
+            return Some(Self::DeepEntry);
+        }
+        None
     }
 }
 

@@ -18,7 +18,7 @@ impl SealKey {
         Self(xxh3_64(cluster_id.as_bytes()))
     }
 
-    /// Version, checksum, body.
+    /// Seals a body: returns the version, the checksum and the body.
     #[must_use]
     pub fn close(self, body: &[u8]) -> Vec<u8> {
         [
@@ -29,16 +29,17 @@ impl SealKey {
         .concat()
     }
 
-    /// The body, whichever cluster has sealed it.
+    /// The body of a sealed token, without verifying its checksum, so it may be damaged or of another cluster.
     #[must_use]
     pub fn peek(sealed: &[u8]) -> Option<&[u8]> {
         sealed.strip_prefix(&[VERSION])?.get(size_of::<u64>()..)
     }
 
-    /// The body, if the bytes are this cluster's.
+    /// The body of a sealed token, if its version is known and its checksum is this cluster's.
     #[must_use]
     pub fn open(self, sealed: &[u8]) -> Option<&[u8]> {
         let (sum, body) = sealed.strip_prefix(&[VERSION])?.split_first_chunk()?;
-        (u64::from_be_bytes(*sum) == xxh3_64_with_seed(body, self.0)).then_some(body)
+        let is_intact = u64::from_be_bytes(*sum) == xxh3_64_with_seed(body, self.0);
+        if is_intact { Some(body) } else { None }
     }
 }
