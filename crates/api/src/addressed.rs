@@ -1,4 +1,4 @@
-//! What a request is about, for whoever measures and traces calls of any kind.
+//! What a request is about, for the metrics and traces of calls of any kind.
 
 /// A request of WorkflowService, OperatorService or AdminService. What it does not say is empty.
 pub trait NamespaceRequest {

@@ -4,6 +4,7 @@ use mainstay_base::Limits;
 
 use crate::log::{Entry, SuggestFrom};
 
+/// `value` if it is positive, and else `default`.
 fn or_default<T: Default + PartialEq + PartialOrd>(value: T, default: T) -> T {
     if value > T::default() { value } else { default }
 }
@@ -43,12 +44,24 @@ impl Entry {
     #[must_use]
     pub fn with_limits(mut self, limits: &Limits) -> Self {
         let default = Limits::default();
-        let unless = |value: i64, default: i64| if value == default { 0 } else { value };
+        let zero_if_default = |value: i64, default: i64| if value == default { 0 } else { value };
+
         let suggest = SuggestFrom {
-            history_count: unless(limits.history_count_suggest, default.history_count_suggest),
-            history_size: unless(limits.history_size_suggest, default.history_size_suggest),
+            history_count: zero_if_default(
+                limits.history_count_suggest,
+                default.history_count_suggest,
+            ),
+            history_size: zero_if_default(
+                limits.history_size_suggest,
+                default.history_size_suggest,
+            ),
         };
-        self.suggest_from = (suggest != SuggestFrom::default()).then_some(suggest);
+        self.suggest_from = if suggest == SuggestFrom::default() {
+            None
+        } else {
+            Some(suggest)
+        };
+
         self.blob_size_max = if limits.blob_size == default.blob_size {
             0
         } else {
@@ -58,7 +71,7 @@ impl Entry {
         self.task_timeout_ns = limits.task_timeout_ns;
         self.operation_timeout_ns = limits.operation_timeout_ns;
         self.session_skips = limits.session_skips;
-        self.history_size_max = unless(limits.history_size, default.history_size);
+        self.history_size_max = zero_if_default(limits.history_size, default.history_size);
         self
     }
 }

@@ -10,8 +10,11 @@ impl NamespaceRecord {
     /// Whether nothing may run in it, since the source of its migration is in charge.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.migration
-            .as_ref()
-            .is_some_and(|it| matches!(it.phase(), Phase::Copying | Phase::Fenced | Phase::Aborted))
+        self.migration.as_ref().is_some_and(|migration| {
+            matches!(
+                migration.phase(),
+                Phase::Copying | Phase::Fenced | Phase::Aborted
+            )
+        })
     }
 }

@@ -50,10 +50,10 @@ impl OpSpec {
     /// The row of a command's operation. `None` stands for a call that is not a command, such as a query.
     #[must_use]
     pub fn of(op: Option<&Op>) -> Self {
-        op.map_or(
-            engine(FIRST, "Unknown", "Unknown").kind(CommandKind::Call),
-            row,
-        )
+        match op {
+            Some(op) => row(op),
+            None => engine(FIRST, "Unknown", "Unknown").kind(CommandKind::Call),
+        }
     }
 
     fn new_work(self) -> Self {
@@ -82,6 +82,7 @@ impl OpSpec {
     }
 }
 
+/// The row of an operation that the engine handles, of the kind `Work` and with no flag set.
 fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpec {
     OpSpec {
         executor: Executor::Engine,
@@ -95,6 +96,7 @@ fn engine(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpe
     }
 }
 
+/// The same for an operation that the shard handles.
 fn shard(level: u32, metric: &'static str, store_metric: &'static str) -> OpSpec {
     OpSpec {
         executor: Executor::Shard,
@@ -196,12 +198,13 @@ fn row(op: &Op) -> OpSpec {
     }
 }
 
-/// Any other patch would make the schedule act on what it has missed.
+/// Whether a patch only pauses its schedule. Any other patch would make the schedule act on what it has missed.
 fn only_pauses(patch: &SchedulePatch) -> bool {
     let acts = patch.trigger_immediately.is_some() || !patch.backfill_request.is_empty();
     !patch.pause.is_empty() && patch.unpause.is_empty() && !acts
 }
 
+/// Whether a batch job terminates or deletes the workflows or activities that it selects.
 fn ends_its_targets(operation: &BatchOperation) -> bool {
     use BatchOperation as B;
     matches!(

@@ -6,10 +6,11 @@ use prost_types::{Duration, Timestamp};
 /// The length of a duration.
 #[must_use]
 pub fn nanos(duration: Option<&Duration>) -> i64 {
-    duration.map_or(0, |it| {
-        it.seconds
+    duration.map_or(0, |duration| {
+        duration
+            .seconds
             .saturating_mul(NANOS_PER_SECOND)
-            .saturating_add(it.nanos.into())
+            .saturating_add(duration.nanos.into())
     })
 }
 
@@ -25,14 +26,18 @@ pub fn duration(nanos: i64) -> Option<Duration> {
 /// A time field, which is absent if it is 0.
 #[must_use]
 pub fn time(ns: i64) -> Option<Timestamp> {
+    if ns == 0 {
+        return None;
+    }
+
     let (seconds, nanos) = mainstay_base::Timestamp::from_nanos(ns).to_parts();
-    (ns != 0).then_some(Timestamp { seconds, nanos })
+    Some(Timestamp { seconds, nanos })
 }
 
 /// Nanoseconds since the epoch.
 #[must_use]
 pub fn time_ns(time: Option<&Timestamp>) -> i64 {
-    time.map_or(0, |it| {
-        mainstay_base::Timestamp::from_parts(it.seconds, it.nanos).as_nanos()
+    time.map_or(0, |time| {
+        mainstay_base::Timestamp::from_parts(time.seconds, time.nanos).as_nanos()
     })
 }

@@ -55,20 +55,15 @@ impl<A: RpcMessage> Future for UnaryCall<'_, A> {
     }
 }
 
+/// Encodes a request, and returns the call that sends it to the method at `path`.
 pub(crate) fn unary<'a, A>(
     grpc: &'a mut Grpc<impl Transport>,
     path: &'static str,
     request: Request<impl RpcMessage>,
 ) -> UnaryCall<'a, A> {
     let (metadata, extensions, message) = request.into_parts();
-    UnaryCall(
-        send(
-            grpc,
-            path,
-            Request::from_parts(metadata, extensions, Frame::of(&message)),
-        ),
-        PhantomData,
-    )
+    let request = Request::from_parts(metadata, extensions, Frame::of(&message));
+    UnaryCall(send(grpc, path, request), PhantomData)
 }
 
 fn send<'a>(

@@ -24,15 +24,20 @@ impl ExternalPayloads {
     /// Those of an encoded `HistoryEvent`. Search attributes are never stored elsewhere.
     #[must_use]
     pub fn of_event(event: &[u8]) -> Self {
-        let mut found = Self::default();
+        let mut payloads = Self::default();
         if let Some(schema) = Schema::event() {
-            found.add(schema, event, 0);
+            payloads.add(schema, event, 0);
         }
-        found
+        payloads
     }
 
+    /// Adds the references in an encoded message and in all messages inside it. `depth` counts the messages around it.
     fn add(&mut self, schema: &Schema, message: &[u8], depth: usize) {
-        for raw in fields(message).filter(|_| depth < DEPTH_MAX) {
+        if depth >= DEPTH_MAX {
+            return;
+        }
+
+        for raw in fields(message) {
             let Some((_, field)) = schema.field(raw.number) else {
                 continue;
             };
@@ -40,7 +45,8 @@ impl ExternalPayloads {
                 Some(_) if field.name == REFERENCES => {
                     let size = ExternalPayloadDetails::decode(raw.content)
                         .map_or(0, |details| details.size_bytes);
-                    (self.count, self.bytes) = (self.count + 1, self.bytes.saturating_add(size));
+                    self.count += 1;
+                    self.bytes = self.bytes.saturating_add(size);
                 }
                 Some(inner) if inner.name != "SearchAttributes" => {
                     self.add(inner, raw.content, depth + 1)

@@ -41,7 +41,7 @@ pub fn omitted_by(message: &str) -> u64 {
 /// One failure of a chain.
 #[derive(Clone, Copy)]
 pub(super) struct Link<'a> {
-    /// With its causes.
+    /// The whole encoded failure, including its causes.
     pub(super) encoded: &'a [u8],
     /// Its own fields, before and after its cause.
     own: [&'a [u8]; 2],
@@ -50,6 +50,7 @@ pub(super) struct Link<'a> {
 }
 
 impl<'a> Link<'a> {
+    /// Splits an encoded failure around its cause. If a field occurs twice, the last one counts.
     fn of(encoded: &'a [u8]) -> Self {
         let mut link = Self {
             encoded,
@@ -88,17 +89,19 @@ impl<'a> Chain<'a> {
         if kept.len() <= depth_max {
             return Self { kept, omitted: 0 };
         }
+
         kept.truncate(OUTERMOST_KEPT);
         let mut omitted = 0_u64;
         for link in links().skip(OUTERMOST_KEPT) {
             match link.cause {
                 Some(_) => {
-                    omitted =
-                        omitted.saturating_add(str::from_utf8(link.message).map_or(1, omitted_by))
+                    let stands_for = str::from_utf8(link.message).map_or(1, omitted_by);
+                    omitted = omitted.saturating_add(stands_for);
                 }
                 None => kept.push(link),
             }
         }
+
         // A client can write any number into a message.
         Self {
             kept,
@@ -108,13 +111,18 @@ impl<'a> Chain<'a> {
 
     /// The encoded chain, if it was shortened.
     pub(super) fn shortened(&self) -> Option<Vec<u8>> {
-        let (root, outer) = self.kept.split_last().filter(|_| self.omitted > 0)?;
+        if self.omitted == 0 {
+            return None;
+        }
+
+        let (root, outer) = self.kept.split_last()?;
         let omission = omission(self.omitted).encode_to_vec();
         let parts: Vec<[&[u8]; 2]> = outer
             .iter()
             .map(|link| link.own)
             .chain([[&omission[..], &[]]])
             .collect();
+
         // The length of each failure's cause, innermost first.
         let mut lengths = Vec::with_capacity(parts.len());
         let mut length = root.encoded.len();
@@ -123,6 +131,8 @@ impl<'a> Chain<'a> {
             length +=
                 before.len() + after.len() + key_len(CAUSE) + encoded_len_varint(length as u64);
         }
+
+        // Each failure's cause is written as its last field, so nothing has to follow the root cause.
         let mut out = Vec::with_capacity(length);
         for ([before, after], length) in parts.iter().zip(lengths.into_iter().rev()) {
             out.extend_from_slice(before);

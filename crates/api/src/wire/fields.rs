@@ -21,8 +21,10 @@ pub(super) fn fields(message: &[u8]) -> impl Iterator<Item = RawField<'_>> {
         if rest.is_empty() {
             return None;
         }
+
         let start = message.len() - rest.len();
         let (number, wire_type) = decode_key(&mut rest).ok()?;
+        // How many bytes of the value are still to be read. A varint is consumed here.
         let length = match wire_type {
             WireType::Varint => decode_varint(&mut rest).ok().map(|_| 0)?,
             WireType::SixtyFourBit => 8,
@@ -32,6 +34,7 @@ pub(super) fn fields(message: &[u8]) -> impl Iterator<Item = RawField<'_>> {
         };
         let (value, after) = rest.split_at_checked(length)?;
         rest = after;
+
         let content = if wire_type == WireType::LengthDelimited {
             value
         } else {

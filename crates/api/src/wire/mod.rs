@@ -70,6 +70,7 @@ pub fn decode_limited<M: NamedMessage>(bytes: Bytes) -> Result<M, RequestError> 
     decode_within(Schema::of::<M>(), bytes)
 }
 
+/// Checks the limits and shortens chains of causes if there is a schema, and then decodes.
 fn decode_within<M: NamedMessage>(
     schema: Option<&'static Schema>,
     bytes: Bytes,
@@ -90,8 +91,10 @@ fn decode_within<M: NamedMessage>(
 /// # Errors
 /// If it is malformed.
 pub fn decode_stored<M: NamedMessage>(bytes: Bytes) -> Result<M, DecodeError> {
-    M::decode(bytes.clone())
-        .or_else(|error| shorten::<M>(&bytes, FAILURE_DEPTH_MAX).map_or(Err(error), M::decode))
+    M::decode(bytes.clone()).or_else(|error| match shorten::<M>(&bytes, FAILURE_DEPTH_MAX) {
+        Some(shortened) => M::decode(shortened),
+        None => Err(error),
+    })
 }
 
 /// A stored history event as clients can decode it. Earlier releases stored chains of causes that are too deep for some responses.

@@ -80,15 +80,20 @@ type Rewritten = Result<Option<Vec<u8>>, Violation>;
 
 /// The state of one pass.
 pub(super) struct Scan {
+    /// Chains of more failures than this are shortened.
     depth_max: usize,
+    /// Whether any limits on fields are enforced.
     checks_counts: bool,
+    /// Whether the length of strings is among them.
     checks_strings: bool,
+    /// The elements of repeated fields and maps that were seen so far.
     elements: usize,
     /// Messages around the one that is read.
     nesting: usize,
 }
 
 impl Scan {
+    /// A pass that enforces all limits of a request.
     pub(super) fn of_request() -> Self {
         Self {
             depth_max: FAILURE_DEPTH_MAX,
@@ -110,6 +115,7 @@ impl Scan {
         }
     }
 
+    /// Checks an encoded message of this type, and shortens its chains of causes.
     pub(super) fn message(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
         if !schema.holds_failure {
             return if self.checks_counts {
@@ -118,6 +124,7 @@ impl Scan {
                 Ok(None)
             };
         }
+
         if schema.is("temporal.api.failure.v1", "Failure") {
             self.failure(schema, bytes)
         } else if schema.is("google.protobuf", "Any") {
@@ -127,17 +134,18 @@ impl Scan {
             })
         } else if schema.is("temporal.api.history.v1", "HistoryEvent") {
             // Imported events were stored once, and are decoded one at a time.
-            let mut own = Self {
+            let mut event_scan = Self {
                 elements: 0,
                 checks_strings: false,
                 ..*self
             };
-            own.fields(schema, bytes, |_, field| field.message())
+            event_scan.fields(schema, bytes, |_, field| field.message())
         } else {
             self.fields(schema, bytes, |_, field| field.message())
         }
     }
 
+    /// Checks the failures of a chain that are kept, one after the other, and shortens the chain if it is too long.
     fn failure(&mut self, schema: &Schema, bytes: &[u8]) -> Rewritten {
         let chain = Chain::of(bytes, self.depth_max);
         for link in &chain.kept {
@@ -148,7 +156,7 @@ impl Scan {
         Ok(chain.shortened())
     }
 
-    /// `inner` says which fields are entered, and as which type.
+    /// Checks each field of a message, and enters those for which `inner` returns a type. Returns a copy if one of them was rewritten.
     fn fields(
         &mut self,
         schema: &Schema,
@@ -156,7 +164,10 @@ impl Scan {
         inner: impl Fn(u32, &Field) -> Option<&'static Schema>,
     ) -> Rewritten {
         let mut counts = [0_u16; FIELDS_MAX];
-        let (mut out, mut copied): (Option<Vec<u8>>, usize) = (None, 0);
+        // The copy is begun at the first rewritten field. It has the input up to the offset `copied`.
+        let mut out: Option<Vec<u8>> = None;
+        let mut copied = 0;
+
         for raw in fields(bytes) {
             if matches!(raw.wire_type, WireType::StartGroup | WireType::EndGroup) {
                 return Err(Problem::Group.into());
@@ -165,18 +176,23 @@ impl Scan {
             let Some((at, field)) = schema.field(raw.number) else {
                 continue;
             };
+
+            // Adds this field to a violation's path. A field that is nested in itself too deeply is named once.
             let within = |mut violation: Violation| {
-                if violation.path.first() != Some(&field.name)
-                    || violation.problem != Problem::Nesting
-                {
+                let is_repetition = violation.problem == Problem::Nesting
+                    && violation.path.first() == Some(&field.name);
+                if !is_repetition {
                     violation.path.insert(0, field.name);
                 }
                 violation
             };
-            if let Some(count) = counts.get_mut(at).filter(|_| self.checks_counts) {
+            if self.checks_counts
+                && let Some(count) = counts.get_mut(at)
+            {
                 self.check(field, &raw, count)
                     .map_err(|problem| within(problem.into()))?;
             }
+
             let Some(inner) = inner(raw.number, field) else {
                 continue;
             };
@@ -186,6 +202,7 @@ impl Scan {
             self.nesting += 1;
             let rewritten = self.message(inner, raw.content).map_err(within)?;
             self.nesting -= 1;
+
             if let Some(content) = rewritten {
                 let out = out.get_or_insert_default();
                 out.extend_from_slice(&bytes[copied..raw.span.start]);
@@ -194,19 +211,22 @@ impl Scan {
                 copied = raw.span.end;
             }
         }
+
         if let Some(out) = &mut out {
             out.extend_from_slice(&bytes[copied..]);
         }
         Ok(out)
     }
 
-    /// `count`: how many elements of the field came before.
+    /// Checks one occurrence of a field against the limits. `count` has the field's elements so far, and is updated.
     fn check(&mut self, field: &Field, raw: &RawField<'_>, count: &mut u16) -> Result<(), Problem> {
         const { assert!(LONG_REPEATED_MAX < u16::MAX as usize && REPEATED_MAX < LONG_REPEATED_MAX) };
+
         let is_long = raw.content.len() > STRING_SIZE_MAX && matches!(field.kind, Kind::String);
         if is_long && self.checks_strings && !BLOB_STRINGS.contains(&field.name) {
             return Err(Problem::String(raw.content.len()));
         }
+
         let elements = match (field.kind, raw.wire_type) {
             // Packed: each varint ends with a byte below 128.
             (Kind::Number, WireType::LengthDelimited) => {
@@ -216,6 +236,7 @@ impl Scan {
         };
         let total = usize::from(*count) + elements;
         *count = u16::try_from(total).unwrap_or(u16::MAX);
+
         if !field.is_repeated {
             return if total > 1 && matches!(field.kind, Kind::Message(_)) {
                 Err(Problem::Duplicate)
@@ -223,6 +244,8 @@ impl Scan {
                 Ok(())
             };
         }
+
+        // The first comparison spares most fields the lookup by name.
         if total > REPEATED_MAX && total > repeated_max(field.name) {
             return Err(Problem::Repeated(repeated_max(field.name)));
         }
@@ -237,17 +260,19 @@ impl Scan {
 
 /// The type of what an `Any` holds, if the server decodes that.
 fn packed_in(any: &[u8]) -> Option<&'static Schema> {
-    let url = str::from_utf8(
-        fields(any)
-            .filter(|field| field.number == TYPE_URL)
-            .last()?
-            .content,
-    )
-    .ok()?;
+    // As in a decoder, the last occurrence of a field counts.
+    let url_field = fields(any)
+        .filter(|field| field.number == TYPE_URL)
+        .last()?;
+    let url = str::from_utf8(url_field.content).ok()?;
     let name = url
         .rsplit('/')
         .next()?
         .strip_prefix(UPDATE_PACKAGE)?
         .strip_prefix('.')?;
-    Schema::named(UPDATE_PACKAGE, name).filter(|_| UPDATE_ANSWERS.contains(&name))
+
+    if !UPDATE_ANSWERS.contains(&name) {
+        return None;
+    }
+    Schema::named(UPDATE_PACKAGE, name)
 }

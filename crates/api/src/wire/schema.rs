@@ -54,6 +54,7 @@ impl Schema {
         *EVENT
     }
 
+    /// The schema of the message type with this package and name.
     pub(super) fn named(package: &str, name: &str) -> Option<&'static Self> {
         let at = MESSAGES
             .binary_search_by(|schema| (schema.package, schema.name).cmp(&(package, name)))
