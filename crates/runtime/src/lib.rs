@@ -48,7 +48,7 @@ pub trait Runtime: AsyncRuntime<JoinError: Send> + Send + Sync + Sized + 'static
         let parsed = address.parse().map(|address| vec![address]);
         async move { parsed.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error)) }
     }
-    /// Connects, without a time-out of its own.
+    /// Connects, without a timeout of its own.
     fn connect(address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
     /// The verified client certificate of a stream, if it has one. Known once bytes were read from the stream.
     fn certificate(_: &Self::Stream) -> Option<Arc<Certificate>> {

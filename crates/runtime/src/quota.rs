@@ -13,22 +13,25 @@ use mainstay_base::limits::ANONYMOUS_MESSAGE_SIZE_MAX;
 use mainstay_base::sync::lock;
 use tokio::sync::Notify;
 
-/// Such a message is about as large as the state of its call. And callers without credentials must not be able to use up a share.
+/// Messages up to this size need no reservation. Such a message is about as large as the state of its call, and callers without
+/// credentials must not be able to use up a share.
 const UNCOUNTED_BYTES: Knob<usize> = Knob::new(
     "memory: bytes of a message that is not counted",
     ANONYMOUS_MESSAGE_SIZE_MAX,
     &[2_048],
 );
 
-/// Clones are handles of the same quota.
+/// A capacity from which tenants reserve. Clones are handles of the same quota.
 #[derive(Clone, Debug)]
 pub struct Quota(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     capacity: AtomicUsize,
+    /// A tenant may hold what is free divided by this.
     divisor: usize,
     usage: Mutex<Usage>,
+    /// Wakes waiting reservations when there may be more room.
     released: Notify,
     /// Held by the tenant that has waited longest for its first reservation.
     first_tenant: tokio::sync::Mutex<()>,
@@ -36,6 +39,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Usage {
+    /// The sum of all reservations.
     total: usize,
     /// The same with each reservation at its [`Shared::charge`].
     charged: usize,
@@ -46,7 +50,9 @@ struct Usage {
 
 #[derive(Debug, Default)]
 struct Tenant {
+    /// The sum of the charges of its reservations.
     charged: usize,
+    /// How many reservations it has, granted or not. The tenant is removed with its last one.
     reservations: usize,
     /// Held by the reservation that has waited longest, so that a release wakes one task for each tenant.
     first_waiter: Arc<tokio::sync::Mutex<()>>,
@@ -60,6 +66,7 @@ pub struct Reservation {
     amount: usize,
     /// Its [`Shared::charge`] when it was granted. The capacity may have changed since.
     charge: usize,
+    /// Whether [`Usage::promised`] is kept free for this reservation, which still waits.
     has_promise: bool,
 }
 
@@ -80,7 +87,8 @@ impl Shared {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// One reservation counts as a tenant's largest share at most. Otherwise it would wait for all others, and all others for it.
+    /// What a reservation of `amount` counts as in admission: at most a tenant's largest share. Otherwise it would wait for all others, and
+    /// all others for it.
     fn charge(&self, amount: usize) -> usize {
         amount.min((self.capacity() / (self.divisor + 1)).max(1))
     }
@@ -106,7 +114,7 @@ impl Quota {
         bytes > UNCOUNTED_BYTES.get()
     }
 
-    /// For all tenants together.
+    /// The capacity for all tenants together.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.0.capacity()
@@ -119,7 +127,7 @@ impl Quota {
         }
     }
 
-    /// By all tenants together.
+    /// The amount that all tenants together have reserved.
     #[must_use]
     pub fn used(&self) -> usize {
         lock(&self.0.usage).total
@@ -131,21 +139,24 @@ impl Quota {
         lock(&self.0.usage)
             .tenants
             .get(tenant)
-            .is_some_and(|own| own.first_waiter.try_lock().is_err())
+            .is_some_and(|tenant| tenant.first_waiter.try_lock().is_err())
     }
 
-    /// None if the tenant has its share, or others of its reservations wait.
+    /// Reserves without waiting. Returns `None` if the tenant has used up its share, or if other reservations of it are waiting.
     #[must_use]
     pub fn try_reserve(&self, tenant: &str, amount: usize) -> Option<Reservation> {
         let (mut reservation, first_waiter) = self.enter(tenant);
+
         let mut usage = lock(&self.0.usage);
         let is_granted = amount == 0
-            || first_waiter.try_lock().is_ok() && reservation.try_grow(&mut usage, amount);
+            || (first_waiter.try_lock().is_ok() && reservation.try_grow(&mut usage, amount));
+        // Unlock first: dropping a refused reservation takes the same lock.
         drop(usage);
-        is_granted.then_some(reservation)
+
+        if is_granted { Some(reservation) } else { None }
     }
 
-    /// Waits behind the tenant's earlier reservations. Tenants that hold nothing are served first, in order.
+    /// Reserves, and waits for room behind the tenant's earlier reservations. Tenants that hold nothing are served first, in order.
     pub async fn reserve(&self, tenant: &str, amount: usize) -> Reservation {
         // Declared first, so that a cancelled wait gives up its promise before the next tenant makes one.
         let mut _first_tenant = None;
@@ -153,15 +164,19 @@ impl Quota {
         if amount == 0 {
             return reservation;
         }
+
         let _first = first_waiter.lock().await;
         loop {
+            // Registered before the attempt, so that a release right after it is not missed.
             let released = self.0.released.notified();
             if reservation.try_grow(&mut lock(&self.0.usage), amount) {
                 return reservation;
             }
-            if reservation.has_promise || reservation.of_tenant(&lock(&self.0.usage)) > 0 {
+
+            if reservation.has_promise || reservation.charged_to_tenant(&lock(&self.0.usage)) > 0 {
                 released.await;
             } else {
+                // The tenant holds nothing. Once it is its turn, others must leave room for it, so that it cannot starve.
                 _first_tenant = Some(self.0.first_tenant.lock().await);
                 reservation.has_promise = true;
                 lock(&self.0.usage).promised = self.0.charge(amount);
@@ -169,7 +184,7 @@ impl Quota {
         }
     }
 
-    /// The same for a message, if it [counts](Self::counts).
+    /// Like [`Self::reserve`] for a message, if it is large enough to [count](Self::counts).
     pub async fn reserve_if_large(
         &self,
         tenant: impl std::fmt::Display + Send,
@@ -182,12 +197,14 @@ impl Quota {
         }
     }
 
-    /// Counts a large buffer until its last clone is dropped. None if the tenant has its share and the buffer `may_be_shed`.
+    /// Reserves the size of a large buffer until its last clone is dropped. If the tenant has used up its share, a buffer that `may_be_shed`
+    /// is dropped and `None` is returned; any other is counted all the same.
     #[must_use]
     pub fn count(&self, tenant: &str, bytes: Bytes, may_be_shed: bool) -> Option<Bytes> {
         if !Self::counts(bytes.len()) {
             return Some(bytes);
         }
+
         let reservation = if may_be_shed {
             self.try_reserve(tenant, bytes.len())?
         } else {
@@ -196,7 +213,7 @@ impl Quota {
         Some(reservation.attach(bytes))
     }
 
-    /// Counts what can neither wait nor be refused, so that others get less.
+    /// Reserves even beyond the capacity, for what can neither wait nor be refused. Others then get less.
     #[must_use]
     pub fn force(&self, tenant: &str, amount: usize) -> Reservation {
         let (mut reservation, _) = self.enter(tenant);
@@ -204,20 +221,21 @@ impl Quota {
         reservation
     }
 
+    /// Registers an empty reservation of a tenant. Returns it with the lock at which the tenant's reservations queue.
     fn enter(&self, tenant: &str) -> (Reservation, Arc<tokio::sync::Mutex<()>>) {
-        let (mut usage, tenant) = (lock(&self.0.usage), Arc::<str>::from(tenant));
-        let own = usage.tenants.entry(Arc::clone(&tenant)).or_default();
-        own.reservations += 1;
-        (
-            Reservation {
-                quota: Arc::clone(&self.0),
-                tenant,
-                amount: 0,
-                charge: 0,
-                has_promise: false,
-            },
-            Arc::clone(&own.first_waiter),
-        )
+        let mut usage = lock(&self.0.usage);
+        let tenant = Arc::<str>::from(tenant);
+        let tenant_usage = usage.tenants.entry(Arc::clone(&tenant)).or_default();
+        tenant_usage.reservations += 1;
+
+        let reservation = Reservation {
+            quota: Arc::clone(&self.0),
+            tenant,
+            amount: 0,
+            charge: 0,
+            has_promise: false,
+        };
+        (reservation, Arc::clone(&tenant_usage.first_waiter))
     }
 }
 
@@ -231,22 +249,33 @@ impl Reservation {
         })
     }
 
-    fn of_tenant(&self, usage: &Usage) -> usize {
-        usage.tenants.get(&self.tenant).map_or(0, |own| own.charged)
+    /// What this reservation's tenant is charged in all.
+    fn charged_to_tenant(&self, usage: &Usage) -> usize {
+        usage
+            .tenants
+            .get(&self.tenant)
+            .map_or(0, |tenant| tenant.charged)
     }
 
+    /// Grants `amount` to this empty reservation if the tenant's share allows it, and returns whether it did.
     fn try_grow(&mut self, usage: &mut Usage, amount: usize) -> bool {
-        let (own, charge) = (self.of_tenant(usage), self.quota.charge(amount));
-        let taken = usage.charged + if self.has_promise { 0 } else { usage.promised };
-        let free = self.quota.capacity().checked_sub(taken + charge);
+        let held = self.charged_to_tenant(usage);
+        let charge = self.quota.charge(amount);
+        let promised_to_others = if self.has_promise { 0 } else { usage.promised };
+        let taken = usage.charged + promised_to_others;
+        let free_afterwards = self.quota.capacity().checked_sub(taken + charge);
+
+        // An unused quota grants anything, and a tenant's first reservation needs only to fit.
         let fits = taken == 0
-            || free.is_some_and(|free| own == 0 || own + charge <= free / self.quota.divisor);
+            || free_afterwards
+                .is_some_and(|free| held == 0 || held + charge <= free / self.quota.divisor);
         if fits {
             self.grow(usage, amount);
         }
         fits
     }
 
+    /// Grants `amount` to this empty reservation without any check. That fulfils its promise, if it has one.
     fn grow(&mut self, usage: &mut Usage, amount: usize) {
         let charge = self.quota.charge(amount);
         usage
@@ -254,9 +283,11 @@ impl Reservation {
             .entry(Arc::clone(&self.tenant))
             .or_default()
             .charged += charge;
-        (usage.total, usage.charged, self.amount) =
-            (usage.total + amount, usage.charged + charge, amount);
+        usage.total += amount;
+        usage.charged += charge;
+        self.amount = amount;
         self.charge = charge;
+
         if std::mem::take(&mut self.has_promise) {
             usage.promised = 0;
         }
@@ -266,17 +297,20 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut usage = lock(&self.quota.usage);
-        let charge = self.charge;
-        (usage.total, usage.charged) = (usage.total - self.amount, usage.charged - charge);
+        usage.total -= self.amount;
+        usage.charged -= self.charge;
         if self.has_promise {
             usage.promised = 0;
         }
-        if let Some(own) = usage.tenants.get_mut(&self.tenant) {
-            (own.charged, own.reservations) = (own.charged - charge, own.reservations - 1);
-            if own.reservations == 0 {
+
+        if let Some(tenant) = usage.tenants.get_mut(&self.tenant) {
+            tenant.charged -= self.charge;
+            tenant.reservations -= 1;
+            if tenant.reservations == 0 {
                 usage.tenants.remove(&self.tenant);
             }
         }
+
         if self.amount > 0 || self.has_promise {
             self.quota.released.notify_waiters();
         }

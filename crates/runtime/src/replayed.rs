@@ -1,4 +1,4 @@
-//! The first bytes of a connection tell what it speaks. Whoever has read them to know gives them again.
+//! The first bytes of a connection tell its protocol. After they were read to detect it, this stream replays them for the protocol's handler.
 
 use std::io;
 use std::pin::Pin;
@@ -6,10 +6,11 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream whose first bytes were read already and are given again.
+/// A stream that first replays the bytes that were already read from it.
 pub struct PrefixedStream<T> {
     first: Vec<u8>,
-    given: usize,
+    /// How many bytes of `first` have been replayed.
+    replayed: usize,
     rest: T,
 }
 
@@ -18,12 +19,12 @@ impl<T> PrefixedStream<T> {
     pub fn new(first: Vec<u8>, rest: T) -> Self {
         Self {
             first,
-            given: 0,
+            replayed: 0,
             rest,
         }
     }
 
-    /// The bytes that were read, whether they were given again or not.
+    /// The bytes that were already read, whether they have been replayed or not.
     pub fn first(&self) -> &[u8] {
         &self.first
     }
@@ -47,12 +48,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for PrefixedStream<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.given < this.first.len() {
-            let count = buffer.remaining().min(this.first.len() - this.given);
-            buffer.put_slice(&this.first[this.given..this.given + count]);
-            this.given += count;
+        if this.replayed < this.first.len() {
+            let count = buffer.remaining().min(this.first.len() - this.replayed);
+            buffer.put_slice(&this.first[this.replayed..this.replayed + count]);
+            this.replayed += count;
             return Poll::Ready(Ok(()));
         }
+
         Pin::new(&mut this.rest).poll_read(context, buffer)
     }
 }

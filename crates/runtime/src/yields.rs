@@ -2,13 +2,15 @@
 //!
 //! Under load they add to its batch. For a lone client they add nothing, and each yield wakes another thread in vain.
 
-/// After so many yields in a row that added nothing, only every so many writes try one.
+/// After this many writes in a row that no other task added to, a writer stops yielding.
 const MISSES_MAX: u32 = 4;
+/// It then still yields before one in this many writes, to notice when the load returns.
 const PROBE_EVERY: u32 = 16;
 
 /// The outcomes of a writer's last yields.
 #[derive(Debug, Default)]
 pub struct YieldPolicy {
+    /// Writes in a row that no other task added to.
     misses: u32,
 }
 
@@ -19,7 +21,7 @@ impl YieldPolicy {
         self.misses < MISSES_MAX || self.misses.is_multiple_of(PROBE_EVERY)
     }
 
-    /// To be called for each write: whether others have added to it.
+    /// Records whether other tasks added to a write. Call it for each write, also for those without a yield.
     pub fn record(&mut self, was_shared: bool) {
         self.misses = if was_shared {
             0
