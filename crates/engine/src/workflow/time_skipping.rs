@@ -2,6 +2,7 @@
 //!
 //! (Rules: docs/internals/testing-workflows.md, "A clock for each workflow".)
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mainstay_api::record::{ActivityRecord, RunClock, TimerRow, UserTimerRecord, timer_row::Kind};
@@ -211,7 +212,10 @@ pub fn fast_forward(
 /// Loads a run, and follows its successors to the one that has none.
 fn load_last_of_chain(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<Run> {
     let mut run = Run::load(tx, run_id)?;
-    while !run.details(tx).successor_run_id.is_empty() {
+
+    // The runs of a migration could name each other as successors, so the walk ends at a run that it has seen.
+    let mut visited = BTreeSet::new();
+    while visited.insert(run.id) && !run.details(tx).successor_run_id.is_empty() {
         run = Run::load(tx, &run.details(tx).successor_run_id)?;
     }
     Ok(run)

@@ -1,9 +1,15 @@
 //! Histories that no workflow can go on from are refused with the reason, before anything is logged.
 
+use std::sync::mpsc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use mainstay_api::log::{self, command::Op};
+use mainstay_api::record::{RunDetails, RunRecord};
 use mainstay_api::temporal::common::v1::WorkflowType;
-use mainstay_api::temporal::enums::v1::EventType;
+use mainstay_api::temporal::enums::v1::{
+    EventType, FastForwardPollingResult, WorkflowExecutionStatus,
+};
 use mainstay_api::temporal::history::v1::history_event::Attributes;
 use mainstay_api::temporal::history::v1::{
     ActivityPropertiesModifiedExternallyEventAttributes, ActivityTaskCompletedEventAttributes,
@@ -12,11 +18,13 @@ use mainstay_api::temporal::history::v1::{
 };
 use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::RunId;
 use mainstay_base::limits::{HISTORY_COUNT_MAX, IMPORT_SIZE_MAX};
-use mainstay_engine::check_past;
+use mainstay_engine::{Row, Table, check_past, details_row, fast_forward};
 use prost::Message;
 
 use crate::support::machine::Machine;
+use crate::support::store::MemStore;
 
 /// Started, task scheduled, signalled.
 fn history() -> Vec<Bytes> {
@@ -207,4 +215,49 @@ fn what_does_not_fit_together_changes_nothing() {
             .contains("something in it ends that never began")
     );
     assert!(changes.is_empty());
+}
+
+/// A migration checks each copy alone, so it accepts two runs that name each other as successors.
+#[test]
+fn poll_for_a_fast_forward_ends_at_runs_that_follow_each_other() {
+    let entity = Machine::entity("wf");
+    let first = RunId::from_bytes([1; 16]);
+    let second = RunId::from_bytes([2; 16]);
+
+    let mut store = MemStore::default();
+    let rows = store.rows.entry(entity.clone()).or_default();
+    for (run, successor) in [(first, second), (second, first)] {
+        let record = RunRecord {
+            run_id: run.to_string(),
+            status: WorkflowExecutionStatus::ContinuedAsNew as i32,
+            next_event_id: 6,
+            close_ns: 1,
+            ..Default::default()
+        };
+        let details = RunDetails {
+            successor_run_id: successor.to_string(),
+            ..Default::default()
+        };
+        let record_row = Row {
+            table: Table::Run,
+            run: Some(run),
+            id: Vec::new(),
+        };
+        rows.insert(record_row, record.encode_to_vec().into());
+        rows.insert(details_row(run), details.encode_to_vec().into());
+    }
+
+    // In a thread of its own, so that an endless loop fails the test.
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let answer = fast_forward(&store, &entity, &first.to_string(), "ff");
+        sender.send(answer).unwrap();
+    });
+
+    let answer = receiver.recv_timeout(Duration::from_secs(30)).unwrap();
+    let (_, response) = answer.unwrap().unwrap();
+    assert_eq!(
+        response.fast_forward_polling_result(),
+        FastForwardPollingResult::FastForwardFailed
+    );
 }
