@@ -216,6 +216,12 @@ pub const OPERATION_REPAIR_RELATION: u32 = 5;
 /// schedule stops waiting for a lost workflow that cannot begin again.
 pub const REPEATED_STARTS: u32 = 5;
 
+/// A child's close reaches every run that a reset has made of its parent, also if the parent's own run has expired.
+pub const CLOSES_REACH_RESET_RUNS: u32 = 5;
+
+/// Only a completion without commands and messages counts as a heartbeat of its workflow task, and can be timed out for that.
+pub const PROGRESS_ENDS_HEARTBEATS: u32 = 5;
+
 /// A shard creates no entity in a namespace that it knows as deleted, or has removed.
 pub const NO_STARTS_AFTER_DELETION: u32 = 5;
 

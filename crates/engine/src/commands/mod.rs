@@ -315,8 +315,8 @@ fn failure_message(cause: Cause, text: &str) -> String {
     }
 }
 
-/// Times the workflow task out if the request forces another task, and the worker has already kept
-/// this one alive with heartbeats for too long. Returns whether it did.
+/// Times the workflow task out if the request is only a heartbeat, and the worker has already kept
+/// the task alive with heartbeats for too long. Returns whether it did.
 fn time_out_heartbeat_streak(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -325,8 +325,14 @@ fn time_out_heartbeat_streak(
     let Some(task) = run.record.workflow_task.clone() else {
         return false;
     };
+
+    // A timeout would drop the commands, such as the result of a local activity, which then runs again.
+    let has_progress = tx.has(features::PROGRESS_ENDS_HEARTBEATS)
+        && !(request.commands.is_empty() && request.messages.is_empty());
+    let is_heartbeat = request.force_create_new_workflow_task && !has_progress;
+
     let streak_ns = tx.now().saturating_sub(task.original_scheduled_ns);
-    if !request.force_create_new_workflow_task || streak_ns <= HEARTBEAT_STREAK_TIMEOUT_NS {
+    if !is_heartbeat || streak_ns <= HEARTBEAT_STREAK_TIMEOUT_NS {
         return false;
     }
 
@@ -717,8 +723,9 @@ fn schedule_next_task(
         return Ok(None);
     }
 
-    // A heartbeat continues its streak. Any command counts as progress and ends the streak.
-    let is_heartbeat = is_forced && request.commands.is_empty();
+    // A heartbeat continues its streak. Any command or message counts as progress and ends the streak.
+    let has_messages = tx.has(features::PROGRESS_ENDS_HEARTBEATS) && !request.messages.is_empty();
+    let is_heartbeat = is_forced && request.commands.is_empty() && !has_messages;
     let streak_start_ns = if is_heartbeat {
         completed_task.original_scheduled_ns
     } else {

@@ -13,6 +13,8 @@
 //! An abandoned child is independent: it is started even if the parent has closed since, and then runs at once. If a child outlives its
 //! parent's run, its outcome is kept in that run's rows, because the run may be reset to a point at which it waited for the child.
 
+use std::collections::BTreeSet;
+
 use mainstay_api::record::{
     AskChild, ChildClosed, ChildRecord, CloseChild, EntityMessage, MessageOutcome, ReleaseChild,
     StartChild, WithdrawStart, child_closed::Close, entity_message::Body, message_outcome::Outcome,
@@ -38,7 +40,7 @@ use crate::state::transaction::{Transaction, numbered};
 use crate::tasks::activities::merged_priority;
 use crate::tasks::workflow_task;
 
-/// The most runs that a child's close is passed along, from its parent to the run that this was reset to, and so on.
+/// The most runs that a child's close is passed along, in each direction. See [`closed`].
 const RESETS_MAX: usize = 100;
 
 /// The row of the child that a run initiated with this event.
@@ -417,37 +419,76 @@ fn record_failed_start(
     forget(tx, run, child);
 }
 
-/// Handles a `ChildClosed` message, in the parent's run and in each run that this was reset to.
+/// Handles a `ChildClosed` message, in the parent's run and in each run that a reset has made of it.
 ///
-/// An open run records the close. A closed run keeps it in the child's row, since it may be reset to a point at which it waited for the child.
+/// It follows two chains. The first leads forward from the parent, to the run that this was last reset to, and so on. That misses a run if
+/// its base was reset again, and all of them once the parent has expired. So the second leads back from the current run, through those
+/// that each reset has superseded.
 pub(crate) fn closed(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     closed: &ChildClosed,
 ) -> ApplyResult<MessageOutcome> {
+    let mut visited = BTreeSet::new();
+
     let mut run_id = closed.parent_run_id.clone();
     for _ in 0..RESETS_MAX {
         let Some(run) = find_run(tx, &run_id)? else {
             break;
         };
-        let child = get(tx, &run, message.initiated_event_id)?;
+        // The usual case: a parent that is still open has never been reset.
+        let is_open_parent = run.is_open() && visited.is_empty();
         run_id.clone_from(&run.details(tx).reset_run_id);
 
-        let Some(mut child) = child else {
-            continue;
-        };
-        if !is_sender(&run, &child, message, closed) {
-            continue;
+        visited.insert(run.id);
+        tell_close(tx, run, message, closed)?;
+        if is_open_parent {
+            return Ok(done());
         }
+    }
 
-        if run.is_open() {
-            record_close(tx, run, child, closed)?;
-        } else if tx.has(features::MESSAGES_OUTLIVE_RUNS) {
-            child.closed = Some(closed.clone());
-            put(tx, &run, &child);
+    if !tx.has(features::CLOSES_REACH_RESET_RUNS) {
+        return Ok(done());
+    }
+
+    let execution = tx.execution()?.unwrap_or_default();
+    let mut run_id = execution.current_run_id;
+    for _ in 0..RESETS_MAX {
+        let Some(run) = find_run(tx, &run_id)? else {
+            break;
+        };
+        run_id.clone_from(&run.details(tx).superseded_run_id);
+
+        if visited.insert(run.id) {
+            tell_close(tx, run, message, closed)?;
         }
     }
     Ok(done())
+}
+
+/// Tells one run of a child's close, if it has that child.
+///
+/// An open run records the close. A closed run keeps it in the child's row, since it may be reset to a point at which it waited for the child.
+fn tell_close(
+    tx: &mut Transaction<'_>,
+    run: Run,
+    message: &EntityMessage,
+    closed: &ChildClosed,
+) -> ApplyResult<()> {
+    let Some(mut child) = get(tx, &run, message.initiated_event_id)? else {
+        return Ok(());
+    };
+    if !is_sender(&run, &child, message, closed) {
+        return Ok(());
+    }
+
+    if run.is_open() {
+        record_close(tx, run, child, closed)?;
+    } else if tx.has(features::MESSAGES_OUTLIVE_RUNS) {
+        child.closed = Some(closed.clone());
+        put(tx, &run, &child);
+    }
+    Ok(())
 }
 
 /// Whether this child of `run` is the one that reports its close. After a reset, the same event id may have initiated another child.

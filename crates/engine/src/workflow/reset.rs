@@ -90,6 +90,13 @@ pub(crate) fn reset(
         .callbacks
         .extend(callbacks::of_workflow(tx, &base)?);
 
+    // The children that the new run waits for report to another run. They find this one by that link.
+    if tx.has(features::CLOSES_REACH_RESET_RUNS)
+        && let Some(execution) = tx.execution()?
+    {
+        replayed.run.details_mut(tx).superseded_run_id = execution.current_run_id;
+    }
+
     // Loading the current run switches the transaction to its clock, so that of the new run is restored afterwards.
     supersede_current(tx, &request.reason, &mut replayed)?;
     replayed.run.use_clock(tx);

@@ -15,5 +15,6 @@ mod principals;
 mod property;
 mod reserved;
 mod schedules;
+mod task_heartbeats;
 mod transient;
 mod wide_tree;
