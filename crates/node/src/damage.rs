@@ -1,4 +1,4 @@
-//! Reacts to damaged rows: the replica that has one serves nothing more, since nobody knows which other rows are wrong.
+//! Reacts to damaged rows: a replica that has one serves nothing more, since it is unknown which other rows are wrong.
 //!
 //! The store recognises damage by checksums. The first read of a damaged row quarantines the replica of the row's
 //! group, and the group's leader rebuilds it. Other groups go on. The process ends if there is no other replica, if the
@@ -18,15 +18,16 @@ use mainstay_storage::{
 /// Quarantines the replica of a group, with a reason. Returns whether that is possible.
 type Quarantine = Box<dyn Fn(u32, &str) -> bool + Send + Sync>;
 
-/// What to do when damage is found.
+/// Watches the errors of the state store, and quarantines a replica or ends the process when one reports damage.
 #[derive(Clone)]
 pub(crate) struct Guard {
     /// Empty until the node serves.
     quarantine: Arc<OnceLock<Quarantine>>,
+    /// Ends the process.
     fatal: fn(&str) -> !,
 }
 
-/// The group of the row with this key.
+/// The group of the row with this key, which begins with the group's number.
 fn group_of(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*key.first_chunk()?))
 }
@@ -39,13 +40,13 @@ impl Guard {
         }
     }
 
-    /// From now on damage quarantines a replica, or stops the node. Before that, the start fails.
+    /// Arms the guard: from now on damage quarantines a replica, or stops the node. Before that, it only fails the start.
     pub(crate) fn serves(&self, quarantine: Quarantine) {
         // This is called once.
         let _set = self.quarantine.set(quarantine);
     }
 
-    /// The same store, with its errors watched.
+    /// Wraps a store, so that this guard sees its errors.
     pub(crate) fn watch(&self, store: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
         Arc::new(GuardedStore {
             store,
@@ -53,7 +54,8 @@ impl Guard {
         })
     }
 
-    /// Checks the result of reading this key, or the rows from it on.
+    /// Passes on the result of reading this key, or the rows from it on. Damage quarantines the replica of the key's
+    /// group, and ends the process if that is not possible.
     fn read<T>(&self, key: &[u8], read: Result<T, StorageError>) -> Result<T, StorageError> {
         if let Err(error @ StorageError::Corrupt(_)) = &read
             && let Some(quarantine) = self.quarantine.get()
@@ -64,17 +66,18 @@ impl Guard {
         read
     }
 
-    fn checked<T>(&self, done: Result<T, StorageError>) -> Result<T, StorageError> {
-        if let Err(error @ StorageError::Corrupt(_)) = &done
+    /// Passes on the result of an operation on the whole store. Damage ends the process, since it has no known group.
+    fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        if let Err(error @ StorageError::Corrupt(_)) = &result
             && self.quarantine.get().is_some()
         {
             (self.fatal)(&format!("the stored state is damaged: {error}"));
         }
-        done
+        result
     }
 }
 
-/// A store, or a view of one.
+/// A store, or a view of one, whose errors pass through a [`Guard`].
 struct GuardedStore<S> {
     store: S,
     guard: Guard,

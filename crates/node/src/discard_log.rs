@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::lock;
 
-/// Different reasons that are kept.
+/// How many different reasons are kept.
 const REASONS_MAX: usize = 16;
 
 /// Why entries were discarded, and how often. All clones share it.
@@ -12,10 +12,12 @@ const REASONS_MAX: usize = 16;
 pub struct DiscardLog(Arc<Mutex<Vec<(String, u64)>>>);
 
 impl DiscardLog {
+    /// Counts a discard, and makes its reason the latest. If the log is full, the oldest reason is dropped.
     pub(crate) fn add(&self, reason: &str) {
         let mut reasons = lock(&self.0);
         let known = reasons.iter().position(|(known, _)| known == reason);
         let count = known.map_or(0, |at| reasons.remove(at).1);
+
         if reasons.len() == REASONS_MAX {
             reasons.remove(0);
         }
@@ -28,7 +30,7 @@ impl DiscardLog {
         lock(&self.0).clone()
     }
 
-    /// A sentence for operators, if anything was discarded.
+    /// The message for operators if any entry was discarded.
     pub(crate) fn remark(&self) -> Option<String> {
         let reasons = lock(&self.0);
         let (last, _) = reasons.last()?;

@@ -20,22 +20,26 @@ use crate::evidence::Evidence;
 use crate::state::NodeState;
 use crate::state_machine::ShardMachine;
 
-/// See [`mainstay_consensus::Config::apply_interval`]. A new leader has so much to apply first.
+/// See [`mainstay_consensus::Config::apply_interval`]. A follower that becomes the leader must first apply the entries
+/// of up to this long.
 const APPLY_INTERVAL: Knob<Duration> = Knob::new(
     "apply: time between batches of a follower",
     Duration::from_millis(200),
     &[Duration::from_millis(10), Duration::from_secs(1)],
 );
 
-/// What all groups of a node have in common.
+/// Opens groups. It holds what all groups of a node have in common.
 pub(crate) struct GroupOpener<R: Runtime> {
+    /// This node's id.
     pub(crate) id: u64,
     pub(crate) settings: mainstay_consensus::Config,
+    /// `None` on a single node.
     pub(crate) peers: Option<Peers<R>>,
     /// The founding members of the cluster.
     pub(crate) founders: Vec<MemberRecord>,
-    /// How many shards the cluster was founded with, and how many replicas each has.
+    /// How many shards the cluster was founded with.
     pub(crate) shards: u32,
+    /// How many replicas each shard has.
     pub(crate) replicas: usize,
     pub(crate) log: Log<R>,
     pub(crate) stores: Stores,
@@ -52,7 +56,7 @@ pub(crate) struct GroupOpener<R: Runtime> {
 }
 
 impl<R: Runtime> GroupOpener<R> {
-    /// Opens a group on what the stores hold of it.
+    /// Prepares the replica of a group from what the stores hold of it. The returned future starts it.
     pub(crate) fn group(
         &self,
         group: u32,
@@ -62,14 +66,18 @@ impl<R: Runtime> GroupOpener<R> {
     > {
         let shard = Shard::new(group, Arc::clone(&self.stores.state)).knowing(self.newest_level);
         let shard = with_verdicts(shard, &*self.stores.log, group);
-        let last = self
+
+        // Another release may have applied and acknowledged the entries that the log has now. If one of them fails in
+        // this release, it must stop the replica instead of being discarded.
+        let last_inherited = self
             .is_inherited
             .then(|| self.stores.log.bounds(group))
             .transpose()?
             .and_then(|bounds| bounds.last);
         let shard = shard
-            .inheriting(last.unwrap_or_default())
+            .inheriting(last_inherited.unwrap_or_default())
             .with_failpoint(self.failpoint.clone());
+
         let indexed = shard.complete_index()?;
         if indexed > 0 {
             tracing::info!(
@@ -79,11 +87,10 @@ impl<R: Runtime> GroupOpener<R> {
                 "a missing index was built"
             );
         }
-        let (state, clock, discards) = (
-            Arc::clone(&self.state),
-            self.now.clone(),
-            self.discards.clone(),
-        );
+
+        let state = Arc::clone(&self.state);
+        let clock = self.now.clone();
+        let discards = self.discards.clone();
         let machine = Arc::new(ShardMachine {
             group,
             shard,
@@ -93,7 +100,9 @@ impl<R: Runtime> GroupOpener<R> {
             evidence: Arc::clone(&self.evidence),
             failpoint: self.apply_failpoint,
         });
-        // Its entries are few and small, and a node without them would not learn of revoked keys or new owners of task queues.
+
+        // The metadata group goes on when the disk is full. Its entries are few and small, and a node without them
+        // would not learn of revoked keys or new owners of task queues.
         let ignores_disk_reserve = group == METADATA_GROUP;
         let mut settings = mainstay_consensus::Config {
             founders: self.founders(group)?,
@@ -108,6 +117,7 @@ impl<R: Runtime> GroupOpener<R> {
         } else {
             settings.apply_interval = APPLY_INTERVAL.get();
         }
+
         Ok(Group::start(
             group,
             self.id,
@@ -118,8 +128,8 @@ impl<R: Runtime> GroupOpener<R> {
         ))
     }
 
-    /// The first voters of a group, if this node is one of them: founding members, or those that a split names. Other
-    /// members are added by the group's leader.
+    /// The first voters of a group with their addresses: founding members, or those that a split names. Empty if this
+    /// node is not one of them, since the group's leader adds other members.
     fn founders(&self, group: u32) -> Result<BTreeMap<u64, String>, StorageError> {
         let voters: BTreeMap<u64, String> = if group <= self.shards {
             let voters = self.founders.iter().take(voters_max(group, self.replicas));
@@ -138,6 +148,7 @@ impl<R: Runtime> GroupOpener<R> {
                 .map(|voter| (voter.node_id, voter.peer_address))
                 .collect()
         };
+
         Ok(if voters.contains_key(&self.id) {
             voters
         } else {
@@ -149,7 +160,7 @@ impl<R: Runtime> GroupOpener<R> {
 /// Tells a shard which of the entries that it has yet to apply were discarded by its group, so that a binary with a fix discards them, too.
 pub(crate) fn with_verdicts(shard: Shard, log: &dyn LogStore, group: u32) -> Shard {
     let mut discarded = BTreeSet::new();
-    // Whoever applies the log reports what is wrong with it.
+    // An error is ignored here: the code that applies the log reports what is wrong with it.
     let _read = shard.applied().and_then(|position| {
         offline::replay(log, group, position, &mut |entries, _| {
             discarded.extend(
@@ -161,6 +172,7 @@ pub(crate) fn with_verdicts(shard: Shard, log: &dyn LogStore, group: u32) -> Sha
             Ok(())
         })
     });
+
     shard.discarding(discarded)
 }
 

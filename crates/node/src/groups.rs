@@ -26,14 +26,16 @@ pub(crate) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<
         .map(|state| state.leadership_epoch())
 }
 
-/// Returns when this node's current leadership of the group has ended.
+/// Returns a future that completes when this node's current leadership of the group has ended.
 ///
-/// A change counts from this call on, and not from the first poll: work that is polled before may have missed it.
+/// A change counts from this call on, and not from the future's first poll, so that it covers work which the caller
+/// polls first.
 pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output = ()> + Send {
     let began = node
         .state()
         .group(group)
         .map(|state| (state.leadership_epoch(), state));
+
     async move {
         let Some((epoch, state)) = began else { return };
         loop {
@@ -46,7 +48,7 @@ pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output
     }
 }
 
-/// Returns when the group has another leader than this one.
+/// Waits until a leader of the group is known that is not the node `than`.
 pub(crate) async fn another_leader<R: Runtime>(node: &Node<R>, number: u32, than: u64) {
     let Ok(group) = node.group(number) else {
         return;
@@ -65,17 +67,18 @@ pub(crate) async fn another_leader<R: Runtime>(node: &Node<R>, number: u32, than
 #[derive(Clone, Copy)]
 pub(crate) struct UnchangedReplica {
     group: u32,
+    /// The group's count of installed snapshots when the read began.
     installs: u64,
 }
 
 impl UnchangedReplica {
-    /// To be called before the first row is read.
+    /// Begins the check. Call it before the first row is read. Fails if the rows are not whole now.
     pub(crate) fn from_now<R: Runtime>(node: &Node<R>, group: u32) -> Result<Self, Error> {
         let installs = node.group(group)?.installs().ok_or(Error::Moved)?;
         Ok(Self { group, installs })
     }
 
-    /// To be called after the last row was read. If it fails, what was read must not be used.
+    /// Ends the check. Call it after the last row was read. If it fails, what was read must not be used.
     pub(crate) fn ensure<R: Runtime>(self, node: &Node<R>) -> Result<(), Error> {
         let is_unchanged = node.group(self.group)?.installs() == Some(self.installs);
         if is_unchanged {
@@ -98,8 +101,8 @@ pub(crate) fn is_quarantined<R: Runtime>(node: &Node<R>, group: u32) -> bool {
         .is_ok_and(|group| group.quarantined().is_some())
 }
 
-/// Called if rows could not be read without which the caller cannot go on. The replica is rebuilt from another one; if
-/// that is not possible, the process ends.
+/// Handles a failed read of rows without which the caller cannot go on. A damaged replica is rebuilt from another one.
+/// Otherwise the process ends, unless the replica is quarantined already.
 pub(crate) fn cannot_read<R: Runtime>(node: &Node<R>, group: u32, error: &StorageError) {
     let reason = format!("the rows of group {group} cannot be read: {error}");
     let can_be_rebuilt =
@@ -109,7 +112,7 @@ pub(crate) fn cannot_read<R: Runtime>(node: &Node<R>, group: u32, error: &Storag
     }
 }
 
-/// False for a replica that is gone or not rebuilt yet, which may remember an old leader.
+/// Whether this node has a replica of the group that is not quarantined. Any other may remember an old leader.
 pub(crate) fn has_usable_replica<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     node.has_replica(group) && !is_quarantined(node, group)
 }
@@ -128,13 +131,14 @@ pub(crate) fn discards<R: Runtime>(node: &Node<R>, group: u32) -> Result<Replica
     let (store, ..) = shard.range();
     let view = store.view();
 
-    // Looked at after the view was taken: a quarantined replica counts entries as applied that it has skipped.
+    // This is checked after the view was taken: a quarantined replica counts entries as applied that it has skipped.
     if is_quarantined(node, group) {
         return Ok(ReplicaDiscards::default());
     }
     discards_in_view(shard, group, &*view).map_err(crate::unreadable)
 }
 
+/// Reads a replica's position and discards from one view of its rows.
 fn discards_in_view(
     shard: &Shard,
     group: u32,
@@ -168,6 +172,7 @@ pub(crate) fn ensure_confirmed<R: Runtime>(
     {
         return Ok(());
     }
+
     Err(Error::Aborted(format!(
         "the replicas of shard {group} have not agreed on a failed entry yet"
     )))

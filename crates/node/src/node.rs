@@ -46,13 +46,17 @@ pub(crate) struct AccessLease<R: Runtime> {
     pub(crate) renewing: tokio::sync::Mutex<()>,
 }
 
+/// What all handles of a node share.
 pub(crate) struct Inner<R: Runtime> {
     pub(crate) config: Config,
+    /// `None` on a single node.
     pub(crate) clustering: Option<ClusterContext<R>>,
+    /// See [`Node::is_leaving`].
     pub(crate) leaving: AtomicBool,
     pub(crate) state: Arc<NodeState>,
     /// One place for each group that can ever exist. The first ones are filled.
     pub(crate) groups: Vec<OnceLock<Group<R, ShardMachine>>>,
+    /// How many of `groups` are open.
     pub(crate) open: AtomicU32,
     pub(crate) opening: GroupOpener<R>,
     pub(crate) stores: Stores,
@@ -61,16 +65,18 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) row_cache: Arc<RowCache>,
     pub(crate) clock: Arc<Clock<R>>,
     pub(crate) retention_clock: RetentionClock<R>,
+    /// Serializes the changes of namespaces that this node makes.
     pub(crate) namespace_changes: tokio::sync::Mutex<()>,
     pub(crate) access_lease: AccessLease<R>,
     pub(crate) disk: DiskSpace,
     pub(crate) full_disks: FullDisks<R::Instant>,
     pub(crate) started: R::Instant,
     pub(crate) stopped: AtomicBool,
+    /// Notified when `stopped` is set.
     pub(crate) stopping: Notify,
 }
 
-/// A node. All clones are the same node. One may act for a caller.
+/// A handle of a node. All clones refer to the same node, and each may carry the context of a caller.
 pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
 
 /// The context of a call.
@@ -78,7 +84,7 @@ pub struct Node<R: Runtime>(pub(crate) Arc<Inner<R>>, Caller);
 struct Caller {
     /// The authenticated caller, whom the events of its commands name.
     principal: Option<Arc<Principal>>,
-    /// New work that is still queued then is rejected, so that the caller hears why before its own deadline.
+    /// New work that is still queued at this time is rejected, so that the caller hears why before its own deadline.
     queue_deadline: Option<Timestamp>,
 }
 
@@ -109,7 +115,7 @@ impl<R: Runtime> Node<R> {
         Arc::new(self.0.write_back.over(store))
     }
 
-    /// The same node, on behalf of somebody.
+    /// A handle of the same node that acts on behalf of an authenticated caller.
     pub(crate) fn for_principal(&self, principal: &Principal) -> Self {
         Self(
             Arc::clone(&self.0),
@@ -120,7 +126,7 @@ impl<R: Runtime> Node<R> {
         )
     }
 
-    /// The same node, for a caller whose new work may be queued until then.
+    /// A handle of the same node, for a caller whose new work may be queued until this time.
     pub(crate) fn with_queue_deadline(&self, until: Timestamp) -> Self {
         Self(
             Arc::clone(&self.0),
@@ -136,7 +142,7 @@ impl<R: Runtime> Node<R> {
         self.1.queue_deadline
     }
 
-    /// The same node, for what it does by itself.
+    /// A handle of the same node without a caller's context, for work that the node does by itself.
     pub(crate) fn for_itself(&self) -> Self {
         Self::new(Arc::clone(&self.0))
     }
@@ -188,12 +194,12 @@ impl<R: Runtime> Node<R> {
         self.state().holds.active(|| self.uptime())
     }
 
-    /// Whether nothing may be done to the outside world.
+    /// Whether a hold is in force, so that the node must have no effect on the outside world.
     pub(crate) fn is_held(&self) -> bool {
         !self.holds().is_empty()
     }
 
-    /// Returns when the node is not held.
+    /// Waits until the node is not held.
     pub(crate) async fn released(&self) {
         loop {
             let changed = self.state().holds.changed.notified();
@@ -204,7 +210,7 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// The same, unless the node stops before. Then it returns false.
+    /// Waits until the node is not held, or stops. Returns false once it has stopped.
     pub(crate) async fn until_released(&self) -> bool {
         if self.is_held() {
             select2(self.released(), self.stopping()).await;
@@ -243,6 +249,7 @@ impl<R: Runtime> Node<R> {
         self.0.clustering.is_none()
     }
 
+    /// This node's id in its cluster, or [`NODE_ID`] on a single node.
     pub(crate) fn id(&self) -> u64 {
         self.clustering()
             .map_or(NODE_ID, |clustering| clustering.member.node_id)
@@ -263,7 +270,7 @@ impl<R: Runtime> Node<R> {
         self.config().replicas as usize
     }
 
-    /// Its shares of memory, for its frontend.
+    /// The node's shares of memory, which its frontend uses too.
     #[must_use]
     pub fn resources(&self) -> &Resources {
         &self.0.config.resources
@@ -278,6 +285,7 @@ impl<R: Runtime> Node<R> {
         &self.config().level
     }
 
+    /// The node's alarms, and the evidence that it keeps for them.
     pub(crate) fn evidence(&self) -> &Arc<Evidence> {
         &self.0.opening.evidence
     }
@@ -286,11 +294,13 @@ impl<R: Runtime> Node<R> {
         &self.0.state
     }
 
+    /// The lock that serializes the changes of namespaces that this node makes.
     pub(crate) fn namespace_changes(&self) -> &tokio::sync::Mutex<()> {
         &self.0.namespace_changes
     }
 
-    /// Other nodes may ask for the new shard of a split before it is open here. They try again.
+    /// The replica of a group. Fails with [`Error::Moved`] if the group is not open here: other nodes may ask for the
+    /// new shard of a split before that, and must retry.
     pub(crate) fn group(&self, group: u32) -> Result<&Group<R, ShardMachine>, Error> {
         self.0
             .groups
@@ -304,6 +314,7 @@ impl<R: Runtime> Node<R> {
         self.0.groups.iter().map_while(OnceLock::get)
     }
 
+    /// The rows of a group. Fails like [`Node::group`].
     pub(crate) fn shard(&self, group: u32) -> Result<&Shard, Error> {
         Ok(&self.group(group)?.machine().shard)
     }
@@ -325,10 +336,12 @@ impl<R: Runtime> Node<R> {
                 .retention_clock
                 .time(self.now().as_nanos(), clock_ns, is_only_voter)
         };
+
+        // A member that has not compared its clock yet gets the time 0, by which nothing is due.
         Timestamp::from_nanos(self.0.clock.target_ns().map_or(0, time))
     }
 
-    /// The clock, for code that does not know the runtime.
+    /// The node's clock, for code that is not generic over the runtime.
     pub(crate) fn time(&self) -> Now {
         self.0.clock.reader()
     }
@@ -398,7 +411,8 @@ impl<R: Runtime> Node<R> {
     /// Decides which rows lists show, also while a shard is split.
     pub(crate) fn shown(&self) -> RowOwnership {
         let placement = self.state().shown_placement();
-        // The table may be newer than the replica here of the last shard that was split.
+
+        // The table may be newer than the replica here of the last shard that was split, which then still has moved rows.
         let has_dropped = |split: &SplitRecord| {
             let serving = self
                 .shard(split.source)
@@ -407,6 +421,7 @@ impl<R: Runtime> Node<R> {
             split.phase() == Phase::Done
                 && serving.is_some_and(|serving| serving.has_dropped(split.target))
         };
+
         let last_split = placement.splits().iter().rfind(|split| !split.is_aborted());
         RowOwnership {
             is_whole: last_split.is_none_or(has_dropped),
@@ -420,30 +435,32 @@ impl<R: Runtime> Node<R> {
         Ok(self.group(group)?.metrics().applied.unwrap_or_default())
     }
 
-    /// Whether this node is to have a replica of a group.
+    /// Whether this node is assigned a replica of a group. A group without an assignment counts as being on every node.
     pub(crate) fn has_replica(&self, group: u32) -> bool {
         group == METADATA_GROUP
             || replicas_of(&self.state().replica_assignments.now(), group)
                 .is_none_or(|known| known.nodes.contains(&self.id()))
     }
 
-    /// A node with a replica of a group that has none here. A different one at each attempt.
+    /// Chooses a working node that has a replica of a group, for a caller that has none. `tries` is the number of
+    /// earlier attempts, and each attempt gets the next node.
     pub(crate) fn some_replica(&self, group: u32, tries: usize) -> Option<u64> {
-        let (assignments, cluster) = (
-            self.state().replica_assignments.now(),
-            self.state().members.now(),
-        );
+        let assignments = self.state().replica_assignments.now();
+        let cluster = self.state().members.now();
         let nodes = &replicas_of(&assignments, group)?.nodes;
         let working = mainstay_shard::working(&cluster)
             .into_iter()
             .map(|member| member.node_id);
-        let able: Vec<u64> = working.filter(|id| nodes.contains(id)).collect();
+        let candidates: Vec<u64> = working.filter(|id| nodes.contains(id)).collect();
+
         // The first attempt goes to the node that should lead the group.
         let planned = self.state().planned_leader(group);
-        let first = able
+        let first = candidates
             .iter()
             .position(|id| Some(*id) == planned)
             .unwrap_or(group as usize);
-        able.get((first + tries) % able.len().max(1)).copied()
+        candidates
+            .get((first + tries) % candidates.len().max(1))
+            .copied()
     }
 }

@@ -20,10 +20,11 @@ use crate::peer_messages;
 use crate::resources::Resources;
 use crate::routing::leader_calls::Attempt;
 
-/// Answers calls for as long as the node is there.
+/// The handler of other nodes' calls. It does not keep the node alive.
 pub(crate) struct PeerServer<R: Runtime>(pub(crate) WeakNode<R>);
 
 impl<R: Runtime> Handler for PeerServer<R> {
+    /// Decodes a call, answers it, and counts the answer against the node's memory for responses.
     fn handle(
         &self,
         from: u64,
@@ -36,12 +37,17 @@ impl<R: Runtime> Handler for PeerServer<R> {
                 .ok_or("the node is stopping")?;
             let call = decode_stored::<Call>(body)
                 .map_err(|error| format!("a call that cannot be read: {error}"))?;
-            let is_earlier = node.level().now() < features::LARGE_PAYLOADS;
+
+            let has_earlier_limit = node.level().now() < features::LARGE_PAYLOADS;
             let is_read = call.call.as_ref().is_some_and(calls::is_read);
             let answer = answer(node.clone(), call).await.encode_to_vec();
-            if is_earlier && answer.len() > EARLIER_BODY_BYTES_MAX {
+
+            // Below that feature level, the caller may run a release that accepts only smaller bodies.
+            if has_earlier_limit && answer.len() > EARLIER_BODY_BYTES_MAX {
                 return Err("the answer is too large".into());
             }
+
+            // Only large answers are counted. If there is no room for that of a read, a refusal is sent instead.
             if !Quota::counts(answer.len()) {
                 return Ok(answer.into());
             }
@@ -59,6 +65,7 @@ impl<R: Runtime> Handler for PeerServer<R> {
     }
 }
 
+/// Carries out a decoded call on behalf of its principal, unless its slot has moved or the call is unknown.
 fn answer<R: Runtime>(node: Node<R>, call: Call) -> ResponseFuture {
     let Call {
         group,
@@ -71,16 +78,19 @@ fn answer<R: Runtime>(node: Node<R>, call: Call) -> ResponseFuture {
         Some(principal) => node.for_principal(principal),
         None => node,
     };
+
+    // The slot is sent plus one, so that 0 means a call without a slot.
     let slot = slot_and_one
         .checked_sub(1)
         .and_then(|slot| u16::try_from(slot).ok());
-    // Another group serves the slot, or will soon: the caller looks again.
+    // If another group serves the slot, or will soon, the caller must route the call again.
     if slot
         .is_some_and(|slot| node.state().leads(group) && !node.state().serving(group).serves(slot))
     {
         return refuse(Error::Moved);
     }
-    // The caller may have asked another leader before.
+
+    // The caller may have sent this call to another leader before, so it may be a repetition.
     let attempt = Attempt {
         group,
         time_left: Duration::from_millis(within_ms),
@@ -92,6 +102,7 @@ fn answer<R: Runtime>(node: Node<R>, call: Call) -> ResponseFuture {
     }
 }
 
+/// An answer that carries only this error.
 fn refuse(error: Error) -> ResponseFuture {
     Box::pin(async { peer_messages::answer::<()>(Err(error), None) })
 }

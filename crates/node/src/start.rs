@@ -46,11 +46,12 @@ use crate::state::leader_plan::leader_of_able;
 use crate::upkeep::{clock_history, disk_space, flush, load_samples, scheduling_lag};
 
 /// How long a starting node waits until it has heard of its cluster. After that it serves anyway.
-const MEET_WITHIN: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
+const MEET_TIMEOUT: Knob<Duration> = Knob::near("start: meet within", Duration::from_secs(20));
 /// How often a node that has started without its configured namespaces tries to create them.
 const NAMESPACES_RETRY: Knob<Duration> =
     Knob::near("start: namespaces retry", Duration::from_secs(1));
-/// Rows of a shard that stay in memory, at most twice as many bytes. A running workflow has a few kilobytes of them.
+/// The most bytes in one generation of a shard's row cache, before [`cache_factor`]. The cache has two generations. A
+/// running workflow has a few kilobytes of rows.
 const RECENT_BYTES: Knob<usize> =
     Knob::new("row cache: bytes of a generation", 2 << 20, &[512, 16_384]);
 /// Dirty rows of all shards at which apply waits for their write-back. Below it, [`flush`] writes them back.
@@ -63,15 +64,19 @@ impl<R: Runtime> Node<R> {
     /// If a store cannot be read, or holds what this node cannot have written.
     pub async fn start(config: Config, stores: Stores) -> Result<Self, StartError> {
         let node = open(config, stores, None).await?;
+
+        // No other node can lead, so all groups are taken over and loaded before the first call.
         for group in 0..node.group_count() {
             takeover::take_over(&node, group)?;
             loader::load_if_requested(&node, group).await?;
         }
+
         if postpones_namespaces(&node) {
             postpone_namespaces(&node);
         } else {
             ensure_configured_namespaces(&node).await?;
         }
+
         node.state().has_met.store(true, Ordering::Release);
         begin(&node);
         Ok(node)
@@ -91,9 +96,10 @@ impl<R: Runtime> Node<R> {
         if let Some(peers) = node.peers() {
             peers.register(CALL_SERVICE, Arc::new(PeerServer(node.downgrade())));
             peers.register(WAIT_SERVICE, Arc::new(PeerServer(node.downgrade())));
-            // Now it answers the calls that a leader gets.
+            // The node may be elected from now on, since it answers the calls that a leader gets.
             peers.set_withdrawn(false);
         }
+
         begin(&node);
         R::spawn_supervised("clock check", clock_check::run(node.clone()));
         R::spawn_supervised("replica check", replica_check::run(node.clone()));
@@ -110,12 +116,14 @@ impl<R: Runtime> Node<R> {
         R::spawn_supervised("hung applies", hung_applies::run(node.clone()));
         R::spawn_supervised("catch-up", catch_up::run(node.clone()));
         R::spawn_supervised("alarms", alarms::run(node.clone()));
-        found(&node).await?;
+
+        stand_for_first_elections(&node).await?;
         R::spawn_supervised("registration", members::register(node.clone()));
+
+        // If the first contact takes longer, it goes on while the node serves.
         let meeting = node.clone();
-        // If it takes longer, it goes on while the node serves.
         let _met = R::timeout(
-            MEET_WITHIN.get(),
+            MEET_TIMEOUT.get(),
             R::spawn_joinable("first contact", async move { meet(&meeting).await }),
         )
         .await;
@@ -141,9 +149,11 @@ impl<R: Runtime> Node<R> {
             if let Some(peers) = node.peers() {
                 peers.stop();
             }
+
             for group in node.groups().cloned().collect::<Vec<_>>() {
                 group.stop().await;
             }
+
             let state = Arc::clone(&node.0.stores.state);
             // If this flush fails, the next start applies more of the log again.
             let _flushed = R::disk(move || state.flush()).await;
@@ -153,7 +163,7 @@ impl<R: Runtime> Node<R> {
 
 /// Stands for election in those groups of a new cluster that this node should lead. Otherwise the groups would wait for
 /// an election timeout.
-async fn found<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
+async fn stand_for_first_elections<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
     for (number, group) in (0..=node.config().shards).zip(node.groups()) {
         let voters = group.members().voters;
         if leader_of_able(number, voters.iter()) == Some(&node.id()) {
@@ -173,7 +183,7 @@ async fn found<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
 async fn meet<R: Runtime>(node: &Node<R>) {
     while !node.is_stopped() {
         let known = node.state().members.now();
-        // It may be drained, or have withdrawn, and still serves clients.
+        // Only the member's identity counts: a node that is drained or has withdrawn still serves clients.
         let me = node
             .clustering()
             .map(|clustering| (clustering.member.node_id, clustering.member.incarnation));
@@ -193,12 +203,15 @@ async fn meet<R: Runtime>(node: &Node<R>) {
             }
             return;
         }
+
         R::sleep(Knob::near("start: wait in meet", Duration::from_millis(50)).get()).await;
     }
 }
 
-/// A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads and
-/// `backup stop` meanwhile.
+/// Whether the configured namespaces must be created after the start, because the cluster works with a lease.
+///
+/// A node gets its lease on the archive only after its start, and none while the bucket is away. It must serve reads
+/// and `backup stop` meanwhile.
 fn postpones_namespaces<R: Runtime>(node: &Node<R>) -> bool {
     // The rows may have had a lease that the log has ended since. The archiver, which would notice that, does not run yet.
     node.drop_unneeded_archive_lease();
@@ -207,6 +220,7 @@ fn postpones_namespaces<R: Runtime>(node: &Node<R>) -> bool {
         .is_some_and(|archive| archive.lease_s != 0)
 }
 
+/// Spawns the task that creates the configured namespaces once the node has its lease.
 fn postpone_namespaces<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised(
         "configured namespaces",
@@ -231,6 +245,7 @@ async fn ensure_namespaces_with_lease<R: Runtime>(node: Node<R>) {
     }
 }
 
+/// A write-back cache over the row cache, which counts the changes of rows in a metric.
 fn write_back_cache(rows: Arc<RowCache>, dirty_bytes: usize) -> WriteBackCache {
     let row_changes = metrics::counter!("mainstay_state_row_changes_total");
     let count = move |changes: usize| row_changes.increment(changes as u64);
@@ -243,6 +258,7 @@ async fn open<R: Runtime>(
     stores: Stores,
     clustering: Option<ClusterContext<R>>,
 ) -> Result<Node<R>, StartError> {
+    // The layers of the state store, from the top: the guard against damage, the write-back cache, the row cache.
     let guard = Guard::new::<R>();
     let caches = config.resources.caches();
     let row_cache = Arc::new(RowCache::new(stores.state, mainstay_shard::is_looked_up, 0));
@@ -258,15 +274,18 @@ async fn open<R: Runtime>(
         state: guard.watch(write_back.clone()),
         ..stores
     };
-    let most = config.shards + 1 + SPLITS_MAX;
+
+    // Both counts include the metadata group.
+    let groups_max = config.shards + 1 + SPLITS_MAX;
     let splits = Shard::new(METADATA_GROUP, Arc::clone(&stores.state)).splits()?;
-    let count = Placement::of(config.shards, &splits).shards() + 1;
+    let group_count = Placement::of(config.shards, &splits).shards() + 1;
     let clustered = clustering.is_some();
     let id = clustering
         .as_ref()
         .map_or(NODE_ID, |clustering| clustering.member.node_id);
+
     let mut state = NodeState::new(
-        most,
+        groups_max,
         config.shards,
         id,
         clustered,
@@ -276,23 +295,24 @@ async fn open<R: Runtime>(
     state
         .holds
         .set_promotion_unchecked(config.awaits_promotion_check);
-    row_cache.set_limit(generation_bytes(caches, count as usize));
+    row_cache.set_limit(generation_bytes(caches, group_count as usize));
     state.dispatch.limits = config.limits.clone();
     state.dispatch.order_takeovers(Arc::clone(&config.level));
     let state = Arc::new(state);
     state.command_limiter.limit_memory(config.resources.memory);
     state.list_limiter.limit_memory(config.resources.memory);
+
     let clock = Arc::new(Clock::<R>::new(clustered));
     let opening = GroupOpener {
         id,
         settings: mainstay_consensus::Config {
             address: clustering
                 .as_ref()
-                .map(|one| one.member.peer_address.clone())
+                .map(|clustering| clustering.member.peer_address.clone())
                 .unwrap_or_default(),
             keep_entries: config.keep_entries,
             hold_entries: config.hold_entries,
-            cache_bytes: caches.log / count as usize,
+            cache_bytes: caches.log / group_count as usize,
             appends: config.resources.replication.clone(),
             snapshots: config.resources.snapshots.clone(),
             asks_for_commits: config.level.required() >= features::COMMIT_QUERIES,
@@ -323,12 +343,15 @@ async fn open<R: Runtime>(
         state: Arc::clone(&state),
         now: clock.reader(),
     };
+
     // The groups start together, so that they share the syncs of the log.
-    let mut starting = Vec::with_capacity(count as usize);
-    for group in 0..count {
+    let mut starting = Vec::with_capacity(group_count as usize);
+    for group in 0..group_count {
         starting.push(R::spawn_joinable("group start", opening.group(group)?));
     }
-    let groups: Vec<OnceLock<_>> = (0..most).map(|_| OnceLock::new()).collect();
+
+    let groups: Vec<OnceLock<_>> = (0..groups_max).map(|_| OnceLock::new()).collect();
+    // The latest time in any group's log.
     let mut log_ns = 0;
     for ((group, place), started) in (0..).zip(&groups).zip(starting) {
         let started = started
@@ -338,16 +361,18 @@ async fn open<R: Runtime>(
         log_ns = log_ns.max(started.machine().shard.now()?);
         let _first = place.set(started);
     }
+
     let retention_clock = RetentionClock::new(
         clock_history::load::<R>(Arc::clone(&config.clock_history), log_ns).await,
     );
+
     let inner = Inner {
         config,
         clustering,
         leaving: AtomicBool::new(false),
         state,
         groups,
-        open: AtomicU32::new(count),
+        open: AtomicU32::new(group_count),
         opening,
         stores,
         write_back,
@@ -366,33 +391,41 @@ async fn open<R: Runtime>(
         stopping: Notify::new(),
     };
     let node = Node::new(Arc::new(inner));
+
     share_caches(&node);
     load(&node)?;
+
+    // From here on, damage quarantines a replica instead of failing the start.
     let weak = node.downgrade();
     guard.serves(Box::new(move |group, reason| {
         weak.upgrade()
             .is_some_and(|node| groups::quarantine(&node, group, reason))
     }));
-    // Before any timer fires or any message is delivered.
+
+    // A full disk must be known before any timer fires or any message is delivered.
     disk_space::sample(&node).await;
     Ok(node)
 }
 
+/// The bytes in one generation of each part of the row cache, if this many groups are open.
 fn generation_bytes(caches: CacheShares, groups: usize) -> usize {
     (caches.rows / 2 / RowCache::parts_for(groups)).min(cache_factor(groups) * RECENT_BYTES.get())
 }
 
-/// Each of a few shards is busier than one of many, and gets larger caches.
+/// The factor on the cache sizes of a group. Each of a few shards is busier than one of many, and gets larger caches.
 fn cache_factor(groups: usize) -> usize {
     (8 / groups).clamp(1, 2)
 }
 
 /// Divides the caches among the groups that are open now.
 fn share_caches<R: Runtime>(node: &Node<R>) {
-    let (caches, count) = (node.resources().caches(), node.group_count() as usize);
+    let caches = node.resources().caches();
+    let count = node.group_count() as usize;
+
     node.0.row_cache.set_limit(generation_bytes(caches, count));
-    node.groups()
-        .for_each(|group| group.limit_log_cache(caches.log / count, cache_factor(count)));
+    for group in node.groups() {
+        group.limit_log_cache(caches.log / count, cache_factor(count));
+    }
     node.state()
         .task_windows
         .shard_bytes_max
@@ -401,10 +434,16 @@ fn share_caches<R: Runtime>(node: &Node<R>) {
 
 /// Begins the work in the background that every node does.
 fn begin<R: Runtime>(node: &Node<R>) {
-    (1..node.group_count()).for_each(|group| begin_shard(node, group));
+    for group in 1..node.group_count() {
+        begin_shard(node, group);
+    }
+
+    // The metadata group has no timers and no outbox.
     R::spawn_supervised("discards", discards::run(node.clone(), METADATA_GROUP));
     R::spawn_supervised("leadership", takeover::follow(node.clone(), METADATA_GROUP));
     R::spawn_supervised("loader", loader::run(node.clone(), METADATA_GROUP));
+
+    // These tasks exist once for the whole node.
     R::spawn_supervised("cache check", cache_check::run(node.clone()));
     R::spawn_supervised("new groups", follow(node.clone()));
     R::spawn_supervised("fence", crate::backup::fence::run(node.clone()));
@@ -433,6 +472,7 @@ fn begin<R: Runtime>(node: &Node<R>) {
     R::spawn_supervised("watchdog", watchdog::run(node.clone()));
 }
 
+/// Spawns the tasks that exist once for each shard.
 fn begin_shard<R: Runtime>(node: &Node<R>, group: u32) {
     R::spawn_supervised("leadership", takeover::follow(node.clone(), group));
     R::spawn_supervised("loader", loader::run(node.clone(), group));
@@ -448,6 +488,7 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
         node.group_count(),
         "groups are opened in the order of their numbers"
     );
+
     let started = node
         .0
         .opening
@@ -456,6 +497,8 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
         .map_err(|source| StartError::Group { group, source })?;
     node.state()
         .load(group, &started.machine().shard, node.now())?;
+
+    // Other tasks see the group only now that its memory is loaded.
     if let Some(place) = node.0.groups.get(group as usize) {
         let _first = place.set(started);
     }
@@ -475,6 +518,7 @@ fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Creates the namespaces that the configuration names, and adds its search attributes to those that exist.
 async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), StartError> {
     let attributes = node
         .0
@@ -483,6 +527,7 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
         .iter()
         .map(|(name, kind)| (name.clone(), *kind as i32));
     let attributes: BTreeMap<String, i32> = attributes.collect();
+
     for name in node.0.config.namespaces.clone() {
         let record = match node.state().registry.by_name(&name) {
             None => NamespaceRecord {
@@ -492,17 +537,18 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
                 search_attributes: attributes.clone(),
                 ..NamespaceRecord::default()
             },
-            Some(known)
+            Some(existing)
                 if attributes
                     .iter()
-                    .any(|(key, kind)| known.search_attributes.get(key) != Some(kind)) =>
+                    .any(|(key, kind)| existing.search_attributes.get(key) != Some(kind)) =>
             {
-                let mut record = (*known).clone();
+                let mut record = (*existing).clone();
                 record.search_attributes.extend(attributes.clone());
                 record
             }
             Some(_) => continue,
         };
+
         if node.state().holds.active_fence().is_some() {
             tracing::warn!(
                 namespace = name,
@@ -510,6 +556,7 @@ async fn ensure_configured_namespaces<R: Runtime>(node: &Node<R>) -> Result<(), 
             );
             continue;
         }
+
         let stored = namespaces::change_namespace(node, record).await;
         stored.map_err(|source| StartError::Namespace { name, source })?;
     }
@@ -526,6 +573,8 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
             if let Err(error) = open_group(&node, number).await {
                 R::fatal(&format!("group {number} did not start: {error}"));
             }
+
+            // The split's first voter stands at once, so that the new shard need not wait for an election timeout.
             let split = placement
                 .splits()
                 .iter()
@@ -538,6 +587,7 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>) {
                 let _stood = group.stand_first().await;
             }
         }
+
         node.sleep_or_wake(IDLE_FOR.get(), changed).await;
     }
 }

@@ -48,6 +48,7 @@ impl ShardMachine {
         let Some(reason) = &discard.reason else {
             return;
         };
+
         let workflows: Vec<&str> = discard
             .culprits
             .iter()
@@ -65,6 +66,7 @@ impl ShardMachine {
         self.discards.add(reason);
     }
 
+    /// Calls the failpoint, if there is one, with the workflow id of each task that an entry has added.
     fn pass_failpoint(&self, effects: &[Effect]) {
         let Some(failpoint) = self.failpoint else {
             return;
@@ -82,6 +84,7 @@ impl ShardMachine {
         if !self.state.updates.expects_starts() {
             return;
         }
+
         for effect in effects {
             let Effect::TaskAdded(row) = effect else {
                 continue;
@@ -93,6 +96,7 @@ impl ShardMachine {
             let Ok(run) = row.run_id.parse::<RunId>() else {
                 continue;
             };
+
             // A row that does not decode is its workflow's problem, not the replica's. The store reports damage by itself.
             if let Ok(Some::<RunDetails>(details)) = self
                 .shard
@@ -117,6 +121,8 @@ impl Machine for ShardMachine {
         self.shard.durable()
     }
 
+    /// Applies the first entries, as many as fit into one batch, and carries out their effects. Returns one item for
+    /// each applied entry: its reply, or `None` if the entry has no data.
     fn apply(
         &self,
         entries: &[Entry],
@@ -126,7 +132,8 @@ impl Machine for ShardMachine {
             .iter()
             .filter_map(|entry| Some((entry.index, entry.data.clone()?)))
             .collect();
-        // Entries without data go with the commands before them.
+        // How many entries are applied with the first so many commands. Entries without data go with the commands
+        // before them.
         let entries_with = |commands: usize| {
             batch.get(commands).map_or(entries.len(), |(next, _)| {
                 entries.partition_point(|entry| entry.index < *next)
@@ -136,6 +143,8 @@ impl Machine for ShardMachine {
             entries.is_sorted_by(|one, next| one.index < next.index),
             "entries are applied in order, once"
         );
+
+        // This handle counts the batch as being applied until the function returns.
         let _applying = self.state.applying.clone();
         let applied = self
             .shard
@@ -146,11 +155,14 @@ impl Machine for ShardMachine {
             .iter()
             .map(|(_, data)| data.len())
             .sum();
+
         // The first entries of a new group only say who its members are: then the rows may still be on their way.
         if self.group == METADATA_GROUP && !batch.is_empty() && !self.state.restored.is_known() {
             self.state.learn_restored(self.shard.restored()?);
         }
-        let (now, count) = ((self.clock)(), entries_with(applied.len()));
+
+        let now = (self.clock)();
+        let count = entries_with(applied.len());
         mark::tell(|| Fact::Clock { ns: now.as_nanos() });
         if let Some((index, _)) = batch[..applied.len()].last() {
             mark::tell(|| Fact::Applied {
@@ -158,12 +170,14 @@ impl Machine for ShardMachine {
                 index: *index,
             });
         }
-        let mut replies = applied.into_iter().map(|one| {
-            self.pass_failpoint(&one.effects);
-            self.report_discard(&one.effects);
-            self.admit_started(&one.effects);
-            self.state.carry_out(self.group, one.effects, now);
-            one.reply
+
+        // This iterator is lazy: the effects of an entry are carried out when its reply is taken below.
+        let mut replies = applied.into_iter().map(|outcome| {
+            self.pass_failpoint(&outcome.effects);
+            self.report_discard(&outcome.effects);
+            self.admit_started(&outcome.effects);
+            self.state.carry_out(self.group, outcome.effects, now);
+            outcome.reply
         });
         let answers = entries[..count]
             .iter()
@@ -178,6 +192,8 @@ impl Machine for ShardMachine {
             count > 0 || entries.is_empty(),
             "every batch makes progress"
         );
+
+        // Ask for a flush once enough has been applied, so that the next start has little to apply again.
         let unflushed = self
             .state
             .unflushed_bytes
@@ -189,10 +205,12 @@ impl Machine for ShardMachine {
         Ok(answers)
     }
 
+    /// Adds a batch to the group's measured load.
     fn was_busy(&self, entries: usize, took: std::time::Duration) {
         if let Some(state) = self.state.group(self.group) {
             let (count, time) = &mut *crate::lock(&state.applied);
-            (*count, *time) = (count.saturating_add(entries as u32), *time + took);
+            *count = count.saturating_add(entries as u32);
+            *time += took;
         }
     }
 
@@ -210,6 +228,7 @@ impl Machine for ShardMachine {
         }
     }
 
+    /// Computes the digest of all rows. `taken` is called as soon as the view exists, since later writes cannot change it.
     fn digest(&self, taken: &mut dyn FnMut()) -> Result<u64, StorageError> {
         let (store, ..) = self.shard.range();
         let view = store.view();
@@ -217,6 +236,7 @@ impl Machine for ShardMachine {
         self.shard.digest_of(&*view)
     }
 
+    /// Keeps a checkpoint of a replica that is being quarantined, so that the cause can be examined later.
     fn keep_evidence(&self, reason: &str) {
         let (store, ..) = self.shard.range();
         // The position only names the checkpoint, and its row may be what is damaged.

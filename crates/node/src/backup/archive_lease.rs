@@ -1,5 +1,7 @@
-//! The optional lease on the archive, the node's part: it is held once the lease has expired, and it shares the lease with its peers.
-//! The archiver renews it. `docs/internals/standby.md` has the protocol.
+//! The node's part of the optional lease on the archive: the node is held once its lease has expired, and it shares
+//! the lease with its peers.
+//!
+//! The archiver renews the lease. `docs/internals/standby.md` has the protocol.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -20,11 +22,12 @@ use crate::routing::{command_gate, metadata, propose};
 use crate::state::holds::ArchiveLease;
 use crate::unreadable;
 
-/// A shorter lease would expire between two renewals, and a promotion has to wait for a longer one.
+/// The allowed lengths of a lease, in seconds. A shorter lease would expire between two renewals, and a longer one
+/// would delay a promotion too much.
 const LEASE_S: RangeInclusive<u64> = 5..=3_600;
 
 impl<R: Runtime> Node<R> {
-    /// From now on this node works only while it has a lease: this one, unless it has a longer one already.
+    /// Takes a lease, unless this node has a better one. From now on the node works only while it has a lease.
     pub fn extend_archive_lease(&self, lease: ArchiveLease) {
         if self.state().holds.extend_lease(lease, || self.uptime()) {
             resume(self);
@@ -49,7 +52,8 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// Returns when no node can lead a shard in ignorance of the lease that this node's rows have.
+    /// Copies the fence's epoch into every shard. Afterwards a node that has not heard of the lease cannot work as the
+    /// leader of a shard: it is held until its metadata has caught up.
     ///
     /// # Errors
     /// If a shard is unavailable, or the fence is changed meanwhile.
@@ -66,9 +70,9 @@ impl<R: Runtime> Node<R> {
         try_join_all(copies).await.map(drop)
     }
 
-    /// The best lease among the other nodes that answer, in this node's uptime.
+    /// Asks the other nodes for their leases. Returns the best one that has not expired, in terms of this node's uptime.
     pub async fn archive_lease_of_peers(&self) -> Option<ArchiveLease> {
-        // Counted from before the question, so that it never outlasts the lease that it is taken from.
+        // The lease is counted from before the request, so that it never outlasts the lease that it is taken from.
         let asked_at = self.uptime();
         let answers: Vec<peer::ArchiveLease> =
             metadata::broadcast(self, Call::ArchiveLease(peer::Empty {})).await;
@@ -92,13 +96,13 @@ fn read_whole_metadata<R: Runtime, T>(
     replica.ensure(node).map(|()| rows)
 }
 
-/// Timers were passed over while the lease was expired.
+/// Has the timers read again, since they were passed over while the lease was expired.
 fn resume<R: Runtime>(node: &Node<R>) {
     sometimes!("lease: a node resumes after its expiry");
     node.state().read_timers_again();
 }
 
-/// The answer to another node.
+/// What is left of this node's lease, for a peer that asks for it.
 pub(crate) fn remaining<R: Runtime>(node: &Node<R>) -> peer::ArchiveLease {
     let lease = node.state().holds.lease().unwrap_or_default();
     let remaining = lease.until.saturating_sub(node.uptime());
@@ -108,13 +112,13 @@ pub(crate) fn remaining<R: Runtime>(node: &Node<R>) -> peer::ArchiveLease {
     }
 }
 
-/// What operators are told while the lease is expired. Behind a fence they are told of that instead.
+/// The message for operators while the lease is expired. `None` behind a fence, which is reported instead.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     let is_expired = node.holds().find(|_| true) == Some(Condition::LeaseExpired);
     is_expired.then(|| command_gate::LEASE_EXPIRED.to_owned())
 }
 
-/// Checks the lease in the settings that an operator wants. `current`: those that the cluster has.
+/// Checks the lease in the archive settings that an operator has requested, given the cluster's `current` settings.
 pub(super) fn validate(
     wanted: &ArchiveRecord,
     current: Option<&ArchiveRecord>,
@@ -140,5 +144,6 @@ pub(super) fn validate(
                 .into(),
         ));
     }
+
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Log archiving for point-in-time recovery, the node's part: the archive's settings, restore points, and the log
-//! between them. [`crate::background`] keeps the log until it is archived.
+//! The node's part of log archiving for point-in-time recovery: the archive's settings, restore points, and the log
+//! between them. [`crate::state::log_retention`] records how much of the log must be kept until it is archived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +21,20 @@ use crate::routing::{metadata, reads};
 use crate::state::slots::Place;
 use crate::{lock, unreadable};
 
+/// The most bytes in the address of an archive, and in the path of its key file.
 const ADDRESS_MAX: usize = 2_000;
-/// Well within the log that a node keeps for a failover of the archiver.
+/// The longest interval between restore points, in seconds. It is well within the log that a node keeps for a
+/// failover of the archiver.
 const EVERY_MAX_S: u64 = 120;
 
 impl<R: Runtime> Node<R> {
-    /// The archive's settings, if this node is the one to write it now.
+    /// The archive's settings, if this node must write the archive now. That is the job of the metadata group's leader.
     #[must_use]
     pub fn archive_to_write(&self) -> Option<ArchiveRecord> {
-        let works = self.state().leads(METADATA_GROUP)
+        let is_archiver = self.state().leads(METADATA_GROUP)
             && self.fence().phase() != Phase::Superseded
             && !self.is_stopped();
-        self.archive_record().filter(|_| works)
+        self.archive_record().filter(|_| is_archiver)
     }
 
     /// The archive's settings, as far as this node has applied them.
@@ -47,15 +49,15 @@ impl<R: Runtime> Node<R> {
         Arc::clone(&self.config().archive)
     }
 
-    /// Returns when a restore point would not have to wait for a group.
+    /// Waits until every group has a leader, so that a restore point would not have to wait for one.
     ///
     /// # Errors
-    /// If one has no leader.
+    /// If a group has no leader.
     pub async fn await_leaders(&self) -> Result<(), Error> {
         write_barrier::await_leaders(self).await
     }
 
-    /// A restore point: log positions at which the states of all groups are consistent.
+    /// Takes a restore point: log positions at which the states of all groups are consistent.
     ///
     /// # Errors
     /// If the write barrier fails, or the cluster cannot be backed up now.
@@ -63,8 +65,8 @@ impl<R: Runtime> Node<R> {
         restore_point::log_positions(self).await
     }
 
-    /// The last entry of each group, as far as this node knows. The greatest number stands for a group that has no replica here: there may
-    /// always be more.
+    /// The index of the last entry of each group, as far as this node knows. It is `u64::MAX` for a group that has no
+    /// replica here, since that group may always have more entries.
     #[must_use]
     pub fn log_ends(&self) -> Vec<u64> {
         let end = |(number, group): (u32, &Group<R, _>)| {
@@ -77,7 +79,8 @@ impl<R: Runtime> Node<R> {
         (0..).zip(self.groups()).map(end).collect()
     }
 
-    /// A part of a group's log; see [`mainstay_consensus::Group::log_part`].
+    /// Reads a part of a group's log, from the replica here or else from the group's leader. `None` if the entries are
+    /// purged; see [`mainstay_consensus::Group::log_part`].
     ///
     /// # Errors
     /// If it cannot be read.
@@ -94,6 +97,7 @@ impl<R: Runtime> Node<R> {
                 .await
                 .map_err(unreadable);
         }
+
         let request = peer::ReadLog {
             from: after.map_or(0, |after| after + 1),
             upto,
@@ -145,6 +149,7 @@ impl LeaderCall for ReadLog {
             .log_part(from.checked_sub(1), upto)
             .await
             .map_err(unreadable)?;
+
         Ok(match part {
             Some(LogPart { upto, commands }) => peer::LogRead {
                 is_purged: false,
@@ -159,18 +164,19 @@ impl LeaderCall for ReadLog {
     }
 }
 
-/// The time up to which the archive is complete, in nanoseconds since 1970, if this node is to write it; otherwise 0.
-/// Until its archiver reports, that is the archive's beginning, so an archive that nobody can write looks as old as it
-/// is.
+/// The time up to which the archive is complete, in nanoseconds since 1970, if this node must write it; otherwise 0.
+///
+/// Until the archiver reports, this is the archive's beginning, so an archive that no node can write looks as old as
+/// it is.
 pub(crate) fn archived_until<R: Runtime>(node: &Node<R>) -> i64 {
-    let noted = lock(&node.config().archive)
+    let reported_ns = lock(&node.config().archive)
         .as_ref()
         .map_or(0, |note| note.complete_ns);
     node.archive_to_write()
-        .map_or(0, |record| noted.max(record.begun_ns))
+        .map_or(0, |record| reported_ns.max(record.begun_ns))
 }
 
-/// What is wrong with the archive, if a node says so.
+/// The message for operators if the archiver's status reports a problem.
 pub(crate) fn problem(note: Option<&ArchiveStatus>) -> Option<String> {
     let note = note.filter(|note| !note.problem.is_empty())?;
     Some(format!(
@@ -191,7 +197,8 @@ pub(crate) async fn decide<R: Runtime>(
     if !wanted.address.is_empty() {
         reads::catch_up(node, METADATA_GROUP).await?;
     }
-    let now = node.archive_record();
+    let current = node.archive_record();
+
     if wanted.address.len() > ADDRESS_MAX || wanted.key_file.len() > ADDRESS_MAX {
         return Err(Error::invalid(
             "the address of an archive and the path of its key have at most 2000 bytes each",
@@ -203,13 +210,16 @@ pub(crate) async fn decide<R: Runtime>(
             "the interval of restore points must be at most {EVERY_MAX_S} s, got {got} s"
         )));
     }
-    archive_lease::validate(&wanted, now.as_ref())?;
-    if let Some(now) = now
-        .filter(|now| wanted.begun_ns == 0 && !wanted.address.is_empty() && !now.address.is_empty())
-    {
+
+    archive_lease::validate(&wanted, current.as_ref())?;
+
+    // A request without `begun_ns` asks for a new archive, which must not replace a running one.
+    if let Some(current) = current.filter(|current| {
+        wanted.begun_ns == 0 && !wanted.address.is_empty() && !current.address.is_empty()
+    }) {
         return Err(Error::FailedPrecondition(format!(
             "this cluster archives itself to {}; end that first: mainstay backup stop",
-            now.address
+            current.address
         )));
     }
     if node.awaits_release() && !wanted.address.is_empty() {
@@ -217,6 +227,7 @@ pub(crate) async fn decide<R: Runtime>(
             "this cluster was restored and is held, so nothing changes in it; release it first: mainstay cluster release".into(),
         ));
     }
+
     let command = Command {
         op: Some(Op::PutArchive(wanted)),
         ..Command::default()

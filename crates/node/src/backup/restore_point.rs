@@ -35,16 +35,18 @@ use crate::unreadable;
 
 /// How long the barrier waits for the replicas on the node that takes the backup. A group whose replica still lags then
 /// is read from its leader.
-const CATCH_UP_WITHIN: Knob<Duration> = Knob::near(
+const CATCH_UP_TIMEOUT: Knob<Duration> = Knob::near(
     "backup restore point: catch up within",
     Duration::from_millis(500),
 );
-/// Attempts to take a restore point. A change of leaders fails one.
-const TRIES: u64 = 5;
+/// How many attempts a backup makes to take its restore point. A change of leaders fails an attempt.
+const ATTEMPTS_MAX: u64 = 5;
+/// The shortest pause after the first failed attempt. It grows with the number of attempts.
 const RETRY_AFTER: Knob<Duration> = Knob::near(
     "backup restore point: retry after",
     Duration::from_millis(300),
 );
+/// How often the position of a replica is read while it catches up with its barrier.
 const POLL_EVERY: Knob<Duration> =
     Knob::near("backup restore point: poll every", Duration::from_millis(2));
 /// The clock skew between two nodes that is tolerated.
@@ -64,6 +66,7 @@ pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> 
             "the time of the reported backup is not a restore point of this cluster",
         ));
     }
+
     let command = Command {
         op: Some(Op::ReportBackup(backup)),
         ..Command::default()
@@ -73,9 +76,11 @@ pub(crate) async fn report<R: Runtime>(node: &Node<R>, backup: BackupRecord) -> 
         .map(|_| ())
 }
 
-/// Everything that the cluster holds, as of one restore point.
+/// Takes a restore point, and returns a stream of everything that the cluster held at that point.
 pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, Error> {
     check(node)?;
+
+    // Every node that will take a checkpoint prepares for it first, while the cluster still accepts writes.
     remote_checkpoints::prepare(node).await?;
     for group in (0..node.group_count()).filter(|group| !is_here(node, *group)) {
         call_checkpoint(
@@ -88,23 +93,26 @@ pub(crate) async fn back_up<R: Runtime>(node: &Node<R>) -> Result<BackupParts, E
         )
         .await?;
     }
-    let mut reason = String::new();
-    for attempt in 1..=TRIES {
+
+    let mut last_error = String::new();
+    for attempt in 1..=ATTEMPTS_MAX {
         match try_checkpoints(node).await {
             Ok((checkpoints, point)) => {
                 return Ok(backup_rows::parts(node.clone(), checkpoints, point));
             }
-            Err(error) => reason = error.to_string(),
+            Err(error) => last_error = error.to_string(),
         }
-        // Jitter: two backups that began together would collide again.
+
+        // The pause has jitter, or two backups that began together would collide again.
         let pause = RETRY_AFTER
             .get()
             .mul_f64(1.0 + (R::random() % 100) as f64 / 50.0);
         node.sleep(pause * u32::try_from(attempt).unwrap_or(1))
             .await;
     }
+
     Err(Error::Unavailable(format!(
-        "the write barrier for a backup failed: {reason}; try again"
+        "the write barrier for a backup failed: {last_error}; try again"
     )))
 }
 
@@ -113,8 +121,8 @@ fn is_here<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     node.has_replica(group) && !groups::is_quarantined(node, group)
 }
 
-/// Waits until the local replica has caught up with the group's leader. False if that takes too long, as for one that
-/// has just been added.
+/// Waits until the local replica has applied the entry `applied`. Returns false if the node stops or `until` passes
+/// first, as it may for a replica that has just been added.
 async fn catches_up<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -130,6 +138,7 @@ async fn catches_up<R: Runtime>(
     Ok(true)
 }
 
+/// Asks the leader of a group to take a remote checkpoint, or to prepare for one.
 async fn call_checkpoint<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -138,23 +147,25 @@ async fn call_checkpoint<R: Runtime>(
     leader_calls::at_leader(node, CheckpointCall { group, request }, Duration::ZERO).await
 }
 
-/// Whether the cluster's feature level has backups.
+/// Fails unless the cluster's feature level has backups.
 pub(crate) fn check_level<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     let level = node.level().now();
     if level >= features::BACKUPS {
         return Ok(());
     }
+
     Err(Error::FailedPrecondition(format!(
         "backups need feature level {}, and this cluster is at level {level}; `mainstay cluster upgrade` tells what keeps it from rising",
         features::BACKUPS
     )))
 }
 
-/// Whether the cluster can be backed up now.
+/// Fails unless the cluster can be backed up now.
 fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     let refuse = |message: String| Err(Error::FailedPrecondition(message));
     check_level(node)?;
-    // An earlier release could not go on with the split on a single node.
+
+    // A backup is restored on a single node, where an earlier release could not finish a split.
     if let Some(split) = node
         .state()
         .slots
@@ -170,21 +181,26 @@ fn check<R: Runtime>(node: &Node<R>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Makes one attempt to take checkpoints of all groups behind the write barrier.
 async fn try_checkpoints<R: Runtime>(
     node: &Node<R>,
 ) -> Result<(Checkpoints<R>, BackupPoint), Error> {
     write_barrier::await_leaders(node).await?;
+
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
-    let taken = match failure {
-        None => take_checkpoints(node, &barriers.raised, begun + CATCH_UP_WITHIN.get()).await,
+    let checkpointed = match failure {
+        None => take_checkpoints(node, &barriers.raised, begun + CATCH_UP_TIMEOUT.get()).await,
         Some(error) => Err(error),
     };
-    let held = barriers.lift().await;
+
+    // The barriers are lifted before any error is returned. The checkpoints count only if all barriers held until then.
+    let lifted = barriers.lift().await;
     let paused = R::Instant::now() - begun;
-    let (checkpoints, point) = taken?;
-    held?;
+    let (checkpoints, point) = checkpointed?;
+    lifted?;
     check(node)?;
+
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
     Ok((
         checkpoints,
@@ -195,34 +211,42 @@ async fn try_checkpoints<R: Runtime>(
     ))
 }
 
-/// A restore point without its rows: only the log position of each group.
+/// Takes a restore point without its rows: only the log position of each group.
 pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPoint, Error> {
     check(node)?;
+
     let begun = R::Instant::now();
     let (barriers, failure) = write_barrier::raise(node).await;
     let taken_ns = node.now().as_nanos();
-    let held = barriers.lift().await;
+    let lifted = barriers.lift().await;
     let paused = R::Instant::now() - begun;
+
+    // The point counts only if all barriers were raised, and held until they were lifted.
     failure.map_or(Ok(()), Err)?;
-    let barriers = held?;
-    let metadata = barriers.first().map_or(0, |(_, barrier)| barrier.applied);
+    let barriers = lifted?;
+
+    // The check for new groups reads the local metadata, which must have reached the metadata group's barrier.
+    let metadata_applied = barriers.first().map_or(0, |(_, barrier)| barrier.applied);
     if !catches_up(
         node,
         METADATA_GROUP,
-        metadata,
-        R::Instant::now() + CATCH_UP_WITHIN.get(),
+        metadata_applied,
+        R::Instant::now() + CATCH_UP_TIMEOUT.get(),
     )
     .await?
     {
         return Err(Error::Aborted("this node is behind".into()));
     }
     ensure_all_groups(node, barriers.len())?;
+
     let group = |(group, barrier): &(u32, StandsStill)| BackupGroup {
         group: *group,
         applied: barrier.applied,
     };
     let groups = barriers.iter().map(group).collect();
     let stood_still_ms = u64::try_from(paused.as_millis()).unwrap_or(u64::MAX);
+
+    // A standby takes the fence in a point as proof that no change follows. So every group must have had the same one.
     let fence = barriers
         .first()
         .and_then(|(_, barrier)| barrier.fence.clone());
@@ -231,6 +255,7 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
             .iter()
             .all(|(_, barrier)| barrier.fence.as_ref() == Some(fence))
     });
+
     Ok(BackupPoint {
         stood_still_ms,
         fence,
@@ -238,14 +263,15 @@ pub(crate) async fn log_positions<R: Runtime>(node: &Node<R>) -> Result<BackupPo
     })
 }
 
-/// Checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`, and
-/// remote ones at the leaders of the other groups.
+/// Takes checkpoints of the whole cluster: a local one for the replicas that catch up with their barriers by `until`,
+/// and remote ones at the leaders of the other groups.
 async fn take_checkpoints<R: Runtime>(
     node: &Node<R>,
     barriers: &[(u32, StandsStill)],
     until: R::Instant,
 ) -> Result<(Checkpoints<R>, BackupPoint), Error> {
-    let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
+    let mut here = Vec::new();
+    let mut elsewhere = Vec::new();
     for (group, barrier) in barriers {
         let is_usable =
             is_here(node, *group) && catches_up(node, *group, barrier.applied, until).await?;
@@ -257,8 +283,11 @@ async fn take_checkpoints<R: Runtime>(
             elsewhere.push((*group, barrier.applied));
         }
     }
+
+    // The point is dated no earlier than the latest entry of any group.
     let mut checkpoints = Checkpoints::new(remote_checkpoints::take(node).await?);
-    let (mut groups, mut taken_ns) = (Vec::new(), node.now().as_nanos());
+    let mut groups = Vec::new();
+    let mut taken_ns = node.now().as_nanos();
     for group in &here {
         let (applied, now_ns) = remote_checkpoints::position_in(node, &*checkpoints.local, *group)?;
         groups.push(BackupGroup {
@@ -267,6 +296,7 @@ async fn take_checkpoints<R: Runtime>(
         });
         taken_ns = taken_ns.max(now_ns);
     }
+
     for (group, applied) in &elsewhere {
         let remote = call_checkpoint(
             node,
@@ -277,11 +307,13 @@ async fn take_checkpoints<R: Runtime>(
             },
         )
         .await?;
+        // A checkpoint that is behind the barrier cannot come from the leader that raised it.
         if remote.applied < *applied {
             return Err(Error::Aborted(format!(
                 "shard {group} changed its leader meanwhile"
             )));
         }
+
         checkpoints.remote.push(RemoteSource {
             group: *group,
             node: remote.node,
@@ -293,21 +325,25 @@ async fn take_checkpoints<R: Runtime>(
         taken_ns = taken_ns.max(remote.now_ns);
     }
     groups.sort_by_key(|group| group.group);
-    // The metadata group has a barrier too, so the checkpoint says the same.
+
+    // The metadata group is behind a barrier too, so its live rows name the same groups as its checkpoint.
     ensure_all_groups(node, barriers.len())?;
     Ok((checkpoints, point(node, taken_ns, groups)))
 }
 
-/// Fails if a split has added a group since the barriers were raised.
+/// Fails if a split has added a group since the barriers were raised. `barriers` is how many of them there are.
 fn ensure_all_groups<R: Runtime>(node: &Node<R>, barriers: usize) -> Result<(), Error> {
     check(node)?;
+
     let placement = Placement::of(
         node.config().shards,
         &node.shard(METADATA_GROUP)?.splits().map_err(unreadable)?,
     );
+    // One barrier is that of the metadata group.
     if placement.shards() as usize + 1 != barriers {
         return Err(Error::Aborted("a split has just begun".into()));
     }
+
     let phase = placement.under_way().map(|split| split.phase());
     sometimes!(
         phase == Some(Phase::Copying),
@@ -320,6 +356,7 @@ fn ensure_all_groups<R: Runtime>(node: &Node<R>, barriers: usize) -> Result<(), 
     Ok(())
 }
 
+/// The description of a restore point. The caller fills in the pause and the fence.
 fn point<R: Runtime>(node: &Node<R>, taken_ns: i64, groups: Vec<BackupGroup>) -> BackupPoint {
     let config = node.config();
     BackupPoint {

@@ -16,39 +16,41 @@ use mainstay_storage::{LogStore, StateStore, StorageError};
 
 /// A stopped node whose data survived.
 pub struct Survivor {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
-    /// Its log, which is only read.
+    /// The node's log, which a recovery only reads.
     pub log: Arc<dyn LogStore>,
-    /// Its state, which is changed: see [`mainstay_storage::Scratch`].
+    /// The node's state, which a recovery changes: see [`mainstay_storage::Scratch`].
     pub state: Arc<dyn StateStore>,
 }
 
 /// A log that is better than the one that a recovery takes, and cannot be applied to any survivor's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftOutLog {
-    /// Its group.
+    /// The group whose log it is.
     pub group: u32,
     /// The id of the survivor that has it.
     pub node: u64,
     /// The index of its last entry.
     pub last: u64,
-    /// The same of the log that is taken. None if there is no other.
+    /// The index of the last entry of the log that is taken instead. `None` if no log can be taken.
     pub taken_last: Option<u64>,
     /// Why the survivor's own rows are not usable.
     pub reason: String,
 }
 
-/// The logs of one group, as far as they can be used.
+/// The result of [`choose`] for one group.
 pub(super) struct Choice<'a> {
-    /// None if no survivor has usable rows.
+    /// The chosen rows and log. `None` if no survivor has usable rows.
     pub(super) replay: Option<LogReplay<'a>>,
+    /// The best log, if it is not the chosen one.
     pub(super) left_out: Option<LeftOutLog>,
 }
 
 /// One survivor's replica of a group.
 struct Candidate<'a> {
     survivor: &'a Survivor,
+    /// The bounds of its log.
     stand: Stand,
     /// Why its rows are not usable, if they are not.
     unusable: Option<String>,
@@ -57,6 +59,7 @@ struct Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
+    /// Reads the positions of a survivor's log and rows.
     fn read(survivor: &'a Survivor, group: u32) -> Result<Self, StorageError> {
         let shard = Shard::new(group, Arc::clone(&survivor.state));
         let stand = offline::stand(&*survivor.log, group)?;
@@ -74,7 +77,7 @@ impl<'a> Candidate<'a> {
         })
     }
 
-    /// Whether its rows can be brought to where another replica's log begins.
+    /// Whether this replica's own log can bring its rows to where the log of `other` begins.
     fn leads_to(&self, other: &Self) -> bool {
         self.unusable.is_none() && self.committed >= other.stand.purged
     }
@@ -88,11 +91,13 @@ pub(super) fn choose(survivors: &[Survivor], group: u32) -> Result<Choice<'_>, S
     }
     candidates.retain(|candidate| candidate.stand.last.is_some());
 
-    // Of equal logs, one that has its own rows comes first.
+    // The best log comes first. Of equal logs, one that has its own rows is preferred.
     candidates.sort_by_key(|candidate| {
         let end = (candidate.stand.last_term, candidate.stand.last);
         (Reverse(end), candidate.unusable.is_some())
     });
+
+    // Take the best log for which there are rows: its own if they are usable, and otherwise another survivor's.
     let taken = candidates.iter().find_map(|log| {
         let rows = match log.unusable {
             None => log,
@@ -129,7 +134,7 @@ pub(super) struct LogReplay<'a> {
     log_begins_after: Option<u64>,
 }
 
-/// Is shown entries in order, each time with the position that a state has after them.
+/// A callback that gets batches of entries in order, each with the position that a state has after the batch.
 type Visit<'a> = dyn FnMut(Vec<Entry>, Bytes) -> Result<(), StorageError> + 'a;
 
 impl LogReplay<'_> {
@@ -152,6 +157,7 @@ impl LogReplay<'_> {
         // The target of an aborted split names itself when it deletes its copy.
         let has_other_copy = |target: u32| target == self.group || arrived.contains(&target);
         let is_safe = |entry: &Bytes| dropped_for(entry).is_none_or(has_other_copy);
+
         self.visit(position, &mut |entries, position| {
             let commands: Vec<_> = entries
                 .into_iter()
@@ -159,13 +165,15 @@ impl LogReplay<'_> {
                 .collect();
             shard.apply(&commands, position).map(drop)
         })?;
+
         Ok(shard)
     }
 
-    /// Visits the entries behind a position of the rows.
+    /// Visits all entries that follow `position`, the position of the rows.
     fn visit(&self, position: Option<Bytes>, visit: &mut Visit<'_>) -> Result<(), StorageError> {
         let mut reached = position.clone();
 
+        // If the chosen log does not reach back to the rows, the log that belongs to the rows bridges the gap.
         if offline::applied(position.clone())?.index < self.log_begins_after {
             let mut visit_purged = |entries: Vec<Entry>, position: Bytes| {
                 if entries.last().map(|entry| entry.index) > self.log_begins_after {
@@ -181,7 +189,7 @@ impl LogReplay<'_> {
     }
 }
 
-/// The rows of a shard, for its group.
+/// The key range of a shard's rows, in the form that the `consensus` crate takes.
 #[must_use]
 pub fn range_of(shard: &Shard) -> StateRange {
     let (store, from, to, mark) = shard.range();

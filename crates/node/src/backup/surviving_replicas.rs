@@ -36,7 +36,7 @@ pub enum RecoveryError {
     NoReplica {
         /// The group.
         group: u32,
-        /// What is wrong with the replicas that there are.
+        /// Why the existing replicas are not usable, in parentheses. Empty if there are none.
         why: String,
     },
     /// A split has deleted rows in its source that no survivor has in its target.
@@ -54,13 +54,13 @@ pub enum RecoveryError {
         "shard {0} was being split, and the surviving metadata group lacks an earlier split too: add the directory of another node, or restore a backup (`mainstay backup restore`)"
     )]
     UnknownSplits(u32),
-    /// Old clusters cannot be restored.
+    /// The cluster's feature level is too old for a recovery.
     #[error(
         "this cluster is at feature level {level}, and can be recovered from level {} on: restore a copy of the directories",
         features::LOST_MAJORITIES
     )]
     Level {
-        /// Theirs.
+        /// The cluster's feature level.
         level: u32,
     },
     /// The data cannot be read.
@@ -79,7 +79,7 @@ fn name(group: u32) -> String {
 
 /// The best surviving replica of one group.
 pub struct Replica {
-    /// Who voted, by node id, with addresses.
+    /// The group's voters: the id and the peer address of each node.
     pub voters: Vec<(u64, String)>,
     /// The time of its last entry, in nanoseconds.
     pub end_ns: i64,
@@ -89,7 +89,7 @@ pub struct Replica {
 pub struct SurvivingReplicas {
     /// Rows of the metadata group and of all shards, in order.
     pub groups: Vec<RecoveredShard>,
-    /// Where they come from. A new shard of which nothing has survived has none.
+    /// The replicas that the rows come from. A new shard of which nothing has survived has none.
     pub replicas: Vec<Replica>,
     /// Logs that have more than those that were taken. Their further entries may have been acknowledged.
     pub left_out: Vec<LeftOutLog>,
@@ -100,7 +100,7 @@ pub struct SurvivingReplicas {
     placement: Placement,
 }
 
-/// Applies to a shard what its log has beyond it, unless the replica is set aside.
+/// Applies the entries that a shard's log has beyond its rows. Does nothing if the replica waits to be rebuilt.
 ///
 /// # Errors
 /// If log or state cannot be read, or do not fit.
@@ -108,6 +108,7 @@ pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), S
     if offline::set_aside(group, &range_of(shard))?.is_some() {
         return Ok(());
     }
+
     let shard = with_verdicts(Shard::new(group, shard.range().0), log, group).inheriting(u64::MAX);
     offline::replay(log, group, shard.applied()?, &mut |entries, position| {
         let commands: Vec<_> = entries
@@ -143,6 +144,7 @@ impl SurvivingReplicas {
         let mut missing_targets = BTreeMap::new();
         for group in (1..=shard_count).rev() {
             match recovery.recover(group) {
+                // A missing target of a split is no error yet: its source may still have the rows.
                 Err(missing @ RecoveryError::NoReplica { .. }) if group > shards => {
                     missing_targets.insert(group, missing);
                     groups.push(RecoveredShard::empty(group, metadata.shard.range().0)?);
@@ -176,21 +178,21 @@ impl SurvivingReplicas {
         })
     }
 
-    /// How many of [`Self::replicas`] are of groups that have a majority among these nodes.
+    /// Counts the groups in [`Self::replicas`] that have a majority of their voters among these nodes.
     #[must_use]
     pub fn alive(&self, nodes: &[u64]) -> usize {
         let is_alive = |replica: &&Replica| {
-            let there = replica
+            let surviving_voters = replica
                 .voters
                 .iter()
                 .filter(|(id, _)| nodes.contains(id))
                 .count();
-            there * 2 > replica.voters.len()
+            surviving_voters * 2 > replica.voters.len()
         };
         self.replicas.iter().filter(is_alive).count()
     }
 
-    /// The cluster's members, as far as is known.
+    /// The cluster's members, as the recovered metadata group has them.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -208,6 +210,7 @@ impl SurvivingReplicas {
     pub fn reconcile(&mut self) -> Result<Reconciliation, StorageError> {
         let mut reconciled = reconcile(&mut self.groups, &self.placement)?;
 
+        // Nexus operations are matched with their callbacks by tokens, which the metadata group's key has signed.
         let metadata = self.groups.first().map(|metadata| &metadata.shard);
         let (_, secret) = metadata
             .map(Shard::nexus_endpoints)
@@ -248,7 +251,7 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// The rows of a group after its best log was applied.
+    /// Applies the best log of a group, and returns the resulting rows.
     fn recover(&mut self, group: u32) -> Result<RecoveredShard, RecoveryError> {
         let choice = surviving_logs::choose(self.survivors, group)?;
         self.left_out.extend(choice.left_out.clone());

@@ -48,109 +48,113 @@ pub(crate) fn answer<R: Runtime>(
     use call::Call as C;
     let group = attempt.group;
     match call {
-        C::Execute(asked) => lead(node, attempt, Execute::of_peer(group, asked)),
-        C::ExecuteForPoll(asked) => lead(
+        // Calls for the leader of a group.
+        C::Execute(request) => lead(node, attempt, Execute::of_peer(group, request)),
+        C::ExecuteForPoll(request) => lead(
             node,
             attempt,
-            ExecuteForPoll(Execute::of_peer(group, asked)),
+            ExecuteForPoll(Execute::of_peer(group, request)),
         ),
         C::BeginWorkflowTask(begin) => lead(node, attempt, BeginWorkflowTask(begin)),
         C::BeginActivityTask(begin) => lead(node, attempt, BeginActivityTask(begin)),
         C::PutNamespace(record) => lead(node, attempt, StoreNamespace(record)),
-        C::PutAccess(asked) => lead(node, attempt, StoreAccess::from(asked)),
+        C::PutAccess(request) => lead(node, attempt, StoreAccess::from(request)),
         C::ReadIndex(_) => lead(node, attempt, CommittedIndex { group }),
-        C::ReadRows(asked) => lead(node, attempt, ReadRows { group, asked }),
-        C::CountRows(asked) => lead(node, attempt, CountRows { group, asked }),
-        C::ResetPoint(asked) => lead(node, attempt, FindResetPoint(asked)),
-        C::StandStill(asked) => lead(
+        C::ReadRows(request) => lead(node, attempt, ReadRows { group, request }),
+        C::CountRows(request) => lead(node, attempt, CountRows { group, request }),
+        C::ResetPoint(request) => lead(node, attempt, FindResetPoint(request)),
+        C::StandStill(request) => lead(
             node,
             attempt,
             BarrierCall {
                 group,
-                request: asked,
+                request: request,
             },
         ),
-        C::CountDue(asked) => lead(
+        C::CountDue(request) => lead(
             node,
             attempt,
             CountDue {
                 group,
-                request: asked,
+                request: request,
             },
         ),
-        C::ReadLog(asked) => lead(
+        C::ReadLog(request) => lead(
             node,
             attempt,
             ReadLog {
                 group,
-                request: asked,
+                request: request,
             },
         ),
-        C::LendView(asked) => lead(
+        C::LendView(request) => lead(
             node,
             attempt,
             CheckpointCall {
                 group,
-                request: asked,
+                request: request,
             },
         ),
 
         C::CompleteTask(started) => lead(node, attempt, started),
-        C::CompleteWorkflowTask(asked) => lead(node, attempt, asked),
-        C::AnswerQuery(asked) => lead(node, attempt, AnswerQuery::from(asked)),
-        C::Query(asked) => lead(node, attempt, asked),
-        C::Update(asked) => lead(node, attempt, asked),
-        C::PollUpdate(asked) => lead(node, attempt, asked),
-        C::UpdateWithStart(asked) => lead(node, attempt, asked),
-        C::History(asked) => lead(node, attempt, asked),
-        C::Describe(asked) => lead(node, attempt, asked),
+        C::CompleteWorkflowTask(request) => lead(node, attempt, request),
+        C::AnswerQuery(request) => lead(node, attempt, AnswerQuery::from(request)),
+        C::Query(request) => lead(node, attempt, request),
+        C::Update(request) => lead(node, attempt, request),
+        C::PollUpdate(request) => lead(node, attempt, request),
+        C::UpdateWithStart(request) => lead(node, attempt, request),
+        C::History(request) => lead(node, attempt, request),
+        C::Describe(request) => lead(node, attempt, request),
         C::DescribeSchedule(named) => lead(node, attempt, DescribeSchedule(named)),
-        C::ScheduleTimes(asked) => lead(node, attempt, asked),
+        C::ScheduleTimes(request) => lead(node, attempt, request),
         C::DescribeBatch(named) => lead(node, attempt, DescribeBatch(named)),
-        C::ReadNexusOperation(asked) => lead(node, attempt, asked),
-        C::ReadActivity(asked) => lead(node, attempt, asked),
-        C::AwaitFastForward(asked) => lead(node, attempt, asked),
+        C::ReadNexusOperation(request) => lead(node, attempt, request),
+        C::ReadActivity(request) => lead(node, attempt, request),
+        C::AwaitFastForward(request) => lead(node, attempt, request),
 
+        // Calls for this node, whatever it leads.
         C::Poll(poll) => {
-            Box::pin(async move { own(node_calls::poll(&node, poll, attempt.time_left).await) })
+            Box::pin(
+                async move { local_answer(node_calls::poll(&node, poll, attempt.time_left).await) },
+            )
         }
-        C::ChangeLevel(asked) => {
-            Box::pin(async move { own(node_calls::change_level(&node, asked).await) })
+        C::ChangeLevel(request) => {
+            Box::pin(async move { local_answer(node_calls::change_level(&node, request).await) })
         }
         // Earlier releases send these two in place of `AwaitMetadata`.
         C::AwaitNamespace(record) => {
-            Box::pin(async move { own(namespaces::await_namespace(&node, &record).await) })
+            Box::pin(async move { local_answer(namespaces::await_namespace(&node, &record).await) })
         }
-        C::AwaitAccess(put) => {
-            Box::pin(async move { own(access::await_access(&node, &put, attempt.time_left).await) })
-        }
-        C::AwaitMetadata(asked) => Box::pin(async move {
-            own(node_calls::await_metadata(&node, &asked, attempt.time_left).await)
+        C::AwaitAccess(put) => Box::pin(async move {
+            local_answer(access::await_access(&node, &put, attempt.time_left).await)
         }),
-        C::ReadView(asked) => {
-            Box::pin(async move { own(remote_checkpoints::read(&node, &asked).await) })
+        C::AwaitMetadata(request) => Box::pin(async move {
+            local_answer(node_calls::await_metadata(&node, &request, attempt.time_left).await)
+        }),
+        C::ReadView(request) => {
+            Box::pin(async move { local_answer(remote_checkpoints::read(&node, &request).await) })
         }
-        C::KeepView(asked) => {
-            Box::pin(async move { own(remote_checkpoints::renew_or_close(&node, &asked).await) })
-        }
-        C::PolledBuilds(asked) => at_once(Ok(node_calls::polled_builds(&node, &asked))),
-        C::DescribeQueue(asked) => {
-            Box::pin(async move { own(node_calls::describe_queue(&node, asked).await) })
+        C::KeepView(request) => Box::pin(async move {
+            local_answer(remote_checkpoints::renew_or_close(&node, &request).await)
+        }),
+        C::PolledBuilds(request) => at_once(Ok(node_calls::polled_builds(&node, &request))),
+        C::DescribeQueue(request) => {
+            Box::pin(async move { local_answer(node_calls::describe_queue(&node, request).await) })
         }
         C::Unload(queue) => {
             node_calls::unload(&node, queue);
             at_once(Ok(()))
         }
-        C::DiskFull(said) => {
-            node_calls::note_full_disk(&node, said.node_id);
+        C::DiskFull(notice) => {
+            node_calls::note_full_disk(&node, notice.node_id);
             at_once(Ok(()))
         }
         C::ClearAlarm(alarm) => {
-            Box::pin(async move { own(alarms::clear_here(&node, alarm.id).await) })
+            Box::pin(async move { local_answer(alarms::clear_here(&node, alarm.id).await) })
         }
         C::ArchiveLease(peer::Empty {}) => at_once(Ok(archive_lease::remaining(&node))),
-        C::ReadDiscards(asked) => at_once(groups::discards(&node, asked.group)),
-        C::ReadSlotDigest(asked) => at_once(verify::read_slot_digest(&node, &asked)),
+        C::ReadDiscards(request) => at_once(groups::discards(&node, request.group)),
+        C::ReadSlotDigest(request) => at_once(verify::read_slot_digest(&node, &request)),
         C::HasPoller(queue) => at_once(Ok(node_calls::has_poller(&node, queue))),
         C::IsRateLimited(queue) => at_once(Ok(node_calls::is_rate_limited(&node, queue))),
         C::ForgetPoller(forget) => {
@@ -187,7 +191,7 @@ pub(crate) fn is_known_at(newest: u32, call: &call::Call) -> bool {
     }
 }
 
-/// Whether it reads payloads for a client, who can ask again if the response is shed.
+/// Whether a call reads payloads for a client. The client can retry such a call, so its response may be shed.
 pub(crate) fn is_read(call: &call::Call) -> bool {
     use call::Call as C;
     matches!(
@@ -207,10 +211,13 @@ fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> 
     Box::pin(async move {
         // The task that reads the connection polls each call once. These need no order, so their work is left to their own tasks.
         mainstay_consensus::let_others_run().await;
+
         if !node.state().leads(attempt.group) {
             return peer_messages::not_leader(groups::known_leader(&node, attempt.group));
         }
-        // Whatever waits at a node that stops would end with nothing, as if its time were up. The next leader goes on with it.
+
+        // If the node stops, a waiting call would end with an empty result, as if it had timed out. `Moved` makes
+        // the caller retry at the next leader instead.
         let result = match select2(
             node.stopping(),
             leader_calls::carry_out(&node, call, attempt),
@@ -220,16 +227,18 @@ fn lead<R: Runtime, C: LeaderCall>(node: Node<R>, attempt: Attempt, call: C) -> 
             Select2::First(()) => Err(Error::Moved),
             Select2::Second(result) => result,
         };
+
         peer_messages::answer(result, groups::known_leader(&node, attempt.group))
     })
 }
 
 /// The answer to a call that is not for the leader of a group.
-fn own<T: peer_messages::Wire>(result: Result<T, Error>) -> Answer {
+fn local_answer<T: peer_messages::Wire>(result: Result<T, Error>) -> Answer {
     peer_messages::answer(result, None)
 }
 
+/// A [`local_answer`] that is ready without waiting.
 fn at_once<T: peer_messages::Wire>(result: Result<T, Error>) -> ResponseFuture {
-    let answer = own(result);
+    let answer = local_answer(result);
     Box::pin(async { answer })
 }

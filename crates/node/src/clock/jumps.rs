@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::nanos;
 use crate::lock;
 
-/// For how much uptime after a jump nothing is deleted that became due in it or since.
+/// The grace period after a jump, in uptime. During it, nothing is deleted that became due in the jump or since.
 pub const RETENTION_GRACE: Duration = Duration::from_hours(24);
 /// A step of the clock beyond this is a jump. It is below the smallest offset of a time zone.
 const JUMP_MIN: Duration = Duration::from_mins(15);
@@ -21,7 +21,7 @@ pub(crate) const SAVE_EVERY: Knob<Duration> = Knob::new(
     Duration::from_mins(5),
     &[Duration::from_secs(5)],
 );
-/// Bounds the history of a machine that runs for minutes a day.
+/// The most jumps that are remembered. It bounds the history of a machine that runs for minutes a day.
 const JUMPS_MAX: usize = 64;
 
 const _: () = assert!(
@@ -41,18 +41,18 @@ pub struct ClockHistory {
 /// A forward jump of the wall clock, or downtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockJump {
-    /// The last reading before it.
+    /// The last reading before the jump.
     pub from_ns: i64,
-    /// The node's uptime since.
+    /// The node's uptime since the jump.
     pub uptime: Duration,
 }
 
 /// Durable storage for a [`ClockHistory`]. Its methods may block.
 pub trait ClockHistoryStore: Debug + Send + Sync {
-    /// What was saved last; the default if nothing was, or if it is unreadable.
+    /// Returns the history that was saved last, or the default if there is none or it is unreadable.
     fn load(&self) -> ClockHistory;
 
-    /// Durable when it returns.
+    /// Persists the history. It is durable when this returns.
     ///
     /// # Errors
     /// If it could not be written.
@@ -74,14 +74,18 @@ impl ClockHistoryStore for Mutex<ClockHistory> {
 /// How a reading of the clock relates to the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClockStep {
+    /// The clock has run as expected, or its forward jump needs no grace period.
     Normal,
-    /// By this many nanoseconds.
+    /// The clock has jumped ahead by this many nanoseconds, and a grace period has begun.
     Forward(i64),
+    /// The clock was set back by more than [`JUMP_MIN`].
     Backward,
 }
 
 impl ClockHistory {
-    /// Takes a reading, `elapsed` of uptime after the last. `is_unverified`: whether no other node can confirm it.
+    /// Records the reading `ns`, which was taken `elapsed` of uptime after the previous one.
+    ///
+    /// `is_unverified` tells whether no other node can confirm the reading. It is called only for a forward jump.
     pub(crate) fn observe(
         &mut self,
         ns: i64,
@@ -89,6 +93,8 @@ impl ClockHistory {
         is_unverified: impl FnOnce() -> bool,
     ) -> ClockStep {
         let from_ns = std::mem::replace(&mut self.last_ns, ns);
+
+        // Forget a jump when its grace period is over, or when the clock is back where it would be without the jump.
         self.jumps.retain_mut(|jump| {
             jump.uptime = jump.uptime.saturating_add(elapsed);
             let is_undone = ns
@@ -97,6 +103,8 @@ impl ClockHistory {
                     .saturating_add(nanos(jump.uptime.saturating_add(JUMP_MIN)));
             jump.uptime < RETENTION_GRACE && !is_undone
         });
+
+        // The step is the part of the clock's movement that the uptime does not explain.
         let step_ns = ns.saturating_sub(from_ns).saturating_sub(nanos(elapsed));
         if step_ns < -nanos(JUMP_MIN) {
             return ClockStep::Backward;
@@ -104,7 +112,8 @@ impl ClockHistory {
         if from_ns == 0 || step_ns <= nanos(JUMP_MIN) || !is_unverified() {
             return ClockStep::Normal;
         }
-        // Merging the two newest only makes deletion later.
+
+        // A full history merges this jump with the newest one. That can only make deletion later.
         let merged = if self.jumps.len() >= JUMPS_MAX {
             self.jumps.pop()
         } else {
@@ -118,7 +127,7 @@ impl ClockHistory {
         ClockStep::Forward(step_ns)
     }
 
-    /// The latest time that is known to have passed.
+    /// The latest time that is known to have passed: the reading before the earliest jump, or else the last reading.
     pub(crate) fn trusted_ns(&self) -> i64 {
         self.jumps
             .iter()
@@ -126,7 +135,7 @@ impl ClockHistory {
             .fold(self.last_ns, i64::min)
     }
 
-    /// A sentence for operators while a grace period lasts.
+    /// The message for operators while a grace period lasts.
     pub(crate) fn remark(&self) -> Option<String> {
         let left = RETENTION_GRACE.saturating_sub(self.jumps.last()?.uptime);
         Some(format!(

@@ -1,6 +1,6 @@
 //! The time in the log's entries: the wall clock, but without jumps.
 //!
-//! Somebody may set the wall clock, and then timers must neither fire an hour early nor stop for an hour. So the time
+//! An operator or NTP may set the wall clock, and then timers must neither fire an hour early nor stop for an hour. So the time
 //! follows the monotonic clock and approaches its target slowly: by half a second per second if the target is
 //! ahead, and by a tenth of a second per second if it is behind. It is never earlier than the last entry of a group that this node leads.
 //!
@@ -19,21 +19,23 @@ use tokio::sync::Notify;
 
 use crate::lock;
 
-/// Which part of the elapsed time is added if the target is ahead, and subtracted if it is behind.
+/// While the target is ahead, the clock gains the elapsed time divided by this.
 const GAIN_DIVISOR: i64 = 2;
+/// While the target is behind, the clock loses the elapsed time divided by this.
 const LOSS_DIVISOR: i64 = 10;
 
-/// Clocks that are this near each other agree. It covers a slow round trip.
+/// Two clocks agree if they differ by no more than this. It allows for a slow round trip.
 pub(crate) const TOLERANCE_NS: u64 = 2_000_000_000;
 /// The time of the log is a problem if it is this far ahead of the clocks.
 pub(crate) const AHEAD_MAX_NS: i64 = 60_000_000_000;
 
-/// Returns the time. For code that does not know the runtime.
+/// A function that returns the node's time, for code that is not generic over the runtime.
 pub(crate) type Now = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The clock of a node.
 pub(crate) struct Clock<R: Runtime> {
     state: Mutex<State<R>>,
+    /// Notified whenever a comparison with the other nodes has set the target.
     checked: Notify,
 }
 
@@ -41,15 +43,17 @@ struct State<R: Runtime> {
     /// The last returned time.
     last: Reading<R>,
     source: Source<R>,
-    /// What a test server has skipped. Retention goes by the wall clock without it.
+    /// How much time a test server has skipped. Retention goes by the wall clock without it.
     skipped_ns: i64,
 }
 
-/// What the target is.
+/// Where the clock's target comes from.
 enum Source<R: Runtime> {
+    /// The wall clock of a single node.
     WallClock,
-    /// There is none: the other nodes have not been asked yet.
+    /// A member has no target until it has asked the other nodes.
     Unchecked,
+    /// The time of the cluster's clocks. The wall clock is the target only while it agrees with this.
     Cluster(Reading<R>),
 }
 
@@ -60,7 +64,7 @@ pub(crate) struct Reading<R: Runtime> {
 }
 
 impl<R: Runtime> Reading<R> {
-    /// What it has become by then.
+    /// The time at the instant `then`, carried on from this reading by the monotonic clock.
     pub(crate) fn ns_at(&self, then: R::Instant) -> i64 {
         self.ns
             .saturating_add(nanos(then.saturating_duration_since(self.at)))
@@ -68,13 +72,16 @@ impl<R: Runtime> Reading<R> {
 }
 
 impl<R: Runtime> State<R> {
+    /// The time that the clock approaches, as of the instant `at`.
     fn target(&self, at: R::Instant) -> i64 {
         let wall_ns = R::wall_clock().as_nanos();
         match &self.source {
             Source::WallClock => wall_ns.saturating_add(self.skipped_ns),
             Source::Unchecked => self.last.ns_at(at),
-            Source::Cluster(theirs) if theirs.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS => {
-                theirs.ns_at(at)
+            Source::Cluster(cluster_time)
+                if cluster_time.ns_at(at).abs_diff(wall_ns) > TOLERANCE_NS =>
+            {
+                cluster_time.ns_at(at)
             }
             Source::Cluster(_) => wall_ns,
         }
@@ -82,13 +89,15 @@ impl<R: Runtime> State<R> {
 }
 
 impl<R: Runtime> Clock<R> {
-    /// That of a single node starts with the wall clock. That of a member starts with the time in its logs, since it can only go forward.
+    /// Creates the clock. On a single node it starts with the wall clock. On a member of a cluster it starts at zero
+    /// and is then raised to the time in the logs, since a start at a wrong wall clock could not be taken back.
     pub(crate) fn new(is_member: bool) -> Self {
         let (ns, source) = if is_member {
             (0, Source::Unchecked)
         } else {
             (R::wall_clock().as_nanos(), Source::WallClock)
         };
+
         Self {
             state: Mutex::new(State {
                 last: Reading {
@@ -102,7 +111,7 @@ impl<R: Runtime> Clock<R> {
         }
     }
 
-    /// The time now. Never earlier than before.
+    /// The current time. It is never earlier than a time that was returned before.
     pub(crate) fn now(&self) -> Timestamp {
         let mut state = lock(&self.state);
         let at = R::Instant::now();
@@ -111,14 +120,17 @@ impl<R: Runtime> Clock<R> {
             at.saturating_duration_since(state.last.at),
             state.target(at),
         );
+
         state.last = Reading { at, ns };
         Timestamp::from_nanos(ns)
     }
 
-    /// Takes the time that the nodes have agreed on. `at_once`: the clock jumps forward to it. Returns by how many nanoseconds.
-    pub(crate) fn set_cluster_time(&self, theirs: Reading<R>, at_once: bool) -> i64 {
+    /// Makes the cluster's time the target. With `at_once` the clock jumps forward to it instead of approaching it.
+    /// Returns the size of that jump in nanoseconds.
+    pub(crate) fn set_cluster_time(&self, cluster_time: Reading<R>, at_once: bool) -> i64 {
         let mut state = lock(&self.state);
-        state.source = Source::Cluster(theirs);
+        state.source = Source::Cluster(cluster_time);
+
         let at = R::Instant::now();
         let steady_ns = state.last.ns_at(at);
         if at_once {
@@ -127,13 +139,14 @@ impl<R: Runtime> Clock<R> {
                 ns: state.last.ns.max(state.target(at)),
             };
         }
+
         let step_ns = state.last.ns_at(at).saturating_sub(steady_ns).max(0);
         drop(state);
         self.checked.notify_waiters();
         step_ns
     }
 
-    /// Returns when entries may be stamped with this clock.
+    /// Waits until the clock has a target. Entries must not be stamped with it before.
     pub(crate) async fn until_checked(&self) {
         let checked = self.checked.notified();
         if matches!(lock(&self.state).source, Source::Unchecked) {
@@ -144,14 +157,15 @@ impl<R: Runtime> Clock<R> {
     /// How far the wall clock is from the cluster's time, in nanoseconds.
     pub(crate) fn wall_error_ns(&self) -> u64 {
         match &lock(&self.state).source {
-            Source::Cluster(theirs) => theirs
+            Source::Cluster(cluster_time) => cluster_time
                 .ns_at(R::Instant::now())
                 .abs_diff(R::wall_clock().as_nanos()),
             Source::WallClock | Source::Unchecked => 0,
         }
     }
 
-    /// The wall clock, or the cluster's time if that differs. None until a member has asked the others.
+    /// The target without skipped time: the wall clock, or the cluster's time if that differs. `None` until a member
+    /// has asked the other nodes.
     pub(crate) fn target_ns(&self) -> Option<i64> {
         let state = lock(&self.state);
         (!matches!(state.source, Source::Unchecked))
@@ -165,13 +179,13 @@ impl<R: Runtime> Clock<R> {
             .saturating_sub(lock(&self.state).target(R::Instant::now()))
     }
 
-    /// The same clock for code that does not know the runtime.
+    /// Wraps this clock for code that is not generic over the runtime.
     pub(crate) fn reader(self: &Arc<Self>) -> Now {
         let clock = Arc::clone(self);
         Arc::new(move || clock.now())
     }
 
-    /// Moves the clock of a single node forward, and its target too. Returns by how many nanoseconds.
+    /// Moves the clock of a single node forward to `ns`, and its target too. Returns the step in nanoseconds.
     pub(crate) fn skip_to(&self, ns: i64) -> i64 {
         let step_ns = ns.saturating_sub(self.now().as_nanos()).max(0);
         let mut state = lock(&self.state);
@@ -180,7 +194,7 @@ impl<R: Runtime> Clock<R> {
         step_ns
     }
 
-    /// Moves the clock forward to a time that was found in a log. Returns by how many nanoseconds.
+    /// Moves the clock forward to a time that was found in a log, if that is later. Returns the step in nanoseconds.
     pub(crate) fn at_least(&self, ns: i64) -> i64 {
         let last = &mut lock(&self.state).last;
         let step_ns = ns.saturating_sub(last.ns).max(0);
@@ -189,14 +203,17 @@ impl<R: Runtime> Clock<R> {
     }
 }
 
+/// A duration in nanoseconds, saturating at `i64::MAX`.
 fn nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// The time after `passed`, if the target is `wall_ns`.
+/// Advances the time `now_ns` by `passed`, and corrects it towards the target `wall_ns` by no more than the allowed
+/// gain or loss. The result is never before `now_ns`.
 fn step(now_ns: i64, passed: Duration, wall_ns: i64) -> i64 {
     let passed = nanos(passed);
     let steady = now_ns.saturating_add(passed);
+
     if wall_ns >= steady {
         wall_ns.min(steady.saturating_add(passed / GAIN_DIVISOR))
     } else {

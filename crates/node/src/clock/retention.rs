@@ -14,9 +14,9 @@ use crate::lock;
 
 /// The retention clock of a node.
 pub(crate) struct RetentionClock<R: Runtime> {
-    /// With the instant of its last reading.
+    /// The history of the clock, and the instant of its last reading.
     history: Mutex<(ClockHistory, R::Instant)>,
-    /// The history has changed in a way that the next start must know.
+    /// Notified when the clock has jumped, which the next start must know.
     pub(crate) must_save: Notify,
 }
 
@@ -28,7 +28,10 @@ impl<R: Runtime> RetentionClock<R> {
         }
     }
 
-    /// The time to delete by, given the log's time and that of the wall clock or the cluster.
+    /// Records a reading, and returns the time by which data may be deleted.
+    ///
+    /// `log_ns` is the log's time, and `clock_ns` that of the wall clock or the cluster. For `is_unverified`, see
+    /// [`ClockHistory::observe`].
     pub(crate) fn time(
         &self,
         log_ns: i64,
@@ -39,6 +42,7 @@ impl<R: Runtime> RetentionClock<R> {
         let now = R::Instant::now();
         let elapsed = now.saturating_duration_since(std::mem::replace(last, now));
         let step = history.observe(clock_ns, elapsed, is_unverified);
+
         if let ClockStep::Forward(ns) = step {
             sometimes!("clock: forward jump pauses retention");
             tracing::warn!(
@@ -52,6 +56,8 @@ impl<R: Runtime> RetentionClock<R> {
         if step != ClockStep::Normal {
             self.must_save.notify_one();
         }
+
+        // The log's time counts, unless it is too far ahead of the time that is known to have passed.
         let trusted_ns = history.trusted_ns();
         if log_ns.saturating_sub(trusted_ns) > AHEAD_MAX_NS {
             trusted_ns
@@ -60,6 +66,7 @@ impl<R: Runtime> RetentionClock<R> {
         }
     }
 
+    /// A copy of the history, for saving it.
     pub(crate) fn history(&self) -> ClockHistory {
         lock(&self.history).0.clone()
     }

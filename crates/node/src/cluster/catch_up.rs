@@ -16,9 +16,10 @@ use crate::groups;
 use crate::node::Node;
 use crate::routing::reads;
 
+/// The pause between two checks while the node waits.
 const POLL_INTERVAL: Knob<Duration> =
     Knob::near("catch-up: poll interval", Duration::from_millis(50));
-/// The timeout of a question to a shard's leader. It allows for an election, and for the longest supported round trip.
+/// The timeout of a request to a shard's leader. It allows for an election, and for the longest supported round trip.
 const LEADER_TIMEOUT: Knob<Duration> =
     Knob::near("catch-up: leader timeout", Duration::from_secs(3));
 /// A shard whose leader has confirmed nothing for so long counts as having no quorum.
@@ -27,7 +28,7 @@ const QUORUM_TIMEOUT: Knob<Duration> =
 /// A replica has caught up if it needs no longer than this to apply what its leader has committed.
 const LAG_MAX: Knob<Duration> = Knob::near("catch-up: lag max", Duration::from_secs(3));
 
-/// Why this node does not count as caught up, if it does not.
+/// The reason why this node is not ready, until its replicas have caught up.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     if node.is_single_node() {
         return None;
@@ -65,13 +66,13 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     join_all(waits).await;
 }
 
-/// Returns when there is no reason to wait for the replica of a shard any more.
+/// Waits until the replica of a shard has caught up or moved away, the shard has no quorum, or the node stops.
 async fn await_replica<R: Runtime>(node: &Node<R>, shard: u32) {
     let mut had_quorum_at = R::Instant::now();
 
     while !node.is_stopped() && node.has_replica(shard) {
-        let question = Box::pin(reads::committed_at_leader(node, shard));
-        if let Ok(Ok(committed)) = R::timeout(LEADER_TIMEOUT.get(), question).await {
+        let request = Box::pin(reads::committed_at_leader(node, shard));
+        if let Ok(Ok(committed)) = R::timeout(LEADER_TIMEOUT.get(), request).await {
             // After a longer wait the leader has gone on, so it is asked again.
             if applies_in_time(node, shard, committed).await {
                 return;
@@ -86,7 +87,7 @@ async fn await_replica<R: Runtime>(node: &Node<R>, shard: u32) {
     }
 }
 
-/// Whether the replica here has applied this entry within [`LAG_MAX`].
+/// Waits for up to [`LAG_MAX`] until the replica here has applied this entry. Returns whether it has.
 async fn applies_in_time<R: Runtime>(node: &Node<R>, shard: u32, index: u64) -> bool {
     let deadline = R::Instant::now() + LAG_MAX.get();
 

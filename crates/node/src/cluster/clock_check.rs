@@ -30,10 +30,12 @@ use crate::node::Node;
 
 /// The service number at which nodes ask each other for their [`AgreedTime`]. Earlier releases refuse it.
 const SERVICE: u16 = 6;
-const ASK_WITHIN: Knob<Duration> =
+/// The timeout of a request for another node's [`AgreedTime`].
+const REQUEST_TIMEOUT: Knob<Duration> =
     Knob::near("cluster clock check: ask within", Duration::from_secs(1));
 
-/// A shard has no leader for up to its maximum after a majority is back.
+/// The pauses between attempts at the first comparison. After a majority is back, a shard has no leader for up to the
+/// longest of them.
 const BACKOFF: Knob<Backoff> = Knob::new(
     "cluster clock check: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_millis(200)),
@@ -42,6 +44,7 @@ const BACKOFF: Knob<Backoff> = Knob::new(
         Duration::from_millis(100),
     )],
 );
+/// After the first comparison, how often the node checks whether another one is due.
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("cluster clock check: look every", Duration::from_secs(2));
 
@@ -49,20 +52,21 @@ const LOOK_EVERY: Knob<Duration> =
 struct AgreedTime<R: Runtime>(Mutex<Option<Reading<R>>>);
 
 impl<R: Runtime> AgreedTime<R> {
+    /// The agreed time, carried on to this instant.
     fn now_ns(&self) -> Option<i64> {
         lock(&self.0)
             .as_ref()
             .map(|reading| reading.ns_at(R::Instant::now()))
     }
 
-    /// This node's, or else that of one of these.
+    /// This node's agreed time, or else that of the first of the `others` that has one.
     async fn here_or_at(&self, node: &Node<R>, others: &[u64]) -> Option<Reading<R>> {
         let mut ns = self.now_ns();
         for id in others {
             if ns.is_none() {
                 let answer = node
                     .peers()?
-                    .call(*id, SERVICE, Bytes::new(), ASK_WITHIN.get())
+                    .call(*id, SERVICE, Bytes::new(), REQUEST_TIMEOUT.get())
                     .await;
                 ns = answer
                     .ok()
@@ -70,6 +74,7 @@ impl<R: Runtime> AgreedTime<R> {
                     .map(i64::from_be_bytes);
             }
         }
+
         Some(Reading {
             at: R::Instant::now(),
             ns: ns?,
@@ -78,6 +83,7 @@ impl<R: Runtime> AgreedTime<R> {
 }
 
 impl<R: Runtime> Handler for AgreedTime<R> {
+    /// Answers with the agreed time as eight big-endian bytes, or with an empty body if there is none.
     fn handle(&self, _from: u64, _body: Bytes) -> ResponseFuture {
         let answer = self
             .now_ns()
@@ -87,13 +93,20 @@ impl<R: Runtime> Handler for AgreedTime<R> {
     }
 }
 
-/// Runs until the node stops. While a majority has agreed and the wall clock keeps to that, nobody is asked.
+/// Keeps this node's clock on the cluster's time until the node stops. While a majority has agreed and the wall clock
+/// keeps to that, no other node is asked.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let (mut was_agreed, mut is_agreed, mut retry) = (false, false, Some(BACKOFF.get()));
+    // Whether a majority has agreed in any comparison so far, and in the last one.
+    let mut was_agreed = false;
+    let mut is_agreed = false;
+    // Only the first comparison is retried quickly, since leaderships wait for it.
+    let mut retry = Some(BACKOFF.get());
+
     let agreed = Arc::new(AgreedTime::<R>(Mutex::default()));
     if let Some(peers) = node.peers() {
         peers.register(SERVICE, agreed.clone());
     }
+
     while !node.is_stopped() {
         let is_due = !is_agreed || node.0.clock.wall_error_ns() > TOLERANCE_NS / 2;
         if is_due && let Some((time, has_majority)) = compare(&node, &agreed).await {
@@ -103,19 +116,29 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
                     ns: time.ns,
                 });
             }
-            // Until a majority has agreed, the clock may have been held back by one that is behind.
+
+            // Until a majority has agreed, the clock may have been held back by one that is behind. So it jumps to
+            // the result until then, and only approaches it afterwards.
             node.state()
                 .dispatch
                 .clock_stepped(node.0.clock.set_cluster_time(time, !was_agreed));
-            (was_agreed, is_agreed, retry) = (was_agreed || has_majority, has_majority, None);
+
+            was_agreed = was_agreed || has_majority;
+            is_agreed = has_majority;
+            retry = None;
         }
+
         node.sleep(retry.as_mut().map_or(LOOK_EVERY.get(), Backoff::advance))
             .await;
     }
 }
 
-/// The median of the clocks that answer, and whether a majority agrees with it. None if fewer answer than could elect this node.
+/// Compares the clocks of the cluster. Returns their median, and whether a majority agrees with it. If voters are
+/// silent and the others disagree, the rules in this module's header choose the time instead.
+///
+/// `None` if fewer nodes answer than could elect this one, or if a new cluster must wait for clocks that agree.
 async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(Reading<R>, bool)> {
+    // As many clocks must answer as could elect this node in any of its groups, its own included.
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
     let needed = voters
         .iter()
@@ -125,10 +148,14 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
     let is_voter = needed.is_some();
     // A node without a vote leads nothing, but needs the time for its task queues.
     let needed = needed.unwrap_or(2);
+
     let mut others: BTreeSet<u64> = voters.into_iter().flatten().collect();
     others.remove(&node.id());
+
     // A node that joins may know the voters of a shard before those of the metadata group, and must not be a majority by itself.
     let majority = (node.group(METADATA_GROUP).ok()?.members().voters.len() / 2 + 1).max(needed);
+
+    // Ask all voters at once. The other nodes are asked only if the voters cannot decide.
     let ask = async |node_id| {
         (
             node_id,
@@ -142,12 +169,15 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
             .await,
         )
     };
-    let all = others.len();
-    let known = node.peers().into_iter().flat_map(Peers::nodes);
-    let mut non_voters: Vec<u64> = known.filter(|id| !others.contains(id)).collect();
-    let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-    let (mut readings, mut answering): (Vec<Reading<R>>, Vec<u64>) = (Vec::new(), Vec::new());
+    let other_voter_count = others.len();
+    let known_nodes = node.peers().into_iter().flat_map(Peers::nodes);
+    let mut non_voters: Vec<u64> = known_nodes.filter(|id| !others.contains(id)).collect();
+    let mut requests: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+    let mut readings: Vec<Reading<R>> = Vec::new();
+    let mut answering: Vec<u64> = Vec::new();
+
     loop {
+        // Take the median of the clocks so far. Once a majority agrees with it, the remaining answers are not needed.
         let at = R::Instant::now();
         let mut clocks: Vec<i64> = readings
             .iter()
@@ -155,16 +185,17 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
             .chain([R::wall_clock().as_nanos()])
             .collect();
         let (ns, agreeing) = median(clocks.clone());
-        let found =
+        let outcome =
             (readings.len() + 1 >= needed).then_some((Reading { at, ns }, agreeing >= majority));
-        if found
+        if outcome
             .as_ref()
             .is_some_and(|(_, has_majority)| *has_majority)
         {
-            return found;
+            return outcome;
         }
-        // An answer counts as of its arrival, so a slow one is never ahead.
-        match asked.next().await {
+
+        match requests.next().await {
+            // An answer counts as of its arrival, so a slow one is never ahead.
             Some((id, status)) if status.answers => {
                 readings.push(Reading {
                     at: R::Instant::now(),
@@ -172,24 +203,34 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                 });
                 answering.push(id);
             }
+            // This node did not answer.
             Some(_) => {}
-            None if found.is_none()
-                || is_voter && readings.len() >= all
+
+            // All requests have ended, and there is no tie to break: too few clocks have answered, or at least as
+            // many as there are voters, or all that have answered agree.
+            None if outcome.is_none()
+                || is_voter && readings.len() >= other_voter_count
                 || agreeing > readings.len() =>
             {
-                return found;
+                return outcome;
             }
+
+            // Voters are silent and the others disagree, so the rules in this module's header decide.
             None => {
+                // Rule 1: an earlier agreement.
                 if let Some(time) = agreed.here_or_at(node, &answering).await {
                     sometimes!("clock: an earlier agreement decides between two clocks");
                     return Some((time, false));
                 }
+
+                // Rules 3 and 4, once no node is left to ask: of the clocks that are not far behind the logs, take the
+                // lower median.
                 if non_voters.is_empty() {
                     let log_ns = catch_up_with_logs(node)?;
                     clocks.retain(|clock| log_ns.saturating_sub(*clock) <= AHEAD_MAX_NS);
                     sometimes!(clocks.len() > 1, "clock: the earlier of two clocks decides");
                     return if clocks.is_empty() {
-                        found
+                        outcome
                     } else {
                         Some((
                             Reading {
@@ -200,14 +241,18 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
                         ))
                     };
                 }
-                asked.extend(non_voters.drain(..).map(ask));
+
+                // Rule 2: the clocks of the nodes without a vote.
+                requests.extend(non_voters.drain(..).map(ask));
             }
         }
     }
 }
 
-/// Moves the clock to the latest time in the logs here, and returns that if they have one. Without it, entries might be
-/// stamped a day too early: their timers would fire, and their retention end, as soon as the right time is known.
+/// Returns the latest time in the logs here, and moves a clock that has no target yet forward to it.
+///
+/// `None` if the logs have no time, as in a new cluster, which must then wait. Without that lower bound, entries might
+/// be stamped a day too early: their timers would fire, and their retention end, as soon as the right time is known.
 fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
     let log_ns = node
         .groups()
@@ -217,33 +262,35 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
     if node.0.clock.target_ns().is_none() {
         node.has_seen(log_ns);
     }
+
     if log_ns == 0 {
         sometimes!("clock: new cluster waits for a majority that agrees");
         let sentence = "this new cluster waits because the clocks of its nodes disagree; set them, or start all nodes";
-        node.peers()
-            .into_iter()
-            .for_each(|peers| peers.note(sentence.into()));
+        if let Some(peers) = node.peers() {
+            peers.note(sentence.into());
+        }
     }
+
     (log_ns > 0).then_some(log_ns)
 }
 
-/// The lower median, and how many clocks agree with it.
+/// The lower median of these clocks, and how many of them agree with it. The lower median is ahead of the right
+/// clocks only if more than half of all clocks are.
 pub(super) fn median(mut clocks: Vec<i64>) -> (i64, usize) {
     clocks.sort_unstable();
     let median = clocks
         .get(clocks.len().saturating_sub(1) / 2)
         .copied()
         .unwrap_or_default();
-    (
-        median,
-        clocks
-            .iter()
-            .filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS)
-            .count(),
-    )
+
+    let agreeing = clocks
+        .iter()
+        .filter(|clock| clock.abs_diff(median) <= TOLERANCE_NS)
+        .count();
+    (median, agreeing)
 }
 
-/// A sentence for operators if a wrong clock has left its time in the log.
+/// The message for operators if a wrong clock has left its time in the log.
 pub(crate) fn problem<R: Runtime>(node: &Node<R>) -> Option<String> {
     let ahead_ns = node.0.clock.ahead_ns();
     (ahead_ns > AHEAD_MAX_NS).then(|| {

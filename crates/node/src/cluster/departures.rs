@@ -24,6 +24,7 @@ const GIVE_UP_AFTER: Knob<Duration> = Knob::near(
 /// The departing voters that did not answer when they were last asked, by group.
 pub(super) struct Departures<R: Runtime>(BTreeMap<u32, SilentVoters<R>>);
 
+/// The departing voters of one group that do not answer.
 struct SilentVoters<R: Runtime> {
     /// The leadership in which they were asked. A voter may have answered another leader since.
     epoch: Option<u64>,
@@ -38,7 +39,8 @@ impl<R: Runtime> Default for Departures<R> {
 }
 
 impl<R: Runtime> Departures<R> {
-    /// Makes these the voters of a group that this node leads, unless one must stay. The caller tries again in any case.
+    /// Makes these the voters of a group that this node leads, unless a departing voter must stay. The outcome is not
+    /// reported: the caller retries until the group has the voters that it wants.
     pub(super) async fn change_voters(
         &mut self,
         node: &Node<R>,
@@ -65,6 +67,8 @@ impl<R: Runtime> Departures<R> {
         }
     }
 
+    /// Asks each of these departing voters, and returns whether all may leave. A voter must stay if it may have applied
+    /// an entry that has failed here. If that matters and it does not answer, it stays until it is given up.
     async fn are_safe(
         &mut self,
         node: &Node<R>,
@@ -113,7 +117,8 @@ fn begin_wait<R: Runtime>(group: u32, voter: u64) -> R::Instant {
     R::Instant::now()
 }
 
-/// A replica that only moves is awaited for good: its node is still a member.
+/// Whether a silent voter may leave without an answer. That holds only for a node that is being removed from the
+/// cluster. A replica that merely moves is awaited for ever, since its node is still a member.
 fn is_given_up(member: Option<&MemberRecord>, silent_for: Duration) -> bool {
     let is_removed = member.is_none_or(|member| member.leaving || member.removed);
     is_removed && silent_for >= GIVE_UP_AFTER.get()

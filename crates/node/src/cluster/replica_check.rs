@@ -12,16 +12,17 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::node::Node;
 
+/// How often the node checks for quarantined replicas, and for a comparison that is due.
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("cluster replica check: look every", Duration::from_secs(1));
 
-/// How often a group's replicas are compared if it has changed. The longer time applies if it has not, since disks
-/// decay.
+/// How often a group's replicas are compared if the group has changed.
 const COMPARE_EVERY: Knob<Duration> = Knob::new(
     "digests: time between comparisons",
     Duration::from_secs(900),
     &[Duration::from_secs(5), Duration::from_secs(20)],
 );
+/// How often the replicas of a group without changes are compared, since disks decay.
 const COMPARE_QUIET_EVERY: Knob<Duration> = Knob::new(
     "digests: time between comparisons of an idle group",
     Duration::from_hours(24),
@@ -29,7 +30,7 @@ const COMPARE_QUIET_EVERY: Knob<Duration> = Knob::new(
 );
 
 /// How long replicas may take to read all of their rows.
-const COMPARE_WITHIN: Knob<Duration> = Knob::new(
+const COMPARISON_TIMEOUT: Knob<Duration> = Knob::new(
     "digests: time for a comparison",
     Duration::from_secs(300),
     &[Duration::from_secs(3), Duration::from_secs(10)],
@@ -39,42 +40,47 @@ const COMPARE_WITHIN: Knob<Duration> = Knob::new(
 struct LastComparison<R: Runtime> {
     at: R::Instant,
     index: u64,
+    /// Whether the replica here was quarantined at the last check.
     quarantined: bool,
 }
 
-/// Runs until the node stops.
+/// Compares replicas and logs their quarantines until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     let unknown = |_| LastComparison::<R> {
         at: R::Instant::now(),
         index: 0,
         quarantined: false,
     };
-    let mut known: Vec<_> = Vec::new();
+    let mut comparisons: Vec<_> = Vec::new();
+
     while node.every(LOOK_EVERY.get()).await {
-        known.extend((known.len() as u32..node.group_count()).map(unknown));
-        for (number, known) in (0..).zip(&mut known) {
-            tell(&node, number, known);
+        // Splits add groups.
+        comparisons.extend((comparisons.len() as u32..node.group_count()).map(unknown));
+        for (number, last) in (0..).zip(&mut comparisons) {
+            log_quarantine(&node, number, last);
         }
+
         // One group at a time, because a comparison reads all rows.
-        if let Some((number, known)) = (0..)
-            .zip(&mut known)
-            .find(|(number, known)| is_due(&node, *number, known))
+        if let Some((number, last)) = (0..)
+            .zip(&mut comparisons)
+            .find(|(number, last)| is_due(&node, *number, last))
         {
-            known.at = R::Instant::now();
-            node.compare_replicas(number, COMPARE_WITHIN.get()).await;
-            known.index = node.applied(number).unwrap_or_default();
+            last.at = R::Instant::now();
+            node.compare_replicas(number, COMPARISON_TIMEOUT.get())
+                .await;
+            last.index = node.applied(number).unwrap_or_default();
         }
     }
 }
 
 /// Logs when a replica is quarantined, and when it was rebuilt.
-fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) {
+fn log_quarantine<R: Runtime>(node: &Node<R>, number: u32, last: &mut LastComparison<R>) {
     let reason = node
         .group(number)
         .ok()
         .and_then(mainstay_consensus::Group::fault);
     match &reason {
-        Some(reason) if !known.quarantined => {
+        Some(reason) if !last.quarantined => {
             tracing::error!(
                 component = "shard",
                 "shard-id" = number,
@@ -82,7 +88,7 @@ fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) 
                 "the replica is quarantined and will be rebuilt"
             );
         }
-        None if known.quarantined => {
+        None if last.quarantined => {
             tracing::info!(
                 component = "shard",
                 "shard-id" = number,
@@ -91,31 +97,42 @@ fn tell<R: Runtime>(node: &Node<R>, number: u32, known: &mut LastComparison<R>) 
         }
         _ => {}
     }
-    known.quarantined = reason.is_some();
+
+    last.quarantined = reason.is_some();
 }
 
-fn is_due<R: Runtime>(node: &Node<R>, number: u32, known: &LastComparison<R>) -> bool {
-    let since = R::Instant::now() - known.at;
+/// Whether this node leads a group, and must compare its replicas now.
+fn is_due<R: Runtime>(node: &Node<R>, number: u32, last: &LastComparison<R>) -> bool {
+    let since = R::Instant::now() - last.at;
     if since < COMPARE_EVERY.get() || !node.state().leads(number) {
         return false;
     }
-    since >= COMPARE_QUIET_EVERY.get() || node.applied(number).unwrap_or_default() > known.index + 1
+
+    // A single new entry does not count as a change.
+    since >= COMPARE_QUIET_EVERY.get() || node.applied(number).unwrap_or_default() > last.index + 1
 }
 
 impl<R: Runtime> Node<R> {
-    /// As the leader of a group: compares the rows of all its replicas at one position of the log. Who differs from the majority is rebuilt.
-    /// Answers whether all agree, if this node leads and all answered.
-    pub async fn compare_replicas(&self, group: u32, within: Duration) -> Option<bool> {
-        let compared = self.group(group).ok()?.compare(within).await;
-        let Ok(found) = compared else { return None };
-        if found.differ.is_empty() {
-            return found.silent.is_empty().then_some(true);
+    /// Compares the rows of all replicas of a group that this node leads, at one position of the log. A replica that
+    /// differs from the majority is rebuilt.
+    ///
+    /// Returns whether all replicas agree. `None` if that is unknown: this node does not lead, or no replica differs
+    /// but one did not answer within `timeout`.
+    pub async fn compare_replicas(&self, group: u32, timeout: Duration) -> Option<bool> {
+        let compared = self.group(group).ok()?.compare(timeout).await;
+        let Ok(comparison) = compared else {
+            return None;
+        };
+        if comparison.differ.is_empty() {
+            return comparison.silent.is_empty().then_some(true);
         }
-        if found.agree.is_empty() {
+
+        // Without a majority it is unknown which rows are right, so an operator must decide.
+        if comparison.agree.is_empty() {
             let text = format!(
                 "the replicas of group {group} on the nodes {:?} differ at entry {}, and none of them has a majority, so none is \
                  rebuilt. Start the nodes that are down. If none is, go back to a backup: mainstay backup restore",
-                found.differ, found.index
+                comparison.differ, comparison.index
             );
             self.evidence()
                 .raise(Kind::Divergence, group, text, self.now());

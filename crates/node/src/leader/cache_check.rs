@@ -42,7 +42,7 @@ enum CachedRow {
 }
 
 impl CachedRow {
-    /// None if a leader keeps no list of such rows.
+    /// Whether the cache has this row. `None` if a leader keeps no list of such rows.
     fn is_in_cache(&self, locked: &LockedGroup<'_>) -> Option<bool> {
         match self {
             Self::Task(row) => locked.has_task(row),
@@ -57,7 +57,8 @@ impl CachedRow {
         }
     }
 
-    /// A task of an isolated entity leaves its queue when it is polled, and keeps its row until the entity is resumed.
+    /// Whether the cache may rightly lack this row. A task of an isolated entity leaves its queue when it is polled,
+    /// and keeps its row until the entity is resumed.
     fn may_be_withheld<R: Runtime>(&self, scan: &RowScan<'_, R>) -> Result<bool, StorageError> {
         match self {
             Self::Task(row) => scan
@@ -68,6 +69,7 @@ impl CachedRow {
         }
     }
 
+    /// Names the row in a log message.
     fn describe(&self) -> String {
         match self {
             Self::Task(row) => format!("task {} of queue {:?}", row.sequence, row.task_queue),
@@ -102,12 +104,14 @@ pub(super) async fn check_missing_message<R: Runtime>(
         .is_ok()
 }
 
+/// Begins a scan of a group. Fails as superseded unless this node leads the group and has loaded its cache.
 fn begin_scan<R: Runtime>(node: &Node<R>, group: u32) -> Result<RowScan<'_, R>, ScanError> {
     let locked = node.state().lock_group(group);
     let generation = locked.and_then(|locked| locked.loaded_generation());
     RowScan::begin(node, group, generation.ok_or(ScanError::Superseded)?)
 }
 
+/// Runs all checks on one shard, up to the first difference.
 async fn check_shard<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), ScanError> {
     let scan = begin_scan(node, group)?;
 
@@ -120,6 +124,7 @@ async fn check_shard<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), ScanE
     Ok(())
 }
 
+/// The cache must serve the same slots as the rows say.
 async fn check_served_slots<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let stored = scan.shard.serving()?;
     if scan.lock()?.serving().serves_same_slots(&stored) {
@@ -147,7 +152,7 @@ async fn check_message_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), Sca
     .await
 }
 
-/// Each task row must be in a window, or among the calls.
+/// Each task row must be in a task window, or among the outbound calls.
 async fn check_task_rows<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let serving = scan.lock()?.serving();
 
@@ -252,6 +257,7 @@ async fn check_are_stored<R: Runtime>(
     }
 }
 
+/// Those of these rows that the cache lacks.
 fn missing_in_cache<R: Runtime>(
     scan: &RowScan<'_, R>,
     mut rows: Vec<CachedRow>,
@@ -261,6 +267,7 @@ fn missing_in_cache<R: Runtime>(
     Ok(rows)
 }
 
+/// The first of these rows that the cache has.
 fn first_in_cache<R: Runtime>(
     scan: &RowScan<'_, R>,
     rows: Vec<CachedRow>,
@@ -271,7 +278,7 @@ fn first_in_cache<R: Runtime>(
         .find(|row| row.is_in_cache(&locked) == Some(true)))
 }
 
-/// Waits until the effects of all entries were carried out whose rows are written by now.
+/// Waits until the effects are carried out of all entries whose rows are written by now.
 async fn await_effects<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let written = groups::applied_position(scan.shard.applied())?;
     match reads::await_applied(scan.node, scan.group, written).await {
@@ -280,7 +287,8 @@ async fn await_effects<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanErro
     }
 }
 
-/// Makes a difference known, and has the cache loaded again. Returns why the check ends: either way its generation is over.
+/// Logs and counts a difference, and has the cache loaded again. Returns the error that ends the check, whose
+/// generation is over in any case.
 fn report_mismatch<R: Runtime>(scan: &RowScan<'_, R>, difference: &str) -> ScanError {
     let RowScan {
         node, group, shard, ..
@@ -298,6 +306,7 @@ fn report_mismatch<R: Runtime>(scan: &RowScan<'_, R>, difference: &str) -> ScanE
         difference,
         "the leader's cache differs from its rows, and is loaded again; please report this as a bug"
     );
+
     match node.state().load(group, shard, node.now()) {
         Ok(()) => ScanError::Superseded,
         Err(error) => ScanError::Unreadable(error),

@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::routing::leader_calls;
 use crate::routing::propose::{self, Proposal};
 
+/// The pauses between two attempts at a verdict.
 const BACKOFF: Knob<Backoff> = Knob::new(
     "leader discards: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_secs(2)),
@@ -29,29 +30,33 @@ const BACKOFF: Knob<Backoff> = Knob::new(
         Duration::from_millis(100),
     )],
 );
-const ASK_WITHIN: Knob<Duration> =
+/// The timeout of a request for another replica's discards.
+const REQUEST_TIMEOUT: Knob<Duration> =
     Knob::near("leader discards: ask within", Duration::from_secs(1));
 
 /// What another replica made of the entries that this one discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Opinion {
-    /// It discarded the first so many, too, and says nothing about the rest.
+    /// It has discarded this many of them too, counted from the first, and says nothing about the rest.
     Agrees(usize),
-    /// It applied this one.
+    /// It has applied the entry with this index.
     Applied(u64),
 }
 
-/// Runs until the node stops.
+/// Works towards a verdict on each discarded entry of a group, until the node stops. Every replica runs this.
 pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else {
         return;
     };
     let mut backoff = BACKOFF.get();
     let mut alarm = VerdictAlarm::new();
+
     while !node.is_stopped() {
         let changed = state.discards.changed.notified();
         let is_settled = settle(&node, group).await == Ok(true);
         alarm.update(&node, group);
+
+        // Sleep until the next discard, or else retry after a pause. A new discard ends that pause early.
         if is_settled {
             backoff = BACKOFF.get();
             select2(changed, node.stopping()).await;
@@ -65,15 +70,18 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>, group: u32) {
     }
 }
 
-/// Takes one step. Returns whether nothing is left to do.
+/// Takes one step towards a verdict: asks other replicas, and as the leader proposes to confirm the discards that
+/// enough voters share. If another replica has applied one of the entries, this one is quarantined instead.
+///
+/// Returns whether nothing is left to do.
 async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     let consensus = node.group(group)?;
     await_end_of_quarantine(node, group).await?;
 
     // A replica without usable rows cannot tell that nothing is left to do.
-    let own = groups::discards(node, group)?.discards;
-    let own = own.ok_or(Error::Moved)?;
-    let mut indexes: Vec<u64> = own.unconfirmed.iter().map(|entry| entry.index).collect();
+    let local = groups::discards(node, group)?.discards;
+    let local = local.ok_or(Error::Moved)?;
+    let mut indexes: Vec<u64> = local.unconfirmed.iter().map(|entry| entry.index).collect();
 
     // A replica that has applied such an entry may be the only sound one. It must catch up from the log then, since a
     // quarantined replica sends no snapshots.
@@ -82,17 +90,20 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         return Ok(true);
     }
 
-    let (leads, voters) = (node.state().leads(group), consensus.members().voters);
+    let leads = node.state().leads(group);
+    let voters = consensus.members().voters;
     // A follower waits for the verdict. It asks only to learn that there will be none.
     let others: Vec<u64> = match leads {
         true => voters.iter().copied().collect(),
         false => groups::known_leader(node, group).into_iter().collect(),
     };
+
+    // For each replica that answers, this one included: how many of the first `indexes` it has discarded.
     let mut agreed = vec![indexes.len()];
     for other in others.into_iter().filter(|other| *other != node.id()) {
         match ask(node, other, group)
             .await
-            .map(|theirs| opinion(&own, &theirs))
+            .map(|remote| opinion(&local, &remote))
         {
             Some(Opinion::Agrees(count)) => agreed.push(count),
             Some(Opinion::Applied(index)) => {
@@ -106,10 +117,14 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         }
     }
     agreed.sort_unstable_by(|one, other| other.cmp(one));
+
+    // Only the leader proposes a verdict.
     let Some(state) = node.state().group(group).filter(|_| leads) else {
         return Ok(false);
     };
-    // An earlier leader may have applied its entry and told the caller so. Only its own answer rules that out.
+
+    // A majority is enough if this node has led since it proposed the entry, for then no caller has heard of it.
+    // Otherwise an earlier leader may have applied it and told the caller so, which only its own answer rules out.
     let is_own = indexes
         .first()
         .is_some_and(|first| state.discards.is_own(*first, state.leadership_epoch()));
@@ -118,11 +133,14 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
     } else {
         voters.len().max(1)
     };
+
+    // The counts are in descending order, so `quorum` replicas have discarded at least as many entries as this one says.
     indexes.truncate(agreed.get(quorum - 1).copied().unwrap_or_default());
     debug_assert!(
-        indexes.iter().all(|index| *index > own.confirmed_through),
+        indexes.iter().all(|index| *index > local.confirmed_through),
         "an entry gets one verdict"
     );
+
     if !indexes.is_empty() {
         let set_aside = state.discards.failing();
         let op = Some(Op::ConfirmDiscards(ConfirmDiscards { indexes, set_aside }));
@@ -137,6 +155,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         )
         .await?;
     }
+
     Ok(false)
 }
 
@@ -157,24 +176,27 @@ async fn await_end_of_quarantine<R: Runtime>(node: &Node<R>, group: u32) -> Resu
     }
 }
 
-/// Whether a voter may have applied an entry that has failed here and has no verdict yet. None if that matters, and it does not answer.
+/// Whether a voter may have applied an entry that has failed here and has no verdict yet. `None` if that is unknown,
+/// because the voter does not answer or the replica here is not usable.
 pub(crate) async fn may_have_applied<R: Runtime>(
     node: &Node<R>,
     group: u32,
     voter: u64,
 ) -> Option<bool> {
-    let own = groups::discards(node, group).ok()?.discards?;
-    if own.unconfirmed.is_empty() {
+    let local = groups::discards(node, group).ok()?.discards?;
+    if local.unconfirmed.is_empty() {
         return Some(false);
     }
-    let theirs = ask(node, voter, group).await?;
-    // Nobody is rebuilt from a replica that is not usable.
+
+    let remote = ask(node, voter, group).await?;
+    // No replica is rebuilt from one that is not usable, so such a voter is not needed.
     Some(
-        theirs.discards.is_some()
-            && opinion(&own, &theirs) != Opinion::Agrees(own.unconfirmed.len()),
+        remote.discards.is_some()
+            && opinion(&local, &remote) != Opinion::Agrees(local.unconfirmed.len()),
     )
 }
 
+/// Reads the discards of a group's replica on another node. `None` if the request fails.
 async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<ReplicaDiscards> {
     let call = call::Call::ReadDiscards(ReadDiscards { group });
     leader_calls::call_node(
@@ -182,7 +204,7 @@ async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<Repli
         other,
         (SHARED_NAME, Role::History),
         call,
-        ASK_WITHIN.get(),
+        REQUEST_TIMEOUT.get(),
     )
     .await
     .ok()?
@@ -190,26 +212,33 @@ async fn ask<R: Runtime>(node: &Node<R>, other: u64, group: u32) -> Option<Repli
     .ok()
 }
 
-/// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither applied nor discarded.
-fn opinion(own: &DiscardsRecord, theirs: &ReplicaDiscards) -> Opinion {
-    // One of the two has a verdict to apply first.
-    let Some(discards) = theirs
+/// Compares the unconfirmed discards of this replica with those of another one.
+///
+/// The first difference decides. Behind it an entry may have been refused for a hold on one replica, which is neither
+/// applied nor discarded.
+fn opinion(local: &DiscardsRecord, remote: &ReplicaDiscards) -> Opinion {
+    // The lists are comparable only after the same verdicts. Otherwise one of the two has a verdict to apply first.
+    let Some(discards) = remote
         .discards
         .as_ref()
-        .filter(|theirs| theirs.confirmed_through == own.confirmed_through)
+        .filter(|remote| remote.confirmed_through == local.confirmed_through)
     else {
         return Opinion::Agrees(0);
     };
-    let pairs = own.unconfirmed.iter().zip(&discards.unconfirmed);
+
+    let pairs = local.unconfirmed.iter().zip(&discards.unconfirmed);
     let same = pairs
-        .take_while(|(own, theirs)| own.index == theirs.index)
+        .take_while(|(local, remote)| local.index == remote.index)
         .count();
+
+    // The other replica has applied the next entry that failed here if it is past that entry, unless it has discarded
+    // an earlier one, which would be the first difference.
     let their_next = discards
         .unconfirmed
         .get(same)
         .map_or(u64::MAX, |entry| entry.index);
-    match own.unconfirmed.get(same) {
-        Some(next) if next.index <= theirs.applied && next.index < their_next => {
+    match local.unconfirmed.get(same) {
+        Some(next) if next.index <= remote.applied && next.index < their_next => {
             Opinion::Applied(next.index)
         }
         _ => Opinion::Agrees(same),
@@ -238,8 +267,8 @@ mod tests {
     }
 
     /// Of a replica that has discarded entries 5 and 9.
-    fn of(theirs: &ReplicaDiscards) -> Opinion {
-        opinion(&replica(20, 0, &[5, 9]).discards.expect("has them"), theirs)
+    fn of(remote: &ReplicaDiscards) -> Opinion {
+        opinion(&replica(20, 0, &[5, 9]).discards.expect("has them"), remote)
     }
 
     #[test]

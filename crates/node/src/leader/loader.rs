@@ -53,6 +53,8 @@ pub(crate) async fn load_if_requested<R: Runtime>(
     ignore_superseded(loaded)
 }
 
+/// Requests a load again that has ended early while its generation lasts.
+///
 /// A load also ends if the replica is unusable, as in a quarantine. That need not end the generation, and then no other
 /// task would request the next load.
 async fn retry_if_abandoned<R: Runtime>(node: &Node<R>, group: u32, generation: Generation) {
@@ -67,6 +69,7 @@ async fn retry_if_abandoned<R: Runtime>(node: &Node<R>, group: u32, generation: 
     }
 }
 
+/// Reads the tasks and messages of a group into its cache. Fails as superseded when the generation ends.
 async fn load<R: Runtime>(
     node: &Node<R>,
     group: u32,
@@ -93,6 +96,8 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
     let RowScan { node, group, .. } = *scan;
     let dispatch = &node.state().dispatch;
     let owners_epoch = dispatch.owners().epoch;
+
+    // An earlier leader's notices about permits may have been lost.
     dispatch.doubt_permits(group, node.now());
 
     let mut next = Some(PagePosition::FIRST);
@@ -108,6 +113,7 @@ async fn offer_tasks<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError>
     Ok(speculative_tasks::offer_speculative_again(node, group)?)
 }
 
+/// Files all messages of a shard in its outbox.
 async fn load_outbox<R: Runtime>(scan: &RowScan<'_, R>) -> Result<(), ScanError> {
     let mut next = Some(PagePosition::FIRST);
     while let Some(position) = next {

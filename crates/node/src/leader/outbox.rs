@@ -28,6 +28,7 @@ use crate::node::Node;
 use crate::routing::{full_disks, propose};
 use crate::state::group::outbox::{Batch, Outbox};
 
+/// The most bytes of messages in one batch. A larger message travels by itself.
 const BATCH_BYTES: Knob<usize> = Knob::new("outbox: bytes of a batch", 1 << 20, &[64, 1_024]);
 
 /// If there are no messages, low-water marks are sent after this pause.
@@ -35,6 +36,7 @@ const LOW_WATER_MARKS_AFTER: Knob<Duration> = Knob::near(
     "leader outbox: low water marks after",
     Duration::from_secs(10),
 );
+/// The pauses between the attempts of a delivery that fails.
 const BACKOFF: Knob<Backoff> = Knob::new(
     "leader outbox: backoff",
     Backoff::new(Duration::from_millis(20), Duration::from_secs(5)),
@@ -75,7 +77,7 @@ struct Delivery {
     missing: Option<MessageId>,
 }
 
-/// Uses the outbox of a shard under the group's lock, once its messages are filed by the newest table of slots.
+/// Runs `action` on the outbox of a shard under the group's lock, once its messages are filed by the newest table of slots.
 fn with_outbox<R: Runtime, T: Default>(
     node: &Node<R>,
     source: u32,
@@ -144,13 +146,15 @@ async fn drain<R: Runtime>(
                 "messages were not delivered, and will be tried again"
             ),
         }
+
         sometimes!("outbox: delivery retried");
         // Whatever the error was, the message must arrive. So the delivery tries again.
         node.sleep(backoff.advance()).await;
     }
 }
 
-/// Proposes one batch at the destination, and its outcomes at the source.
+/// Proposes one batch at the destination, and its outcomes at the source. After an error the caller backs off; after
+/// a success it takes the next batch, which has the messages again that were not acknowledged.
 async fn exchange<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -162,6 +166,8 @@ async fn exchange<R: Runtime>(
         messages,
         missing,
     } = read(node, source, destination, &batch.ids)?;
+
+    // The first message has no row, and no later one may overtake it.
     if let Some(id) = missing.filter(|_| messages.is_empty()) {
         let is_settled = Box::pin(cache_check::check_missing_message(node, source, id)).await;
 
@@ -175,13 +181,15 @@ async fn exchange<R: Runtime>(
     if envelopes.is_empty() && batch.floors.is_empty() {
         return Ok(());
     }
+
     let starts_run = |message: &EntityMessage| {
         matches!(
             message.body,
             Some(Body::StartScheduled(_) | Body::StartChild(_))
         )
     };
-    // The source needs room too, since a schedule sends its next start when one is answered.
+    // New runs wait while a disk is full. The source needs room too, since a schedule sends its next start when one
+    // is answered.
     if messages.iter().any(starts_run)
         && ![source, destination]
             .iter()
@@ -192,11 +200,14 @@ async fn exchange<R: Runtime>(
         node.sleep(full_disks::RETRY_AFTER.get()).await;
         return Ok(());
     }
+
+    // Propose the messages at the destination.
     let operations: Vec<_> = messages
         .iter()
         .map(|message| message_operation(message.body.as_ref()))
         .collect();
-    let (begun, tasks) = (R::Instant::now(), &node.state().meter.tasks);
+    let begun = R::Instant::now();
+    let tasks = &node.state().meter.tasks;
     sometimes!(!messages.is_empty(), "outbox: about to deliver");
     let floors = batch.floors.clone();
     let deliver = Op::DeliverMessages(DeliverMessages { floors, messages });
@@ -210,30 +221,35 @@ async fn exchange<R: Runtime>(
     )
     .await;
     if reply.is_err() {
-        operations
-            .iter()
-            .for_each(|operation| tasks.failed(operation));
+        for operation in &operations {
+            tasks.failed(operation);
+        }
     }
     let reply = reply?;
+
     with_outbox(node, source, |outbox| {
         outbox.marks_told(destination, &batch.floors)
     });
-    let Some(reply::Reply::MessageOutcomes(answered)) = reply.reply else {
+
+    let Some(reply::Reply::MessageOutcomes(delivered)) = reply.reply else {
         return Err(Error::Internal("unexpected response to a delivery".into()));
     };
     debug_assert_eq!(
-        answered.outcomes.len(),
+        delivered.outcomes.len(),
         envelopes.len(),
         "an outcome is found by the place of its message"
     );
+
     // A message without an outcome did not fit into the entry, which the first one always does. Or it belongs to another shard now, or
     // soon. The table of slots tells where to send it next.
-    let moved = answered
+    let moved = delivered
         .outcomes
         .first()
         .is_some_and(|outcome| outcome.outcome.is_none());
+
+    // A deferred message is parked and sent again later. One that has no outcome stays pending.
     let mut executed = Vec::new();
-    for (envelope, outcome) in envelopes.into_iter().zip(answered.outcomes) {
+    for (envelope, outcome) in envelopes.into_iter().zip(delivered.outcomes) {
         if is_deferred(&outcome) {
             sometimes!("outbox: message parked for a receiver on hold");
             park(
@@ -247,14 +263,17 @@ async fn exchange<R: Runtime>(
             executed.push((envelope, outcome));
         }
     }
+
+    // Propose the outcomes at the source, which deletes the messages.
     if !executed.is_empty() {
         sometimes!("outbox: delivered but not yet acknowledged");
         acknowledge(node, source, destination, executed).await?;
         let took = R::Instant::now() - begun;
-        operations
-            .iter()
-            .for_each(|operation| tasks.done(operation, took, None));
+        for operation in &operations {
+            tasks.done(operation, took, None);
+        }
     }
+
     sometimes!(moved, "outbox: receiver moved to another shard");
     if moved { Err(Error::Moved) } else { Ok(()) }
 }
@@ -267,7 +286,8 @@ async fn acknowledge<R: Runtime>(
     executed: Vec<(Envelope, MessageOutcome)>,
 ) -> Result<(), Error> {
     let acknowledged = |(envelope, outcome): (Envelope, MessageOutcome)| {
-        let (source_slot, sequence) = (u32::from(envelope.id.source_slot), envelope.id.sequence);
+        let source_slot = u32::from(envelope.id.source_slot);
+        let sequence = envelope.id.sequence;
         (
             envelope,
             AcknowledgedMessage {
@@ -282,6 +302,7 @@ async fn acknowledge<R: Runtime>(
         .iter()
         .map(|envelope| envelope.sender.clone())
         .collect();
+
     let acknowledge = Op::AcknowledgeMessages(AcknowledgeMessages { messages });
     let mut command = Command {
         op: Some(acknowledge),
@@ -289,7 +310,9 @@ async fn acknowledge<R: Runtime>(
     };
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
-    // An isolated sender has not taken its outcomes, so its messages are still in the outbox.
+
+    // An isolated sender has not taken its outcomes, so its messages are still in the outbox. They are parked, or
+    // they would be delivered again at once.
     let isolated = node
         .shard(source)?
         .isolated_entities()
@@ -305,7 +328,8 @@ async fn acknowledge<R: Runtime>(
     Ok(())
 }
 
-/// Parks a message, and sees to it that it is tried again.
+/// Parks a message, and with a `receiver` all later messages for it. The first parked message of a destination starts
+/// a task that has them all retried after a pause.
 fn park<R: Runtime>(
     node: &Node<R>,
     source: u32,
@@ -318,6 +342,7 @@ fn park<R: Runtime>(
     }) else {
         return;
     };
+
     let node = node.clone();
     R::spawn_supervised("outbox retry", async move {
         node.sleep(backoff).await;

@@ -12,7 +12,7 @@ use crate::groups::UnchangedReplica;
 use crate::node::Node;
 use crate::state::group::{Generation, LockedGroup};
 
-/// A page is read on a worker thread, and used while applying entries waits.
+/// The size of a page. It is small, since a page is read on a worker thread, and used while applying entries waits.
 pub(super) const PAGE_LIMIT: Knob<PageLimit> = Knob::new(
     "leader cache: page of a scan",
     PageLimit {
@@ -36,6 +36,7 @@ pub(super) const PAGE_LIMIT: Knob<PageLimit> = Knob::new(
 pub(super) enum ScanError {
     /// The cache or the rows are no longer those that it began with.
     Superseded,
+    /// The store has failed to read the rows.
     Unreadable(StorageError),
 }
 
@@ -64,6 +65,7 @@ pub(super) struct RowScan<'a, R: Runtime> {
 }
 
 impl<'a, R: Runtime> RowScan<'a, R> {
+    /// Begins a scan. Call it before the first row is read. Fails as superseded if the replica is not usable.
     pub(super) fn begin(
         node: &'a Node<R>,
         group: u32,
@@ -80,7 +82,7 @@ impl<'a, R: Runtime> RowScan<'a, R> {
         })
     }
 
-    /// Locks the group, to use the rows that were read before this call.
+    /// Locks the group, to use the rows that were read before this call. Fails as superseded if they must not be used.
     pub(super) fn lock(&self) -> Result<LockedGroup<'a>, ScanError> {
         if self.replica.ensure(self.node).is_err() || self.node.is_stopped() {
             return Err(ScanError::Superseded);

@@ -45,6 +45,8 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
     let Some(state) = node.state().group(group) else {
         return;
     };
+
+    // A leader stamps entries, so the node leads nothing before its clock was compared with the others.
     if let Select2::Second(()) = select2(node.0.clock.until_checked(), node.stopping()).await {
         return;
     }
@@ -69,15 +71,18 @@ pub(crate) async fn follow<R: Runtime>(node: Node<R>, group: u32) {
         let is_same_leadership = known.leading && current == known;
         known = current;
 
+        // Another node may have led since the last look, so the cache of an earlier leadership is dropped first.
         if !is_same_leadership {
             step_down(&node, group, current.term);
         }
+
         if current.leading
             && !state.leads()
             && let Err(error) = take_over(&node, group)
         {
             groups::cannot_read(&node, group, &error);
         }
+
         if current.leading && !is_same_leadership {
             tracing::info!(
                 component = "shard",

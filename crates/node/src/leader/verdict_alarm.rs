@@ -13,7 +13,7 @@ use crate::groups;
 use crate::node::Node;
 use crate::routing::leader_calls;
 
-/// Long enough for a restart of the node.
+/// How long a verdict waits for a silent voter before the alarm is raised. It allows for a restart of that node.
 const ALARM_AFTER: Knob<Duration> = Knob::new(
     "verdict alarm: alarm after",
     Duration::from_secs(30),
@@ -35,12 +35,13 @@ impl<R: Runtime> VerdictAlarm<R> {
         }
     }
 
-    /// To be called after each attempt at a verdict.
+    /// Raises the alarm if the wait has become too long. Call it after each attempt at a verdict.
     pub(super) fn update(&mut self, node: &Node<R>, group: u32) {
         let Some(name) = awaited_voter(node, group) else {
             *self = Self::new();
             return;
         };
+
         let waits_since = *self.waits_since.get_or_insert_with(R::Instant::now);
         if self.is_raised || waits_since.elapsed() < ALARM_AFTER.get() {
             return;
@@ -71,6 +72,7 @@ fn awaited_voter<R: Runtime>(node: &Node<R>, group: u32) -> Option<String> {
     let silent = voters
         .into_iter()
         .find(|voter| !leader_calls::reaches(node, *voter))?;
+
     let cluster = node.state().members.now();
     let member = cluster
         .members

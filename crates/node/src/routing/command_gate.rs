@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::routing::{admission, full_disks};
 use crate::state::admission::Permit;
 
-/// Thousands of such commands fit into the disk's reserve.
+/// The largest command that counts as small on a full disk. Thousands of such commands fit into the disk's reserve.
 const SMALL_COMMAND_BYTES: Knob<usize> =
     Knob::new("full disk: bytes of a small command", 4 << 10, &[1_024]);
 
@@ -30,13 +30,13 @@ const SMALL_COMMAND_BYTES: Knob<usize> =
 pub(crate) const LEASE_EXPIRED: &str = "this cluster is read-only: it cannot read its archive, so its lease has expired and a standby \
     may have been promoted. It resumes when the archive answers; if you are sure that no standby takes over: mainstay backup stop";
 
-/// Refuses a command where it enters.
+/// Checks a command at the node where it enters. Fails if a hold or a full disk refuses it.
 pub(crate) fn admit<R: Runtime>(node: &Node<R>, command: &Command) -> Result<(), Error> {
     let kind = OpSpec::of(command.op.as_ref()).kind;
     admit_kind(node, kind, || node.route(&EntityKey::of(command)))
 }
 
-/// The same before the command is made. `group` is called only while a disk is full.
+/// Like [`admit`], for a command that is not built yet. `group` returns its group, and is called only while a disk is full.
 pub(crate) fn admit_kind<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -45,6 +45,7 @@ pub(crate) fn admit_kind<R: Runtime>(
     let Some(condition) = obstacle_at_entry(node, kind, group) else {
         return Ok(());
     };
+
     sometimes!(
         condition == Condition::DiskFull,
         "proposal: refused on a full disk"
@@ -52,7 +53,7 @@ pub(crate) fn admit_kind<R: Runtime>(
     Err(refusal(node, condition))
 }
 
-/// Whether [`admit_kind`] would let it in.
+/// Whether [`admit_kind`] would accept a command of this kind.
 pub(crate) fn would_admit<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -61,7 +62,7 @@ pub(crate) fn would_admit<R: Runtime>(
     obstacle_at_entry(node, kind, group).is_none()
 }
 
-/// Refuses a call that needs a worker and is no command.
+/// Checks a call that needs a worker but proposes no command. Fails if a hold of the node or the namespace refuses it.
 pub(crate) fn admit_call<R: Runtime>(
     node: &Node<R>,
     namespace: &NamespaceRecord,
@@ -71,13 +72,14 @@ pub(crate) fn admit_call<R: Runtime>(
         return Err(refusal(node, hold));
     }
 
-    // No entry follows that apply could refuse.
+    // The namespace's hold is checked here, since no entry follows that apply could refuse.
     if refuses(Condition::NamespaceHeld) {
         mainstay_engine::ensure_not_held(namespace)?;
     }
     Ok(())
 }
 
+/// The first condition that refuses a command of this kind where it enters, if there is one.
 fn obstacle_at_entry<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -91,7 +93,7 @@ fn obstacle_at_entry<R: Runtime>(
     (needs_room && !full_disks::has_room(node, group)).then_some(Condition::DiskFull)
 }
 
-/// Refuses a command at its leader, before any work is done for it.
+/// Checks a command at its leader, before any work is done for it. Fails if an exhausted disk or a hold refuses it.
 pub(super) fn admit_at_leader<R: Runtime>(node: &Node<R>, kind: CommandKind) -> Result<(), Error> {
     if full_disks::is_exhausted(node) && Condition::DiskExhausted.refuses_at_leader(kind) {
         return Err(refusal(node, Condition::DiskExhausted));
@@ -100,8 +102,8 @@ pub(super) fn admit_at_leader<R: Runtime>(node: &Node<R>, kind: CommandKind) -> 
     admit_at_held_leader(node, kind)
 }
 
-/// The part of the leader's check that concerns the fence and the lease. A namespace is stored past the rest, so that it can be
-/// deleted on a full disk.
+/// The part of [`admit_at_leader`] that concerns holds, such as the fence and the lease. The change of a namespace
+/// passes only this part, so that a namespace can be deleted on a full disk.
 pub(crate) fn admit_at_held_leader<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -112,7 +114,7 @@ pub(crate) fn admit_at_held_leader<R: Runtime>(
     }
 }
 
-/// What a command holds until it has its outcome.
+/// The memory and the permit that a command holds until it has its outcome. Dropping this releases them.
 pub(super) struct Turn {
     _memory: Option<Reservation>,
     _permit: Option<Arc<Permit>>,
@@ -131,7 +133,7 @@ pub(super) async fn await_turn<R: Runtime>(
     } = OpSpec::of(command.op.as_ref());
     let bytes = command.encoded_len();
 
-    // Before the permit, so that small calls do not queue behind large ones that wait here.
+    // Memory is reserved before the permit, so that small calls do not queue behind large ones that wait here.
     let memory = match Condition::MemoryShort.verdict(kind) {
         Verdict::Wait => {
             node.resources()
@@ -148,12 +150,15 @@ pub(super) async fn await_turn<R: Runtime>(
     if bytes > SMALL_COMMAND_BYTES.get() && full_disks::is_full(node) {
         admit_large_on_full_disk(node, kind, is_new_work)?;
     }
+
     Ok(Turn {
         _memory: memory,
         _permit: permit,
     })
 }
 
+/// Checks a large command at a leader whose disk is full. New work may be refused at once, and a result only when the
+/// reserve has no room for results any more.
 fn admit_large_on_full_disk<R: Runtime>(
     node: &Node<R>,
     kind: CommandKind,
@@ -166,6 +171,7 @@ fn admit_large_on_full_disk<R: Runtime>(
     } else {
         Condition::LargeResultInReserve
     };
+
     if !condition.refuses_at_leader(kind) {
         return Ok(());
     }

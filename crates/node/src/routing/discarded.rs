@@ -19,6 +19,7 @@ const VERDICT_WAIT_MAX: Knob<Duration> = Knob::near(
     "routing discarded: verdict wait max",
     Duration::from_secs(8),
 );
+/// The pauses between two checks for the verdict.
 const BACKOFF: Knob<Backoff> = Knob::new(
     "routing discarded: backoff",
     Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
@@ -28,21 +29,27 @@ const BACKOFF: Knob<Backoff> = Knob::new(
     )],
 );
 
-/// The error for a command that this node has discarded as the leader in this epoch. Until the verdict another replica may have applied it,
-/// and a caller who is told that it was discarded would send it again under a new id.
+/// Waits for the verdict on a command that this node has discarded as the leader in `epoch`, and returns the error for
+/// its caller.
+///
+/// Until the verdict another replica may have applied the command, and a caller who is told that it was discarded
+/// would send it again under a new id. So only a verdict leads to [`Error::Discarded`].
 pub(super) async fn await_verdict<R: Runtime>(
     node: &Node<R>,
     group: u32,
     epoch: Option<u64>,
 ) -> Error {
-    let (begun, mut backoff, mut awaited) = (R::Instant::now(), BACKOFF.get(), None);
+    let begun = R::Instant::now();
+    let mut backoff = BACKOFF.get();
+    let mut awaited = None;
+
     loop {
-        let own = groups::discards(node, group)
+        let record = groups::discards(node, group)
             .ok()
             .and_then(|replica| replica.discards);
-        // After the read, since the rows of another epoch may be those of another replica.
-        let Some(own) =
-            own.filter(|_| epoch.is_some() && groups::epoch_as_leader(node, group) == epoch)
+        // The epoch is checked after the read, since the rows of another epoch may be those of another replica.
+        let Some(record) =
+            record.filter(|_| epoch.is_some() && groups::epoch_as_leader(node, group) == epoch)
         else {
             return if node.is_single_node() {
                 without_verdict()
@@ -50,20 +57,24 @@ pub(super) async fn await_verdict<R: Runtime>(
                 Error::Moved
             };
         };
-        // The command's entry is this one or an earlier one. Later discards must not delay the response.
-        let index =
-            *awaited.get_or_insert_with(|| own.unconfirmed.last().map_or(0, |entry| entry.index));
-        if own.confirmed_through >= index {
+
+        // The command's entry is the last unconfirmed one at the first check, or an earlier one. Later discards must
+        // not delay the response.
+        let index = *awaited
+            .get_or_insert_with(|| record.unconfirmed.last().map_or(0, |entry| entry.index));
+        if record.confirmed_through >= index {
             return Error::Discarded;
         }
         if begun.elapsed() >= VERDICT_WAIT_MAX.get() || node.is_stopped() {
             return without_verdict();
         }
+
         sometimes!("isolation: caller waits for a verdict");
         R::sleep(backoff.advance()).await;
     }
 }
 
+/// The error for a discarded command whose outcome is still open.
 fn without_verdict() -> Error {
     let text = "the leader failed to apply this command, and the replicas have not confirmed that yet, so it may still take effect";
     Error::Unavailable(format!("{text}; try again"))
@@ -80,16 +91,18 @@ pub(super) async fn end_entity<R: Runtime>(
         Err(Error::Discarded) => {}
         answer => return answer,
     }
+
     call.command.force = true;
     if let Some(Op::Delete(delete)) = &call.command.op {
-        // So that its parent and its children are told. The run may be closed already, or too damaged for it.
+        // Terminate the run first, so that its parent and its children are told. The result is ignored: the run may be
+        // closed already, or too damaged for it.
         let op = Some(Op::Terminate(TerminateWorkflowExecutionRequest {
             namespace: delete.namespace.clone(),
             workflow_execution: delete.workflow_execution.clone(),
             reason: "Delete workflow execution".into(),
             ..TerminateWorkflowExecutionRequest::default()
         }));
-        let mut own = Execute::new(
+        let mut terminate = Execute::new(
             node,
             call.place,
             Box::new(Command {
@@ -97,16 +110,21 @@ pub(super) async fn end_entity<R: Runtime>(
                 ..*call.command.clone()
             }),
         );
-        let _terminated = after_verdict(node, &mut own).await;
+        let _terminated = after_verdict(node, &mut terminate).await;
     }
+
     after_verdict(node, &mut call).await
 }
 
+/// Submits a command, and retries it for up to [`VERDICT_WAIT_MAX`] while its entity waits for a verdict.
 async fn after_verdict<R: Runtime>(node: &Node<R>, call: &mut Execute) -> Result<Reply, Error> {
-    let (begun, mut backoff) = (R::Instant::now(), BACKOFF.get());
+    let begun = R::Instant::now();
+    let mut backoff = BACKOFF.get();
+
     loop {
         let answer = call.clone().submit_once(node).await;
         call.proposal.may_repeat = true;
+
         match answer {
             Err(Error::DiscardPending) if R::Instant::now() - begun < VERDICT_WAIT_MAX.get() => {
                 R::sleep(backoff.advance()).await

@@ -5,11 +5,12 @@
 pub struct ArchivalBacklog {
     /// When the retention of the oldest one ended, if one is known.
     pub oldest_due_ns: Option<i64>,
-    /// Why they stay.
+    /// Why these runs cannot be archived, if that is known.
     pub problem: Option<String>,
 }
 
 impl ArchivalBacklog {
+    /// The message for operators while archival has a problem.
     pub(crate) fn notice(&self) -> Option<String> {
         let problem = self.problem.as_ref()?;
         Some(format!(

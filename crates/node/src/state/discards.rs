@@ -13,10 +13,11 @@ use crate::lock;
 
 /// After so many failures of its timers, messages or tasks an entity is set aside.
 const FAILURES_MAX: u32 = 3;
-/// Entities that are counted. One that is deleted before it is set aside would stay for good otherwise.
+/// The most entities whose failures are counted. Without a limit, one that is deleted before it is set aside would
+/// stay for ever.
 const COUNTED_MAX: usize = 10_000;
 
-/// The memory of one group. Every replica counts, so that a new leader need not start again.
+/// The discards of one group. Every replica counts failures, so that a new leader need not start again.
 #[derive(Default)]
 pub(crate) struct Discards {
     /// How often each entity has failed, and why it did last.
@@ -28,11 +29,14 @@ pub(crate) struct Discards {
 }
 
 impl Discards {
-    /// `epoch`: the leadership epoch, if this node leads.
+    /// Records a discarded entry, and wakes `leader::discards`. `epoch` is the leadership epoch, if this node leads.
     pub(super) fn discarded(&self, discard: Discard, epoch: Option<u64>) {
+        // Only the first discard of each leadership is remembered.
         if let Some(epoch) = epoch.filter(|epoch| !self.is_own(discard.index, *epoch)) {
             *lock(&self.first_as_leader) = Some((epoch, discard.index));
         }
+
+        // Only failures of timers, messages and tasks count towards setting an entity aside.
         if let Some(reason) = discard.reason.filter(|_| discard.is_background) {
             let mut failures = lock(&self.failures);
             for entity in discard.culprits {
@@ -44,12 +48,14 @@ impl Discards {
                 last.clone_from(&reason);
             }
         }
+
         self.changed.notify_one();
     }
 
     /// Whether this node has led since it proposed a discarded entry. Then no other node can have told a caller that it succeeded.
     pub(crate) fn is_own(&self, index: u64, epoch: u64) -> bool {
-        lock(&self.first_as_leader).is_some_and(|(of, first)| of == epoch && first <= index)
+        lock(&self.first_as_leader)
+            .is_some_and(|(first_epoch, first)| first_epoch == epoch && first <= index)
     }
 
     /// The entities that have failed often enough to be set aside.
@@ -67,6 +73,7 @@ impl Discards {
         failing.map(record).collect()
     }
 
+    /// Forgets the failures of an entity that was set aside.
     pub(super) fn set_aside(&self, record: SetAsideRecord) {
         lock(&self.failures).remove(&EntityKey {
             namespace_id: record.namespace_id,

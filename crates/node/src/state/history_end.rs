@@ -12,10 +12,10 @@ use mainstay_api::record::RunRecord;
 pub(crate) struct HistoryEnd(i64);
 
 impl HistoryEnd {
-    /// Any task has this much.
+    /// The end of an empty history, which every task has reached.
     pub(crate) const EMPTY: Self = Self(0);
 
-    /// How much a task must have, to show its worker all that has happened to the run as it is now.
+    /// How much history a task must have to show its worker all that has happened to the run so far.
     pub(crate) fn required_by(record: &RunRecord) -> Self {
         // Buffered events get their ids when the running task ends. Every later task has all of them, and so more events
         // than are stored now.
@@ -27,7 +27,7 @@ impl HistoryEnd {
         Self(record.next_event_id + i64::from(has_buffered_events))
     }
 
-    /// How much a started task has. Its own events do not count if they are not stored, since others may get their ids.
+    /// How much history a started task has. Its own events do not count if they are not stored, since others may get their ids.
     pub(crate) fn of_task(started: &WorkflowTaskStarted) -> Self {
         Self(started.next_event_id)
     }

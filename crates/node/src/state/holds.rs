@@ -20,18 +20,22 @@ pub(crate) struct Holds {
     facts: Mutex<Facts>,
     /// Whether nothing is held and no lease can expire. Then commands pass without the lock and without a look at the clock.
     is_clear: AtomicBool,
+    /// Notified when the metadata group's fence was learnt.
     pub(crate) fence_changed: Notify,
-    /// A hold may have ended.
+    /// Notified after every change, since a hold may have ended.
     pub(crate) changed: Notify,
 }
 
+/// What the node knows that decides its holds.
 #[derive(Default)]
 struct Facts {
+    /// Whether the cluster is known to be released, or never to have been restored.
     is_released: bool,
-    /// As the replica of the metadata group has it.
+    /// The fence, as the replica of the metadata group has it.
     fence: FenceRecord,
     /// The latest epoch of the fence in the replica of any shard.
     epoch_in_shards: u64,
+    /// Whether the node has yet to rule out that a standby was promoted.
     is_promotion_unchecked: bool,
     /// None: the cluster works without a lease.
     lease: Option<ArchiveLease>,
@@ -51,12 +55,13 @@ impl Facts {
         self.lease.is_some_and(|lease| lease.until <= now())
     }
 
+    /// Whether a shard has a later fence than the metadata here, which may then lack a fence or a lease.
     fn is_metadata_behind(&self) -> bool {
         self.fence.epoch < self.epoch_in_shards
     }
 }
 
-/// The holds at one moment, the one first whose remedy comes first.
+/// The holds at one moment. They are ordered by their remedies: the first hold is the one to resolve first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ActiveHolds([Option<Condition>; 5]);
 
@@ -72,7 +77,7 @@ impl ActiveHolds {
 }
 
 impl Holds {
-    /// `now` is called only if the cluster has a lease.
+    /// The holds that are in force. `now` is called only if the cluster has a lease.
     pub(crate) fn active(&self, now: impl FnOnce() -> Duration) -> ActiveHolds {
         if self.is_clear.load(Ordering::Acquire) {
             return ActiveHolds::default();
@@ -94,6 +99,7 @@ impl Holds {
         ])
     }
 
+    /// Changes the facts under the lock, updates `is_clear`, and wakes the tasks that wait for the end of a hold.
     fn change<T>(&self, change: impl FnOnce(&mut Facts) -> T) -> T {
         let mut facts = lock(&self.facts);
         let result = change(&mut facts);
@@ -111,17 +117,18 @@ impl Holds {
         result
     }
 
-    /// What the metadata group says: whether the cluster was never restored, or was released since.
+    /// Records whether the cluster was never restored or was released since, as the metadata group says.
     pub(super) fn learn_released(&self, is_released: bool) {
         self.change(|facts| facts.is_released = is_released);
     }
 
+    /// Records the metadata group's fence.
     pub(super) fn learn_fence(&self, fence: FenceRecord) {
         self.change(|facts| facts.fence = fence);
         self.fence_changed.notify_waiters();
     }
 
-    /// A shard's copy of the fence has this epoch. The node is held until its replica of the metadata group has come as far.
+    /// Records the epoch of a shard's copy of the fence. The node is held until its replica of the metadata group has come as far.
     pub(super) fn learn_epoch_in_shard(&self, epoch: u64) {
         self.change(|facts| facts.epoch_in_shards = facts.epoch_in_shards.max(epoch));
     }
@@ -143,7 +150,7 @@ impl Holds {
         lock(&self.facts).is_promotion_unchecked
     }
 
-    /// From now on the node depends on a lease on this archive. That shortens none that it has.
+    /// Makes the node depend on a lease on this archive. It is held until it gets one, unless it has one already.
     pub(super) fn require_lease(&self, begun_ns: i64) {
         let expired = ArchiveLease {
             begun_ns,
@@ -157,12 +164,13 @@ impl Holds {
         self.change_lease(|held| held.max(Some(lease)), now)
     }
 
-    /// The node needs no lease on this archive any more. One on an archive that has begun since stays. Returns whether that has ended
-    /// a hold.
+    /// Drops the lease on this archive, which the node no longer needs. A lease on an archive that has begun since
+    /// stays. Returns whether that has ended a hold.
     pub(crate) fn drop_lease(&self, begun_ns: i64, now: impl Fn() -> Duration) -> bool {
         self.change_lease(|held| held.filter(|held| held.begun_ns != begun_ns), now)
     }
 
+    /// Replaces the lease. Returns whether it was expired before, and is not now.
     fn change_lease(
         &self,
         change: impl FnOnce(Option<ArchiveLease>) -> Option<ArchiveLease>,

@@ -77,15 +77,18 @@ use crate::state::workers::Workers;
 
 /// The memory of a node.
 pub(crate) struct NodeState {
+    /// The task queues that this node owns, and the offers of tasks to the owners of others.
     pub(crate) dispatch: Dispatch,
     pub(crate) task_windows: task_windows::TaskWindows,
     pub(crate) spare_polls: spare_polls::SparePolls,
+    /// Calls that wait for any change of a run.
     pub(crate) watchers: RunWatchers,
     /// Calls that wait for the result of a run. They are woken only when it closes or is deleted.
     pub(crate) close_watchers: RunWatchers,
     pub(crate) queries: PendingQueries,
     pub(crate) nexus: nexus::NexusState,
     pub(crate) updates: Updates,
+    /// The namespaces.
     pub(crate) registry: Arc<Registry>,
     pub(crate) meter: Meter,
     pub(crate) configured: queue_configs::QueueConfigs,
@@ -103,7 +106,7 @@ pub(crate) struct NodeState {
     pub(crate) slots: Slots,
     pub(crate) replica_assignments: ReplicaAssignments,
     leader_plan: leader_plan::LeaderPlanCache,
-    /// The last sample.
+    /// The last sample of this node's load.
     pub(crate) sampled_load: Mutex<Option<NodeLoad>>,
     pub(crate) restored: RestoreState,
     pub(crate) holds: holds::Holds,
@@ -113,17 +116,18 @@ pub(crate) struct NodeState {
     /// The groups that had no usable replica when `cluster::usable` last asked.
     pub(crate) unusable: Mutex<BTreeSet<u32>>,
     pub(crate) health: health::Health,
-    /// By number of the group. There is one for every group that can ever exist.
+    /// The memory of each group, by its number. There is one for every group that can ever exist.
     groups: Vec<GroupState>,
     /// Admission control for new commands, and for lists and counts.
     pub(crate) command_limiter: Arc<Limiter>,
     pub(crate) list_limiter: Arc<Limiter>,
     /// Commands that were proposed and have not completed yet.
     pub(crate) in_flight: AtomicUsize,
-    /// Has one more handle for each batch that is being applied.
+    /// A counter of the batches that are being applied: each holds a clone of this `Arc`.
     pub(crate) applying: Arc<()>,
     /// Bytes applied since the last flush.
     pub(crate) unflushed_bytes: AtomicU64,
+    /// Notified when `unflushed_bytes` calls for a flush.
     pub(crate) flush_wanted: Notify,
     pub(crate) level: Arc<FeatureLevel>,
     /// Whether this node has heard of its cluster since it started. Before that it must not say that a namespace does
@@ -132,7 +136,8 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    /// `groups`: how many can ever exist. `shards`: how many the cluster was founded with.
+    /// Creates the empty memory of the node with the id `me`. `groups` is how many groups can ever exist, and `shards`
+    /// how many the cluster was founded with.
     pub(crate) fn new(
         groups: u32,
         shards: u32,
@@ -144,10 +149,12 @@ impl NodeState {
             shards < groups,
             "the metadata group and each shard have a place"
         );
+
         let slots = Slots::new(shards);
         let placement = slots.placement();
         let registry = Arc::<Registry>::default();
         let deployments = Arc::<KnownDeployments>::default();
+
         Self {
             dispatch: Dispatch::new(
                 me,
@@ -201,6 +208,7 @@ impl NodeState {
         }
     }
 
+    /// Gives the caches of completion pages and of workers their shares of memory.
     pub(crate) fn limit_caches(&mut self, shares: CacheShares) {
         self.completion_pages.bytes_max = Some(shares.completion_pages);
         self.workers.limit_bytes(shares.workers);
@@ -240,8 +248,9 @@ impl NodeState {
 
     /// The table of slots by which this node reads lists.
     ///
-    /// The metadata group's table may be newer than the replica here of a shard that it names. While that replica has not imported
-    /// everything, the rows are read where they came from. Who must see later changes has waited for the replica before.
+    /// The metadata group's table may be newer than the replica here of a shard that it names. While that replica has
+    /// not imported everything, the rows are read where they came from. A caller that must see later changes has
+    /// waited for the replica before.
     pub(crate) fn shown_placement(&self) -> Arc<Placement> {
         let placement = self.slots.placement();
         let is_behind = |split: &&SplitRecord| {
@@ -252,6 +261,7 @@ impl NodeState {
             .iter()
             .find(is_behind)
             .map(|split| split.target);
+
         behind.map_or(placement.clone(), |target| {
             Arc::new(placement.before(target))
         })
@@ -262,7 +272,7 @@ impl NodeState {
         self.level.now() >= features::TASK_WINDOWS && !self.dispatch.is_ramping(queue)
     }
 
-    /// The metadata group says whether the cluster was restored, and whether it works yet.
+    /// Records whether the cluster was restored and released, as the metadata group says.
     pub(crate) fn learn_restored(&self, record: Option<RestoredRecord>) {
         let is_released = record.as_ref().is_none_or(|record| record.released_ns != 0);
         self.restored.learn(record);
@@ -270,11 +280,11 @@ impl NodeState {
         self.read_timers_again();
     }
 
-    /// For timers that were passed over.
+    /// Has every group read its timers again, for those that were passed over during a hold or another wait.
     pub(crate) fn read_timers_again(&self) {
-        self.groups
-            .iter()
-            .for_each(|group| group.next_timer.read_all_again());
+        for group in &self.groups {
+            group.next_timer.read_all_again();
+        }
     }
 }
 
@@ -282,12 +292,13 @@ impl NodeState {
 #[derive(Default)]
 pub(crate) struct Jobs {
     pub(crate) working: Mutex<BTreeSet<(String, String)>>,
+    /// Notified when a group may have a job without a task.
     pub(crate) changed: Notify,
     changed_groups: Mutex<BTreeSet<u32>>,
 }
 
 impl Jobs {
-    /// The group may have a job without a task.
+    /// Records that a group may have a job without a task.
     fn wake(&self, group: u32) {
         lock(&self.changed_groups).insert(group);
         self.changed.notify_one();

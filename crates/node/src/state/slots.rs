@@ -18,6 +18,7 @@ use crate::lock;
 /// What a call is about. It determines the leader that carries the call out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
+    /// A fixed group.
     Group(u32),
     /// The group that serves this slot at the moment of the call.
     Slot(u16),
@@ -30,7 +31,7 @@ impl From<u32> for Place {
 }
 
 impl Place {
-    /// Where a workflow is that a request names.
+    /// The place of the workflow that a request names.
     pub(crate) fn of_execution(namespace_id: &str, execution: Option<&WorkflowExecution>) -> Self {
         Self::of_workflow(
             namespace_id,
@@ -38,15 +39,17 @@ impl Place {
         )
     }
 
-    /// Where the workflow of a worker's task is.
+    /// The place of the workflow to which a worker's task belongs.
     pub(crate) fn of_token(token: &TaskToken) -> Self {
         Self::of_workflow(&token.namespace_id, &token.workflow_id)
     }
 
+    /// The place of an entity.
     pub(crate) fn of(entity: &EntityKey) -> Self {
         Self::of_workflow(&entity.namespace_id, &entity.workflow_id)
     }
 
+    /// The place of a workflow id: the slot to which it hashes.
     pub(crate) fn of_workflow(namespace_id: &str, workflow_id: &str) -> Self {
         Self::Slot(Slot::of(namespace_id, workflow_id).get())
     }
@@ -60,7 +63,7 @@ pub(crate) struct Slots {
 }
 
 impl Slots {
-    /// `shards`: how many the cluster was founded with.
+    /// Creates the table before any split. `shards` is how many the cluster was founded with.
     pub(crate) fn new(shards: u32) -> Self {
         Self {
             placement: Mutex::new(Arc::new(Placement::of(shards, &SplitsRecord::default()))),
@@ -68,6 +71,7 @@ impl Slots {
         }
     }
 
+    /// The current table.
     pub(crate) fn placement(&self) -> Arc<Placement> {
         lock(&self.placement).clone()
     }
@@ -85,11 +89,12 @@ impl Slots {
 /// serves the slot shows it.
 pub(crate) struct RowOwnership {
     pub(crate) placement: Arc<Placement>,
+    /// Whether every shard has only the rows of its own slots, so that no row needs a check.
     pub(crate) is_whole: bool,
 }
 
 impl RowOwnership {
-    /// Decides by this table.
+    /// The ownership of rows according to this table.
     pub(crate) fn by(placement: Arc<Placement>) -> Self {
         Self {
             is_whole: placement.under_way().is_none(),
@@ -111,6 +116,7 @@ impl RowOwnership {
         self.placement.serving()
     }
 
+    /// Whether a list shows this row from this group.
     pub(crate) fn has(&self, group: u32, row: &VisibilityRecord) -> bool {
         self.is_whole || self.placement.group_of(mainstay_shard::slot_of_row(row)) == group
     }

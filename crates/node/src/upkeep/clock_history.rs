@@ -8,7 +8,7 @@ use mainstay_runtime::Runtime;
 use crate::clock::jumps::{ClockHistory, ClockHistoryStore, SAVE_EVERY};
 use crate::node::Node;
 
-/// The saved history. A directory without one starts from the time of its logs.
+/// Loads the saved history. A data directory without one starts from `log_ns`, the latest time in its logs.
 pub(crate) async fn load<R: Runtime>(
     store: Arc<dyn ClockHistoryStore>,
     log_ns: i64,
@@ -17,11 +17,12 @@ pub(crate) async fn load<R: Runtime>(
     if history.last_ns != 0 || log_ns == 0 {
         return history;
     }
+
     let history = ClockHistory {
         last_ns: log_ns,
         ..history
     };
-    // Before the first entry overwrites that time.
+    // Persist the history now: the next entry overwrites the logs' time with that of a clock which may be wrong.
     save::<R>(store, history.clone()).await;
     history
 }
@@ -29,13 +30,14 @@ pub(crate) async fn load<R: Runtime>(
 /// Saves the history now and then, and after each jump, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     while !node.is_stopped() {
-        // Takes a reading.
+        // The call is made for its side effect: it adds a reading of the clock to the history.
         let _ = node.retention_time();
         save::<R>(
             Arc::clone(&node.config().clock_history),
             node.0.retention_clock.history(),
         )
         .await;
+
         node.sleep_or_wake(
             SAVE_EVERY.get(),
             node.0.retention_clock.must_save.notified(),
@@ -44,6 +46,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
     }
 }
 
+/// Persists the history. A failure is only logged.
 // Not an `async fn`: the compiler would not find the future of a node's start to be `Send`.
 fn save<R: Runtime>(
     store: Arc<dyn ClockHistoryStore>,

@@ -40,6 +40,7 @@ pub(crate) async fn decide_abort<R: Runtime>(
             features::ABORTABLE_SPLITS
         )));
     }
+
     if split.is_published() {
         return Err(Error::FailedPrecondition(format!(
             "the last split of shard {shard} cannot be aborted: shard {} serves its slots",
@@ -59,6 +60,7 @@ pub(crate) async fn decide_abort<R: Runtime>(
     })
 }
 
+/// The latest split of a shard. Fails if the shard was never split.
 fn last_split_of<R: Runtime>(node: &Node<R>, shard: u32) -> Result<SplitRecord, Error> {
     let placement = node.state().slots.placement();
     let mut splits = placement.splits().iter();
@@ -82,6 +84,7 @@ pub(super) fn split_to<R: Runtime>(node: &Node<R>, target: u32) -> Option<SplitR
     splits.find(|split| split.target == target).cloned()
 }
 
+/// Proposes the abort to the metadata group, which refuses it if the split is committed.
 async fn propose_abort<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,

@@ -21,23 +21,26 @@ use crate::routing::propose::{self, Proposal};
 use crate::routing::reads;
 use crate::{groups, unreadable};
 
-/// The slots are frozen when no more rows than this changed during the last round, or after this many rounds.
+/// The slots are frozen when no more rows than this have changed during the last round of copying.
 const ROWS_LEFT: Knob<usize> =
     Knob::new("split: rows left when slots are frozen", 100, &[0, 100_000]);
+/// After this many rounds the slots are frozen, however many rows still change.
 const ROUNDS_MAX: usize = 8;
 
-/// One leader's attempt. The target's log names the session that may copy, and refuses others.
+/// One leader's attempt to copy the rows. The target's log names the session that may copy, and refuses others.
 struct Session<'a, R: Runtime> {
     node: &'a Node<R>,
     split: &'a SplitRecord,
-    /// Of the source. While it lasts, rows change only by entries that are applied here, which a [`ChangeTracker`] sees.
+    /// This node's leadership of the source. While it lasts, rows change only by entries that are applied here, which
+    /// a [`ChangeTracker`] sees.
     leadership: Leadership,
+    /// The session's id, which is random and never 0.
     id: u64,
     /// The number of the last import.
     number: u64,
 }
 
-/// Copies all rows to the target and lets it serve the slots.
+/// Copies all rows to the target and lets it serve the slots. It resumes the work of an earlier attempt or leader.
 pub(super) async fn move_slots<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,
@@ -50,6 +53,7 @@ pub(super) async fn move_slots<R: Runtime>(
         id: (R::random() as u64).max(1),
         number: 0,
     };
+
     if session.target_slots().await?.has_arrived() {
         sometimes!("split: resumed after all rows were imported");
         return Ok(());
@@ -166,6 +170,7 @@ fn highest_sequence_index(source: &Shard) -> Result<u64, StorageError> {
 }
 
 impl<'a, R: Runtime> Session<'a, R> {
+    /// The verifier of this session's copy.
     fn verifier(&self) -> Verifier<'a, R> {
         Verifier {
             node: self.node,
@@ -174,20 +179,22 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
+    /// The bounds of the slots that move.
     fn slots(&self) -> (u32, u32) {
         (self.split.from, self.split.to)
     }
 
+    /// Fails with [`Error::Moved`] once the leadership in which the session began has ended.
     fn ensure_leads(&self) -> Result<(), Error> {
-        let now = self.node.group(self.split.source)?.leadership();
-        if now == self.leadership && now.leading && !self.node.is_stopped() {
+        let current = self.node.group(self.split.source)?.leadership();
+        if current == self.leadership && current.leading && !self.node.is_stopped() {
             Ok(())
         } else {
             Err(Error::Moved)
         }
     }
 
-    /// Proposes to the target.
+    /// Proposes a command to the target, unless the session's leadership has ended.
     async fn propose(&self, op: Op) -> Result<(), Error> {
         self.ensure_leads()?;
         propose::propose(self.node, self.split.target, command(op))
@@ -195,10 +202,13 @@ impl<'a, R: Runtime> Session<'a, R> {
             .map(drop)
     }
 
+    /// Reads which slots the target serves or imports, after its replica here has caught up with its leader.
     async fn target_slots(&self) -> Result<ServedSlots, Error> {
+        // Another task opens the target's group, which it may not have done yet.
         while self.node.group(self.split.target).is_err() && self.node.every(LOOK_EVERY.get()).await
         {
         }
+
         reads::catch_up(self.node, self.split.target).await?;
         self.node
             .shard(self.split.target)?
@@ -206,8 +216,8 @@ impl<'a, R: Runtime> Session<'a, R> {
             .map_err(unreadable)
     }
 
-    /// From here on the target refuses the imports of earlier sessions, and its replica here has all that it took from them.
-    /// Does nothing the second time.
+    /// Makes this the session that may copy. From here on the target refuses the imports of earlier sessions, and its
+    /// replica here has all that it took from them. A second call changes nothing.
     async fn begin(&self) -> Result<(), Error> {
         self.propose(Op::BeginArrival(BeginArrival { session: self.id }))
             .await?;
@@ -273,7 +283,7 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Fails if another leader copies, or began to.
+    /// Fails unless the target has taken all imports of this session, and no other session has begun since.
     async fn ensure_imported(&self) -> Result<(), Error> {
         if self.target_slots().await?.has_taken(self.id, self.number) {
             self.ensure_leads()
@@ -282,7 +292,8 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Rows with a discard that has no verdict may not be what the log leads to.
+    /// Waits until every discarded entry of the source has its verdict. Before that, the rows here may lack an entry
+    /// that another replica has applied and acknowledged.
     async fn await_verdicts(&self) -> Result<(), Error> {
         loop {
             self.ensure_leads()?;
@@ -294,7 +305,7 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Afterwards the rows of the slots do not change any more, and this replica has all of them.
+    /// Freezes the slots at the source. Afterwards their rows do not change any more, and this replica has all of them.
     async fn freeze(&self) -> Result<(), Error> {
         let SplitRecord {
             source,
@@ -311,6 +322,7 @@ impl<'a, R: Runtime> Session<'a, R> {
                 ..SlotsLeft::default()
             }),
         };
+
         self.ensure_imported().await?;
         propose::propose_here(
             self.node,
@@ -319,6 +331,8 @@ impl<'a, R: Runtime> Session<'a, R> {
             Proposal::default(),
         )
         .await?;
+
+        // The source's log may have refused the freeze, as it does after an abort.
         if !self
             .node
             .shard(source)?
@@ -328,6 +342,7 @@ impl<'a, R: Runtime> Session<'a, R> {
         {
             return Err(Error::Moved);
         }
+
         sometimes!("split: slots frozen");
         tracing::info!(
             component = "splits",
@@ -338,10 +353,12 @@ impl<'a, R: Runtime> Session<'a, R> {
         Ok(())
     }
 
+    /// Sends rows to the target as the session's next import. Imports are numbered, and the target takes them only in order.
     async fn import(&mut self, rows: Vec<ImportedRow>) -> Result<(), Error> {
         if rows.is_empty() {
             return self.ensure_leads();
         }
+
         self.number += 1;
         self.propose(Op::ImportRows(ImportRows {
             session: self.id,
@@ -351,12 +368,14 @@ impl<'a, R: Runtime> Session<'a, R> {
         .await
     }
 
-    /// Copies while the slots are served, until few rows are left.
+    /// Copies the rows while the slots are served, and then their changes, until few are left for the freeze.
     async fn copy_ahead(&mut self, changes: &ChangeTracker<'_>) -> Result<(), Error> {
         self.copy_all(Some(changes)).await?;
         self.await_scans(changes).await?;
-        // Also before the freeze, since a verdict may have to wait for a node that is down.
+
+        // Verdicts are awaited before the freeze too, since one may have to wait for a node that is down.
         self.await_verdicts().await?;
+
         for _ in 0..ROUNDS_MAX {
             if self.copy_changes(changes).await? <= ROWS_LEFT.get() {
                 break;
@@ -376,7 +395,7 @@ impl<'a, R: Runtime> Session<'a, R> {
         Ok(())
     }
 
-    /// Compares all rows while calls wait. The replicas scan theirs at the same time, to keep the freeze short.
+    /// Runs [`Self::copy_all`] on frozen slots. Calls wait meanwhile, so the replicas scan their rows at the same time.
     async fn copy_all_frozen(&mut self) -> Result<usize, Error> {
         let verifier = self.verifier();
         let scans = async {
@@ -395,7 +414,7 @@ impl<'a, R: Runtime> Session<'a, R> {
             .await?
     }
 
-    /// Waits for something that has no timeout, until the leadership ends.
+    /// Waits for work that has no timeout of its own. Fails if the leadership ends first.
     async fn while_leading<T: Send>(
         &self,
         work: impl Future<Output = T> + Send,
@@ -409,8 +428,10 @@ impl<'a, R: Runtime> Session<'a, R> {
         }
     }
 
-    /// Waits for a moment. Fails once the leadership has ended: when the next leader has finished the split, no replica has a
-    /// digest any more, and a node that went on waiting for one could never lead another split.
+    /// Waits for `work` for one [`LOOK_EVERY`], and returns `None` if it is not done by then.
+    ///
+    /// Fails once the leadership has ended: when the next leader has finished the split, no replica has a digest any
+    /// more, and a node that went on waiting for one could never lead another split.
     async fn await_briefly<T: Send>(
         &self,
         work: impl Future<Output = T> + Send,
@@ -424,8 +445,11 @@ impl<'a, R: Runtime> Session<'a, R> {
     /// Compares all rows once, and sends those that differ. Returns their number. The target's replica here must have all
     /// imports, as it has after the session's beginning and after the freeze.
     async fn copy_all(&mut self, changes: Option<&ChangeTracker<'_>>) -> Result<usize, Error> {
-        let (SplitRecord { source, target, .. }, slots) = (self.split.clone(), self.slots());
-        let (mut next, mut count) = (Some(Vec::new()), 0);
+        let SplitRecord { source, target, .. } = *self.split;
+        let slots = self.slots();
+        let mut next = Some(Vec::new());
+        let mut count = 0;
+
         while let Some(position) = next {
             let node = self.node.clone();
             let replica = UnchangedReplica::from_now(self.node, target);
@@ -434,7 +458,8 @@ impl<'a, R: Runtime> Session<'a, R> {
                     .differences(node.shard(target)?, slots, &position)
                     .map_err(unreadable)
             };
-            let found = R::disk(compare).await?;
+            let page = R::disk(compare).await?;
+
             // While a snapshot is installed, rows that the target must lose may be missing here.
             if replica
                 .and_then(|replica| replica.ensure(self.node))
@@ -444,13 +469,16 @@ impl<'a, R: Runtime> Session<'a, R> {
                     "the new shard's replica here was replaced during the comparison".into(),
                 ));
             }
-            count += found.rows.len();
-            self.import(found.rows).await?;
+
+            count += page.rows.len();
+            self.import(page.rows).await?;
+
+            // The tracker holds a limited number of keys, so it is emptied before it overflows.
             if let Some(changes) = changes.filter(|changes| changes.is_filling()) {
                 sometimes!("split: changes copied during the comparison");
                 self.copy_changes(changes).await?;
             }
-            next = found.next;
+            next = page.next;
         }
         Ok(count)
     }
@@ -462,10 +490,14 @@ impl<'a, R: Runtime> Session<'a, R> {
         self.copy_keys(changes.take().ok_or_else(too_many)?).await
     }
 
+    /// Sends the source's current rows with these keys, in as many imports as it takes. Returns the number of rows.
     async fn copy_keys(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<usize, Error> {
         let mut count = 0;
         while !keys.is_empty() {
-            let (node, source, slots) = (self.node.clone(), self.split.source, self.slots());
+            // The keys move to the disk thread, and those that did not fit into this import come back.
+            let node = self.node.clone();
+            let source = self.split.source;
+            let slots = self.slots();
             let read = move || {
                 Ok::<_, Error>((
                     node.shard(source)?
@@ -475,7 +507,9 @@ impl<'a, R: Runtime> Session<'a, R> {
                 ))
             };
             let (rows, rest) = R::disk(read).await?;
-            (keys, count) = (rest, count + rows.len());
+
+            keys = rest;
+            count += rows.len();
             self.import(rows).await?;
         }
         Ok(count)

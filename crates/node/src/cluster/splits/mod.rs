@@ -35,18 +35,21 @@ use crate::node::Node;
 use crate::routing::{leader_calls, propose, reads};
 use crate::{groups, unreadable};
 
-/// How often nodes look for work if nothing wakes them: while a split is under way, and otherwise.
+/// How often a node checks for work while a split is under way.
 const LOOK_EVERY: Knob<Duration> =
     Knob::near("cluster splits: look every", Duration::from_millis(250));
+/// How often a node checks for work while no split is under way, unless a change of the table wakes it.
 pub(crate) const IDLE_FOR: Knob<Duration> = Knob::new(
     "cluster splits: idle for",
     Duration::from_secs(60),
     &[Duration::from_secs(5)],
 );
+/// The pause after a failed attempt.
 const RETRY_AFTER: Knob<Duration> =
     Knob::near("cluster splits: retry after", Duration::from_secs(1));
 
-/// How long lists may read by the old table. Not less: a list may wait ten seconds for a replica before it reads.
+/// How long the source keeps the moved rows, since lists may still read by the old table. It must not be shorter: a
+/// list may wait ten seconds for a replica before it reads.
 const DROP_AFTER: Knob<Duration> = Knob::new(
     "split: time before moved rows are dropped",
     Duration::from_secs(15),
@@ -66,17 +69,20 @@ async fn lead_splits<R: Runtime>(node: &Node<R>) {
     // The target of the last split that this node saw served, and since when. Followers note it too, or each change of leaders would
     // delay the end of the split, and with it moves and removals.
     let mut served: Option<(u32, R::Instant)> = None;
+
     while !node.is_stopped() {
         let changed = node.state().slots.changed.notified();
         let Some(split) = node.state().slots.placement().under_way().cloned() else {
             node.sleep_or_wake(IDLE_FOR.get(), changed).await;
             continue;
         };
+
         served = served.filter(|(target, _)| *target == split.target);
         if split.phase() == Phase::Served {
             served.get_or_insert_with(|| (split.target, R::Instant::now()));
         }
-        let mut rest = LOOK_EVERY.get();
+
+        let mut pause = LOOK_EVERY.get();
         // A release must find each schedule in one shard, so a held cluster only ends a freeze or carries out an abort.
         let is_held = node.is_held()
             && !split.is_aborted()
@@ -85,22 +91,24 @@ async fn lead_splits<R: Runtime>(node: &Node<R>) {
             && !is_held
             && let Err(error) = go_on_with(node, &split, served.map(|(_, since)| since)).await
         {
-            let (shard, target) = (split.source, split.target);
+            let shard = split.source;
+            let target = split.target;
             tracing::warn!(component = "splits", "shard-id" = shard, target, %error, "the split failed and will be retried");
             sometimes!("split: attempt failed");
-            rest = RETRY_AFTER.get();
+            pause = RETRY_AFTER.get();
         }
 
         // Calls may be waiting for the end of a freeze, so an abort is carried out at once.
         if split.is_aborted() {
-            node.sleep(rest).await;
+            node.sleep(pause).await;
         } else {
-            node.sleep_or_wake(rest, abort::aborted(node, split.target))
+            node.sleep_or_wake(pause, abort::aborted(node, split.target))
                 .await;
         }
     }
 }
 
+/// A command with this operation and no other field.
 fn command(op: Op) -> Command {
     Command {
         op: Some(op),
@@ -108,7 +116,7 @@ fn command(op: Op) -> Command {
     }
 }
 
-/// Decides to split a shard.
+/// Records the split of a shard in the metadata group, if the shard can be split now. The source's leader carries it out.
 pub(crate) async fn decide_split<R: Runtime>(
     node: &Node<R>,
     shard: u32,
@@ -121,6 +129,7 @@ pub(crate) async fn decide_split<R: Runtime>(
             features::AUTO_SCALING
         ));
     }
+
     reads::catch_up(node, METADATA_GROUP).await?;
     let placement = node.state().slots.placement();
     if let Some(split) = placement.under_way() {
@@ -130,12 +139,13 @@ pub(crate) async fn decide_split<R: Runtime>(
         ));
     }
     if replicas_of(&node.state().replica_assignments.now(), shard)
-        .is_some_and(|known| !known.placed)
+        .is_some_and(|assignment| !assignment.placed)
     {
         return refused(format!(
             "a replica of shard {shard} is moving; when that is done it can be split"
         ));
     }
+
     let (from, to) = match placement.half_of(shard) {
         Ok(half) => half,
         Err(reason) => return refused(reason),
@@ -150,8 +160,10 @@ pub(crate) async fn decide_split<R: Runtime>(
             "which nodes have replicas of shard {shard} is about to be decided; try again in a moment"
         ));
     }
+
     let voters = voters_of(node, shard)?;
-    let (source, target) = (shard, placement.shards() + 1);
+    let source = shard;
+    let target = placement.shards() + 1;
     let split = SplitRecord {
         source,
         target,
@@ -164,6 +176,7 @@ pub(crate) async fn decide_split<R: Runtime>(
         abort: None,
         verified_digest: None,
     };
+
     let shards = placement.first_shards();
     propose::propose(
         node,
@@ -174,6 +187,8 @@ pub(crate) async fn decide_split<R: Runtime>(
         })),
     )
     .await?;
+
+    // Two nodes may have chosen the same target at the same time. The table tells whose split was recorded.
     reads::catch_up(node, METADATA_GROUP).await?;
     match node
         .state()
@@ -181,28 +196,29 @@ pub(crate) async fn decide_split<R: Runtime>(
         .placement()
         .splits()
         .iter()
-        .find(|known| known.target == target)
+        .find(|recorded| recorded.target == target)
     {
-        Some(known) if (known.source, known.from) == (source, from) => {
+        Some(recorded) if (recorded.source, recorded.from) == (source, from) => {
             Ok(SplitShardResponse { split: Some(split) })
         }
         _ => refused("another split was decided at the same time; try again".into()),
     }
 }
 
-/// The voters of a group, its leader first.
+/// The voters of a group, its leader first. They become the first voters of the new shard, and the first one stands
+/// for election at once.
 fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, Error> {
-    let (assignments, cluster) = (
-        node.state().replica_assignments.now(),
-        node.state().members.now(),
-    );
+    let assignments = node.state().replica_assignments.now();
+    let cluster = node.state().members.now();
     let leader = groups::known_leader(node, group);
+
     // In a joint configuration, the old voters may include one that is gone for good.
     let mut nodes: Vec<u64> = node.group(group)?.members().target.into_iter().collect();
     if let Some(decided) = replicas_of(&assignments, group) {
         // A node without a replica does not know the voters.
         nodes.clone_from(&decided.nodes);
     }
+
     let mut voters: Vec<SplitVoter> = Vec::new();
     for node_id in nodes {
         let member = cluster
@@ -217,11 +233,13 @@ fn voters_of<R: Runtime>(node: &Node<R>, group: u32) -> Result<Vec<SplitVoter>, 
             peer_address,
         });
     }
+
     voters.sort_by_key(|voter| (Some(voter.node_id) != leader, voter.node_id));
     Ok(voters)
 }
 
-/// Goes on with a split, as the leader of its source.
+/// Takes the remaining steps of a split, as the leader of its source. `served_since` is when this node first saw
+/// that the new shard serves.
 async fn go_on_with<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,
@@ -238,10 +256,13 @@ async fn go_on_with<R: Runtime>(
             Select2::First(()) => return Ok(()),
             Select2::Second(copied) => copied?,
         }
+
         sometimes!("split: new shard ready but not yet published");
         put_phase(node, split, Phase::Served).await?;
+
         let took_ms = (R::Instant::now() - begun).as_millis() as u64;
-        let (shard, target) = (split.source, split.target);
+        let shard = split.source;
+        let target = split.target;
         tracing::info!(
             component = "splits",
             "shard-id" = shard,
@@ -250,6 +271,8 @@ async fn go_on_with<R: Runtime>(
             "the new shard serves its slots"
         );
     }
+
+    // Lists may still read the source's rows by the old table.
     node.sleep(
         DROP_AFTER
             .get()
@@ -257,7 +280,7 @@ async fn go_on_with<R: Runtime>(
     )
     .await;
     if node.is_stopped() {
-        // That has ended the sleep early, and lists at other nodes may still read the rows.
+        // The stop has ended the sleep early, and lists at other nodes may still read the rows.
         return Ok(());
     }
 
@@ -282,21 +305,23 @@ async fn drop_rows<R: Runtime>(
         }
 
         let began = R::Instant::now();
-        let some = DropSlots {
+        let drop_batch = DropSlots {
             target: split.target,
             rows_max: DROPPED_TOGETHER.get(),
         };
         leader_calls::led(
             node,
             split.source,
-            propose::propose(node, group, command(Op::DropSlots(some))),
+            propose::propose(node, group, command(Op::DropSlots(drop_batch))),
         )
         .await?;
-        // Leaves half of the time to others.
+
+        // Pause for as long as the batch took, which leaves half of the shard's time to other commands.
         node.sleep(began.elapsed()).await;
     }
 }
 
+/// Records the next phase of a split in the metadata group.
 async fn put_phase<R: Runtime>(
     node: &Node<R>,
     split: &SplitRecord,

@@ -36,6 +36,7 @@ const BACKOFF: Knob<Backoff> = Knob::new(
         Duration::from_millis(200),
     )],
 );
+/// The timeout of one request for a digest.
 const REQUEST_TIMEOUT: Knob<Duration> = Knob::near(
     "split: timeout of a request for a digest",
     Duration::from_secs(3),
@@ -50,9 +51,9 @@ const COMPARISON_TIMEOUT: Knob<Duration> = Knob::new(
 /// Which digests are waited for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Any: the replica has scanned its rows.
+    /// Any digest counts. It shows that the replica has scanned its rows.
     Scanned,
-    /// That of rows which do not change any more.
+    /// Only a digest of the frozen rows counts.
     Final,
 }
 
@@ -70,6 +71,7 @@ impl Votes {
         self.committed_if_found().or_else(|| self.majority())
     }
 
+    /// The digest of the commit, if a voter has answered with it.
     fn committed_if_found(&self) -> Option<u64> {
         let is_found = |committed: &u64| self.digests.values().any(|digest| digest == committed);
         self.committed.filter(is_found)
@@ -77,7 +79,12 @@ impl Votes {
 
     /// The digest that more than half of all voters have.
     fn majority(&self) -> Option<u64> {
-        let count = |digest: u64| self.digests.values().filter(|it| **it == digest).count();
+        let count = |digest: u64| {
+            self.digests
+                .values()
+                .filter(|other| **other == digest)
+                .count()
+        };
         let mut digests = self.digests.values().copied();
         digests.find(|digest| 2 * count(*digest) > self.voter_count)
     }
@@ -112,9 +119,10 @@ impl<R: Runtime> Verifier<'_, R> {
         .await;
     }
 
-    /// Fails unless the copy has the rows of a majority of the source's voters, and returns their digest. The slots must be
-    /// frozen, and the target's replica here must have applied all imports. `has_compared_all`: all rows were compared during
-    /// the freeze.
+    /// Fails unless the copy has the rows of a majority of the source's voters, and returns their digest.
+    ///
+    /// The slots must be frozen, and the target's replica here must have applied all imports. `has_compared_all` tells
+    /// whether all rows were compared during the freeze.
     pub(super) async fn verify(&self, has_compared_all: bool) -> Result<u64, Error> {
         let SplitRecord { source, target, .. } = *self.split;
 
@@ -122,7 +130,7 @@ impl<R: Runtime> Verifier<'_, R> {
         if !self.node.is_single_node() {
             let _confirmed = self.node.group(source)?.read_index().await;
         }
-        let (votes, own_digest, copy_digest) = join3(
+        let (votes, source_digest, copy_digest) = join3(
             self.await_votes(Stage::Final),
             self.await_digest_here(source),
             self.await_digest_here(target),
@@ -134,7 +142,8 @@ impl<R: Runtime> Verifier<'_, R> {
                 "the replicas of shard {source} differ in the slots that move, and none of them has a majority"
             )));
         };
-        if own_digest != majority {
+
+        if source_digest != majority {
             // The next leader compares the copy with its own rows, and corrects it.
             sometimes!("split: leader's rows are not those of the majority");
             let condition = Reason::ReplicaDiverged.text();
@@ -145,6 +154,7 @@ impl<R: Runtime> Verifier<'_, R> {
             groups::quarantine(self.node, source, &reason);
             return Err(Error::Aborted(reason));
         }
+
         if copy_digest != majority {
             sometimes!("split: copy differs from its source");
             tracing::error!(
@@ -162,6 +172,7 @@ impl<R: Runtime> Verifier<'_, R> {
             }
         }
 
+        // If the digests differ here, the split cannot be aborted, and goes on with rows that are not the right ones.
         if copy_digest != votes.committed.unwrap_or(majority) {
             self.raise_alarm().await;
         }
@@ -192,7 +203,7 @@ impl<R: Runtime> Verifier<'_, R> {
             );
             evidence.raise(Kind::Divergence, target, text, node.now());
 
-            // `cluster::alarms` tries again, and says what has failed.
+// If this fails, `cluster::alarms` retries it and reports the failure.
             let _persisted = evidence.persist();
         })
         .await;
@@ -238,6 +249,7 @@ impl<R: Runtime> Verifier<'_, R> {
         }
     }
 
+    /// Asks all these voters at once, and returns when their answers are enough for the stage, or all have answered.
     async fn collect(&self, voters: &BTreeSet<u64>, committed: Option<u64>, stage: Stage) -> Votes {
         let mut votes = Votes {
             digests: BTreeMap::new(),
@@ -271,6 +283,7 @@ impl<R: Runtime> Verifier<'_, R> {
         }
     }
 
+    /// Makes one request for a voter's digest. `None` if it fails.
     async fn ask(&self, voter: u64) -> Option<SlotDigest> {
         let request = ReadSlotDigest {
             target: self.split.target,
@@ -350,12 +363,13 @@ fn digest_here<R: Runtime>(
         R::spawn_supervised("slot digest", task);
     }
 
+    // A digest is worthless if a snapshot has replaced the rows meanwhile.
     let digest = shard.slot_digest(generation);
     let is_unchanged = node.group(group)?.installs() == Some(installs);
     Ok(digest.filter(|_| is_unchanged))
 }
 
-/// Scans for a digest, and ends it when the split with this target no longer needs it.
+/// Scans the rows for a digest, and has the shard keep it up to date until the split with this target no longer needs it.
 async fn keep_digest<R: Runtime>(node: Node<R>, group: u32, target: u32, ticket: DigestTicket) {
     let Ok(shard) = node.shard(group) else {
         return;

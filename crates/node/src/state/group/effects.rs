@@ -25,6 +25,7 @@ impl NodeState {
 }
 
 impl LockedGroup<'_> {
+    /// Carries out one effect. The order of the arms matters: the later ones are reached only by a leader.
     fn carry_out(&mut self, effect: Effect, now: Timestamp) {
         let Self {
             node, group, state, ..
@@ -128,6 +129,7 @@ impl LockedGroup<'_> {
         }
     }
 
+    /// A namespace was created or changed.
     fn namespace_put(&self, record: NamespaceRecord, now: Timestamp) {
         if self.group == METADATA_GROUP {
             self.node.limit_queues(&record, now);
@@ -156,6 +158,7 @@ impl LockedGroup<'_> {
         self.state.next_timer.read_all_again();
     }
 
+    /// Counts a transition of a run, and wakes the updates and calls that wait for one.
     fn run_changed(&self, entity: EntityKey, run: RunId) {
         let node = self.node;
         node.meter
@@ -165,6 +168,7 @@ impl LockedGroup<'_> {
         node.watchers.wake(entity, run);
     }
 
+    /// Wakes the calls that wait for the result of a run, and counts its outcome.
     fn run_closed(&self, row: VisibilityRecord) {
         let node = self.node;
         if let Ok(run) = row.run_id.parse() {
@@ -177,6 +181,7 @@ impl LockedGroup<'_> {
         node.meter.outcomes.closed(&node.registry, row);
     }
 
+    /// Acts on a note of the engine. Most notes are only counted.
     fn noted(&self, note: Note) {
         let node = self.node;
         match note {

@@ -44,7 +44,7 @@ impl Load {
         }
     }
 
-    /// A page has arrived. The next one is read later, and so cannot have the rows that were deleted until now.
+    /// Takes the deletions for a page that has arrived. The next page is read later, and so cannot have these rows.
     fn take_deletions(&mut self) -> Deletions {
         match self {
             Self::Running(deletions) => std::mem::take(deletions),
@@ -110,7 +110,7 @@ impl LockedGroup<'_> {
         }
     }
 
-    /// All pages were added, so deliveries may begin.
+    /// Ends the load after its last page, and lets deliveries begin.
     pub(crate) fn finish_load(&mut self) {
         self.cache.load = Load::Idle;
         self.cache.outbox.set_loaded();

@@ -23,12 +23,15 @@ use mainstay_base::{Backoff, Knob, sometimes};
 use mainstay_engine::{EntityKey, MessageId};
 use mainstay_shard::Placement;
 
-/// What one batch holds at most. A message that is too large for a batch travels by itself.
+/// The most messages in one batch.
 const BATCH_MESSAGES: Knob<usize> = Knob::new("outbox: messages of a batch", 256, &[1, 3]);
+/// The most low-water marks in one batch.
 const BATCH_LOW_WATER_MARKS: Knob<usize> =
     Knob::new("outbox: low-water marks of a batch", 1_024, &[1, 3]);
+/// The first pause before parked messages are retried.
 const PARKED_FIRST: Knob<Duration> =
     Knob::near("state outbox: parked first", Duration::from_millis(20));
+/// The longest pause before parked messages are retried.
 const PARKED_MAX: Knob<Duration> = Knob::near("state outbox: parked max", Duration::from_secs(5));
 
 /// A message's sequence, then its source slot. Messages are delivered in this order.
@@ -47,7 +50,7 @@ fn id_at(&(sequence, source_slot): &DeliveryOrder) -> MessageId {
 
 /// The outbox of one shard, as far as delivery needs it.
 pub(crate) struct Outbox {
-    /// By destination.
+    /// One channel for each destination group.
     channels: BTreeMap<u32, Channel>,
     /// The table by which the messages are filed. The node may know a newer one.
     placement: Arc<Placement>,
@@ -59,6 +62,7 @@ pub(crate) struct Outbox {
 /// Messages to one group.
 #[derive(Default)]
 struct Channel {
+    /// The messages that the next batches take.
     pending: BTreeSet<DeliveryOrder>,
     parked: ParkedMessages,
     /// The pending and the parked messages once more, by source slot.
@@ -69,15 +73,16 @@ struct Channel {
     is_busy: bool,
 }
 
+/// The messages of a channel that wait for an isolated sender or receiver.
 #[derive(Default)]
 struct ParkedMessages {
     /// They stay in `Channel::slots`, and hold the low-water marks back.
     messages: BTreeSet<DeliveryOrder>,
     /// Receivers with a parked message that they have not executed. Their later messages are parked behind it.
     receivers: BTreeSet<EntityKey>,
-    /// None until a message is parked.
+    /// The pauses between retries. `None` until a message is parked.
     backoff: Option<Backoff>,
-    /// Whether they join the next batch.
+    /// Whether the pause is over, so that the messages join the next batch.
     is_over: bool,
 }
 
@@ -87,6 +92,7 @@ impl ParkedMessages {
     }
 }
 
+/// The unacknowledged messages from one source slot to one destination.
 #[derive(Default)]
 struct SourceSlot {
     /// The slot of each message's receiver, by the message's sequence.
@@ -108,11 +114,13 @@ impl Channel {
         !self.pending.is_empty() || self.parked.is_over || has_marks_to_tell
     }
 
+    /// Whether a message is pending or parked.
     fn contains(&self, id: MessageId) -> bool {
         let order = delivery_order(id);
         self.pending.contains(&order) || self.parked.messages.contains(&order)
     }
 
+    /// Adds a message as pending, unless it is parked, and holds its low-water mark back.
     fn add(&mut self, id: MessageId, receiver_slot: u16) {
         if !self.parked.messages.contains(&delivery_order(id)) {
             self.pending.insert(delivery_order(id));
@@ -147,6 +155,7 @@ impl Channel {
         );
         slot.settled = slot.settled.max(id.sequence);
 
+        // The mark is the lowest sequence that still waits. If none does, it lies behind all acknowledged ones.
         let mark = slot.lowest_sequence().unwrap_or(slot.settled + 1);
         self.low_water_marks.insert(id.source_slot, mark);
         if slot.receiver_slots.is_empty() {
@@ -180,6 +189,7 @@ impl Channel {
         moved
     }
 
+    /// Checks the invariant of the low-water marks, in debug builds.
     fn assert_marks_pass_no_message(&self) {
         debug_assert_eq!(
             self.pending.len() + self.parked.messages.len(),
@@ -203,6 +213,7 @@ impl Channel {
 /// new messages get higher sequences.
 pub(crate) struct Batch {
     pub(crate) ids: Vec<MessageId>,
+    /// The low-water marks.
     pub(crate) floors: Vec<MessageFloor>,
 }
 
@@ -226,7 +237,7 @@ impl Outbox {
         }
     }
 
-    /// All messages in the shard's rows were added, so deliveries may begin.
+    /// Records that all messages in the shard's rows were added, so that deliveries may begin.
     pub(super) fn set_loaded(&mut self) {
         self.is_loaded = true;
     }
@@ -244,7 +255,7 @@ impl Outbox {
             .add(id, receiver_slot);
     }
 
-    /// An applied entry has deleted the row of a message.
+    /// Removes a message whose row an applied entry has deleted.
     pub(super) fn remove(&mut self, id: MessageId) {
         for channel in self.channels.values_mut() {
             channel.settle(id);
@@ -285,7 +296,7 @@ impl Outbox {
         destinations
     }
 
-    /// The next batch for a group. None ends the delivery.
+    /// The next batch for a group. `None` ends the delivery, and the group no longer counts as busy.
     pub(crate) fn next_batch(
         &mut self,
         destination: u32,
@@ -366,7 +377,8 @@ impl Outbox {
             .unwrap_or_default()
     }
 
-    /// The destination has taken these low-water marks, so they need not be sent again.
+    /// Records that the destination has taken these low-water marks, so that they are not sent again. A mark that has
+    /// changed since it was sent stays.
     pub(crate) fn marks_told(&mut self, destination: u32, floors: &[MessageFloor]) {
         let Some(channel) = self.channels.get_mut(&destination) else {
             return;

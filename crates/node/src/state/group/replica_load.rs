@@ -33,6 +33,7 @@ impl NodeState {
         self.registry.loaded(group, namespaces);
 
         if group == METADATA_GROUP {
+            // The effect of a namespace's removal may have been missed, so its task queues are dropped here.
             for namespace in earlier_namespaces {
                 if self.registry.by_id(&namespace.id).is_none() {
                     self.forget_queues(&namespace.id, now);
@@ -48,6 +49,7 @@ impl NodeState {
         Ok(())
     }
 
+    /// Reads the records that only the metadata group has.
     fn load_metadata(&self, shard: &Shard, now: Timestamp) -> Result<(), StorageError> {
         self.load_queue_configurations(shard, now)?;
         self.members.applied(shard.members()?);
@@ -62,7 +64,7 @@ impl NodeState {
         self.nexus.loaded(endpoints, &key);
         self.slots.applied(&shard.splits()?);
 
-        // A new group has applied who its members are, and no entry yet.
+        // A new group has only applied who its members are, and no command yet. Its rows say nothing about these.
         if shard.now()? > 0 {
             self.level.learn(shard.level()?);
 

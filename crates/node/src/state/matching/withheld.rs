@@ -13,8 +13,10 @@ use crate::lock;
 use crate::state::matching::matched_task::MatchedTask;
 use crate::state::matching::{Dispatch, Inner};
 
+/// The tasks that are kept out of their queues.
 #[derive(Default)]
 pub(super) struct WithheldTasks {
+    /// The shards without a quorum.
     lost_shards: BTreeSet<u32>,
     /// The rows of those shards, by shard and sequence. The windows of their leaders bound them.
     pub(super) rows: BTreeMap<(u32, u64), (TaskRow, QueueKey)>,
@@ -50,6 +52,7 @@ impl Dispatch {
         self.offer_withheld(&mut inner, now);
     }
 
+    /// Moves the queued tasks of the lost shards out of their queues, and withholds them.
     fn withdraw_from_queues(&self, inner: &mut Inner, now: Timestamp) {
         let is_lost = |group: &u32| inner.withheld.lost_shards.contains(group);
         let queued = inner.tasks.by_row.iter();
@@ -73,12 +76,13 @@ impl Dispatch {
         }
     }
 
+    /// Offers the withheld tasks of the shards that are no longer lost.
     fn offer_withheld(&self, inner: &mut Inner, now: Timestamp) {
         let WithheldTasks { lost_shards, rows } = &mut inner.withheld;
         let mut available: Vec<_> = rows
             .extract_if(.., |(group, _), _| !lost_shards.contains(group))
             .collect();
-        // A waiting poll takes whichever task comes first.
+        // A waiting poll takes whichever task comes first, so they are offered by priority and age.
         available.sort_by_key(|(_, (row, _))| (row.priority, row.created_ns, row.sequence));
 
         for ((group, _), (row, queue)) in available {
