@@ -35,7 +35,7 @@ pub struct AuditDetails {
     pub facts: AuditValues,
     /// The old values of the settings that the call changed. A setting that had no value is missing.
     pub before: AuditValues,
-    /// Their new values. A setting that was removed is missing.
+    /// The new values of those settings. A setting that was removed is missing.
     pub after: AuditValues,
 }
 
@@ -95,8 +95,8 @@ impl<'a> AuditEvent<'a> {
     }
 }
 
-/// Something that the server refused to do for a workflow, an operation or the holder of a token. No authenticated
-/// caller belongs to it. Fields that do not apply stay empty.
+/// Something that the server refused to do for a workflow, an operation or the holder of a token. It has no
+/// authenticated caller. Fields that do not apply stay empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Denial<'a> {
     /// What was attempted, named like a method: `ScheduleNexusOperation`.
@@ -105,7 +105,7 @@ pub struct Denial<'a> {
     pub namespace: &'a str,
     /// The workflow that attempted it.
     pub workflow_id: &'a str,
-    /// Its run.
+    /// The run of that workflow.
     pub run_id: &'a str,
     /// What it was aimed at, such as an endpoint. Never a token, or more of a URL than its origin.
     pub subject: &'a str,

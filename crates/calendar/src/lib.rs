@@ -1,5 +1,7 @@
-//! When things are due: cron expressions and schedule specs to times. Pure: the time-zone database is the bundled one, never
-//! the system's, so that every replica computes the same. It knows nothing of workflows, and has no clock.
+//! Computes the times at which cron expressions and schedule specs are due.
+//!
+//! The crate is pure: it has no clock, and uses the bundled time-zone database and never the system's, so that every
+//! replica computes the same times. It knows nothing of workflows.
 //!
 //! A workflow's cron expression ([`CronSchedule`]) and a schedule's spec ([`Spec`]) are two languages with one root: they read day
 //! fields and steps differently, as Temporal does.

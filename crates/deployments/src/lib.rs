@@ -1,8 +1,10 @@
 //! Worker deployments: which version of the workers' code a task queue's workflows run on.
 //!
-//! A *deployment* is a name that operators give to what they deploy. A *version* is one build of it. Workers tell their version with each
-//! poll, so that versions and their task queues become known. People say which version is *current* and which one *ramps* up to a share of
-//! the workflows. Nothing here knows rows, clocks or nodes: a deployment's record, a change and a time go in, the new record comes out.
+//! A *deployment* is a name that operators give to what they deploy. A *version* is one build of it. Workers send their
+//! version with each poll, so that versions and their task queues become known. Operators choose which version is
+//! *current*, and which one *ramps* up to a share of the workflows.
+//!
+//! This crate knows no rows, clocks or nodes: it takes a deployment's record, a change and a time, and returns the new record.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -80,7 +80,7 @@ use workflow::{
     time_skipping,
 };
 
-/// What apply may know of the world.
+/// Everything that applying a command may know beside its rows. It is the same on every replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Context {
     /// The shard's time for this entry: never less than at the entry before.
@@ -96,7 +96,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// For what only reads rows.
+    /// The context for code that only reads rows. It has the newest feature level, and no time.
     pub(crate) fn of_reader() -> Self {
         Self {
             version: features::NEWEST,
@@ -108,18 +108,20 @@ impl Context {
 /// What a command did. A refusal may come with changes: a bad workflow-task completion records its failure.
 #[derive(Debug)]
 pub struct Outcome {
-    /// For whoever sent the command.
+    /// The reply for the command's caller.
     pub reply: Result<Reply, Error>,
-    /// To be written in one batch, in order.
+    /// The changes of rows, which must be written in one batch, in order.
     pub changes: Vec<Change>,
-    /// What happened beside that no row shows. Nothing may depend on it.
+    /// What else has happened that no row shows, for metrics, logs and hints. No stored state may depend on it.
     pub notes: Vec<Note>,
 }
 
-/// How a handler ends early: refused (an answer) or broken (the store failed).
+/// Why a handler ends early.
 #[derive(Debug)]
 pub(crate) enum Stop {
+    /// The command is refused, and this error is its reply.
     Refused(Error),
+    /// The store has failed, or a row does not decode. Nothing may be written.
     Broken(Fault),
 }
 
@@ -135,7 +137,7 @@ impl From<Fault> for Stop {
     }
 }
 
-/// A handler's answer.
+/// The result of a handler.
 pub(crate) type ApplyResult<T> = Result<T, Stop>;
 
 /// Applies a command to its entity.
@@ -156,13 +158,17 @@ pub fn apply<'a>(
         .principal
         .as_ref()
         .filter(|_| tx.has(features::PRINCIPALS));
-    let answer = dispatch(&mut tx, command).and_then(|mut reply| {
+
+    // Three steps follow every accepted command: they end runs that have grown too large, skip idle time, and start
+    // the tasks for which polls are reserved.
+    let result = dispatch(&mut tx, command).and_then(|mut reply| {
         early_limits::end_oversized(&mut tx)?;
         time_skipping::skip_idle(&mut tx)?;
         reply.started_tasks = reserved_polls::start(&mut tx, &command.reserved_polls)?;
         Ok(reply)
     });
-    let reply = match answer {
+
+    let reply = match result {
         Ok(reply) => Ok(reply),
         Err(Stop::Refused(error)) => {
             tx.refused();
@@ -173,6 +179,7 @@ pub fn apply<'a>(
         }
         Err(Stop::Broken(fault)) => return Err(fault),
     };
+
     let notes = std::mem::take(&mut tx.notes);
     Ok(Outcome {
         reply,
@@ -181,18 +188,21 @@ pub fn apply<'a>(
     })
 }
 
+/// Checks that a command may run at the entry's feature level, and calls its handler.
 fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Reply> {
     let Some(op) = &command.op else {
         return Err(newer().into());
     };
+
     if command.force && tx.has(features::FAULT_ISOLATION) {
         // The shard removes rows by force itself.
-        return if let Op::Terminate(c) = op {
-            cancellation::terminate_by_force(tx, c)
+        return if let Op::Terminate(body) = op {
+            cancellation::terminate_by_force(tx, body)
         } else {
             Ok(empty())
         };
     }
+
     tx.hit_failpoint();
     let spec = OpSpec::of(Some(op));
     if !tx.has(spec.level) {
@@ -204,82 +214,84 @@ fn dispatch(tx: &mut Transaction<'_>, command: &log::Command) -> ApplyResult<Rep
     }
 
     match op {
-        Op::StartWorkflow(c) => start::start_workflow(tx, c),
-        Op::SignalWorkflow(c) => signals::signal(tx, c),
-        Op::SignalWithStart(c) => signals::signal_with_start(tx, c),
-        Op::RequestCancel(c) => cancellation::request_cancel(tx, c),
-        Op::Terminate(c) => cancellation::terminate(tx, c),
-        Op::Delete(c) => cancellation::delete(tx, c),
-        Op::Reset(c) => reset::reset(tx, c),
-        Op::ImportWorkflow(c) => import::import(tx, c),
-        Op::ImportCopy(c) => migration::import(tx, c),
-        Op::StartWorkflowTask(c) => workflow_task::start_polled(tx, c),
-        Op::CompleteWorkflowTask(c) => commands::complete(tx, c),
-        Op::FailWorkflowTask(c) => commands::failed::fail_by_worker(tx, c),
-        Op::ResetSticky(c) => workflow_task::reset_sticky(tx, c),
-        Op::StartActivityTask(c) => activity_commands::start_polled(tx, c),
-        Op::CompleteActivity(c) => activity_commands::complete(tx, c),
-        Op::FailActivity(c) => activity_commands::fail(tx, c),
-        Op::CancelActivity(c) => activity_commands::cancel(tx, c),
-        Op::HeartbeatActivity(c) => activity_commands::heartbeat(tx, c),
-        Op::OperateActivities(c) => activity_commands::operate(tx, c),
-        Op::UpdateOptions(c) => options::update(tx, c),
-        Op::UpdateTaskQueueConfig(c) => task_queue_config::update(tx, c),
-        Op::PauseWorkflow(c) => pause::pause(tx, c),
-        Op::UnpauseWorkflow(c) => pause::unpause(tx, c),
-        Op::FireTimers(c) => due_timers::fire(tx, c),
-        Op::TimeOutSpeculativeTask(c) => speculative::time_out(tx, c),
-        Op::ForgetRun(c) => close_attempt::forget_run(tx, c),
-        Op::EndNexusAttempt(c) => outbound::end_attempt(tx, c),
-        Op::CompleteNexusOperation(c) => outbound::complete(tx, c),
-        Op::StartNexusOperation(c) => standalone::start(tx, c),
-        Op::CancelNexusOperation(c) => standalone::request_cancel(tx, c),
-        Op::TerminateNexusOperation(c) => standalone::terminate(tx, c),
-        Op::DeleteNexusOperation(c) => standalone::delete(tx, &c.run_id),
-        Op::AttachUpdateCallbacks(c) => nexus::update_callbacks::attach(tx, c),
-        Op::StartStandaloneActivity(c) => standalone_activity::start::start(tx, c),
-        Op::CancelStandaloneActivity(c) => standalone_activity::stops::request_cancel(tx, c),
-        Op::TerminateStandaloneActivity(c) => standalone_activity::stops::terminate(tx, c),
-        Op::DeleteStandaloneActivity(c) => standalone_activity::stops::delete(tx, &c.run_id),
-        Op::AbandonAttempt(c) => activity_commands::abandon(tx, c),
-        Op::StartBatch(c) => batch::start(tx, c),
-        Op::StopBatch(c) => batch::stop(tx, c),
-        Op::AdvanceBatch(c) => batch::advance(tx, c),
+        Op::StartWorkflow(body) => start::start_workflow(tx, body),
+        Op::SignalWorkflow(body) => signals::signal(tx, body),
+        Op::SignalWithStart(body) => signals::signal_with_start(tx, body),
+        Op::RequestCancel(body) => cancellation::request_cancel(tx, body),
+        Op::Terminate(body) => cancellation::terminate(tx, body),
+        Op::Delete(body) => cancellation::delete(tx, body),
+        Op::Reset(body) => reset::reset(tx, body),
+        Op::ImportWorkflow(body) => import::import(tx, body),
+        Op::ImportCopy(body) => migration::import(tx, body),
+        Op::StartWorkflowTask(body) => workflow_task::start_polled(tx, body),
+        Op::CompleteWorkflowTask(body) => commands::complete(tx, body),
+        Op::FailWorkflowTask(body) => commands::failed::fail_by_worker(tx, body),
+        Op::ResetSticky(body) => workflow_task::reset_sticky(tx, body),
+        Op::StartActivityTask(body) => activity_commands::start_polled(tx, body),
+        Op::CompleteActivity(body) => activity_commands::complete(tx, body),
+        Op::FailActivity(body) => activity_commands::fail(tx, body),
+        Op::CancelActivity(body) => activity_commands::cancel(tx, body),
+        Op::HeartbeatActivity(body) => activity_commands::heartbeat(tx, body),
+        Op::OperateActivities(body) => activity_commands::operate(tx, body),
+        Op::UpdateOptions(body) => options::update(tx, body),
+        Op::UpdateTaskQueueConfig(body) => task_queue_config::update(tx, body),
+        Op::PauseWorkflow(body) => pause::pause(tx, body),
+        Op::UnpauseWorkflow(body) => pause::unpause(tx, body),
+        Op::FireTimers(body) => due_timers::fire(tx, body),
+        Op::TimeOutSpeculativeTask(body) => speculative::time_out(tx, body),
+        Op::ForgetRun(body) => close_attempt::forget_run(tx, body),
+        Op::EndNexusAttempt(body) => outbound::end_attempt(tx, body),
+        Op::CompleteNexusOperation(body) => outbound::complete(tx, body),
+        Op::StartNexusOperation(body) => standalone::start(tx, body),
+        Op::CancelNexusOperation(body) => standalone::request_cancel(tx, body),
+        Op::TerminateNexusOperation(body) => standalone::terminate(tx, body),
+        Op::DeleteNexusOperation(body) => standalone::delete(tx, &body.run_id),
+        Op::AttachUpdateCallbacks(body) => nexus::update_callbacks::attach(tx, body),
+        Op::StartStandaloneActivity(body) => standalone_activity::start::start(tx, body),
+        Op::CancelStandaloneActivity(body) => standalone_activity::stops::request_cancel(tx, body),
+        Op::TerminateStandaloneActivity(body) => standalone_activity::stops::terminate(tx, body),
+        Op::DeleteStandaloneActivity(body) => standalone_activity::stops::delete(tx, &body.run_id),
+        Op::AbandonAttempt(body) => activity_commands::abandon(tx, body),
+        Op::StartBatch(body) => batch::start(tx, body),
+        Op::StopBatch(body) => batch::stop(tx, body),
+        Op::AdvanceBatch(body) => batch::advance(tx, body),
         Op::EraseEntity(_) => {
             batch::erase(tx)?;
             schedule::erase(tx)?;
             Ok(empty())
         }
-        Op::EraseRuns(c) => cancellation::erase_runs(tx, c),
-        Op::RemoveNamespace(c) => {
-            tx.remove_namespace(c.namespace_id.clone());
+        Op::EraseRuns(body) => cancellation::erase_runs(tx, body),
+        Op::RemoveNamespace(body) => {
+            tx.remove_namespace(body.namespace_id.clone());
             Ok(empty())
         }
-        Op::CreateSchedule(c) => schedule::create(tx, c),
-        Op::UpdateSchedule(c) => schedule::update(tx, c),
-        Op::PatchSchedule(c) => schedule::patch(tx, c),
-        Op::DeleteSchedule(c) => schedule::delete(tx, c),
-        Op::PutNamespace(c) => {
-            tx.put_namespace(c.namespace.clone().unwrap_or_default());
+        Op::CreateSchedule(body) => schedule::create(tx, body),
+        Op::UpdateSchedule(body) => schedule::update(tx, body),
+        Op::PatchSchedule(body) => schedule::patch(tx, body),
+        Op::DeleteSchedule(body) => schedule::delete(tx, body),
+        Op::PutNamespace(body) => {
+            tx.put_namespace(body.namespace.clone().unwrap_or_default());
             Ok(empty())
         }
-        Op::DeliverMessages(c) => messages::deliver(tx, c),
-        Op::AcknowledgeMessages(c) => messages::acknowledge(tx, c),
-        Op::RepairRelation(c) => repairs::apply(tx, c),
+        Op::DeliverMessages(body) => messages::deliver(tx, body),
+        Op::AcknowledgeMessages(body) => messages::acknowledge(tx, body),
+        Op::RepairRelation(body) => repairs::apply(tx, body),
         _ => Err(Error::Internal(format!("the engine has no handler for {}", spec.metric)).into()),
     }
 }
 
+/// The error for a command that this release or feature level does not have.
 fn newer() -> Error {
     Error::Unimplemented("this command is of a newer version".into())
 }
 
-/// The reply that says nothing but yes.
+/// The reply of a command that has succeeded and returns nothing.
 #[must_use]
 pub fn empty() -> Reply {
     reply_of(reply::Reply::Empty(log::Empty {}))
 }
 
+/// Wraps the body of a reply.
 pub(crate) fn reply_of(reply: reply::Reply) -> Reply {
     Reply {
         reply: Some(reply),

@@ -36,13 +36,15 @@ pub fn is_call(row: &TaskRow) -> bool {
     )
 }
 
-/// What is to be sent.
+/// An outbound call, with all that the leader needs to make it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Call {
-    /// With the link that leads back to the caller.
+    /// Starts an operation. The link leads back to the caller.
     Start(NexusOperationRecord, Link),
+    /// Cancels an operation.
     Cancel(NexusOperationRecord),
-    /// With the time at which the workflow ended. A result without a payload is an empty one.
+    /// Delivers a completion to a callback. The number is the time at which the workflow, update or activity ended, in
+    /// nanoseconds. A result without a payload is an empty one.
     Callback(callback::Nexus, NexusCompletion, i64),
 }
 
@@ -63,23 +65,28 @@ pub fn read(store: &dyn Store, row: &TaskRow) -> Result<Option<Call>, Fault> {
     }
 }
 
+/// The call of a task row, if its callback or operation still waits for exactly this row.
 fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
     let has_row =
         |attempts: &Option<CallAttempts>| or_default(attempts).task_sequence == row.sequence;
-    let (namespace, id) = (tx.namespace()?, row.scheduled_event_id);
+    let namespace = tx.namespace()?;
+    let id = row.scheduled_event_id;
+
     if row.kind() == Kind::Callback && standalone_activity::has_run(tx, &row.run_id)? {
-        let found = standalone_activity::callbacks::completion(tx, row)?;
-        return Ok(found.map(|(record, completion, close_ns)| {
+        let callback = standalone_activity::callbacks::completion(tx, row)?;
+        return Ok(callback.map(|(record, completion, close_ns)| {
             Call::Callback(target_of(record), completion, close_ns)
         }));
     }
     if row.kind() == Kind::Callback {
         let run = Run::load(tx, &row.run_id)?;
-        let found = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
-        return found.map_or(Ok(None), |record| {
+        let callback = callbacks::find(tx, &run, id)?.filter(|record| has_row(&record.attempts));
+        return callback.map_or(Ok(None), |record| {
             callback_of(tx, &run, record, &namespace.name)
         });
     }
+
+    // The row is of an operation. Only a standalone one has no Scheduled event.
     let (record, link) = if id == 0 {
         let operation_id = EntityKind::NexusOperation.id_of(&row.workflow_id).into();
         let link = link::NexusOperation {
@@ -100,13 +107,15 @@ fn call_of(tx: &Transaction<'_>, row: &TaskRow) -> ApplyResult<Option<Call>> {
         let record = in_workflow::find(tx, run.id, id)?.map(|record| in_shard_time(&run, record));
         (record, event_link(tx, &run, &namespace.name, reference))
     };
+
     Ok(record.and_then(|record| match row.kind() {
         Kind::NexusStart => has_row(&record.start).then_some(Call::Start(record, link)),
         _ => has_row(&or_default(&record.cancellation).attempts).then_some(Call::Cancel(record)),
     }))
 }
 
-/// The leader compares the operation's deadlines with its own clock.
+/// Converts an operation's times from the run's clock, which may have skipped time, to the shard's. The leader compares
+/// the operation's deadlines with its own clock.
 fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperationRecord {
     for ns in [&mut operation.scheduled_ns, &mut operation.started_ns]
         .into_iter()
@@ -117,6 +126,7 @@ fn in_shard_time(run: &Run, mut operation: NexusOperationRecord) -> NexusOperati
     operation
 }
 
+/// The call that delivers the end of a workflow, or of one of its updates, to a callback.
 fn callback_of(
     tx: &Transaction<'_>,
     run: &Run,
@@ -124,6 +134,7 @@ fn callback_of(
     namespace: &str,
 ) -> ApplyResult<Option<Call>> {
     let (outcome, reference, [started_ns, close_ns]) = if record.update_id.is_empty() {
+        // The workflow's outcome is in its last event.
         let last = report::event(tx, run, run.record.next_event_id - 1)?
             .and_then(|event| event.attributes);
         let outcome = last
@@ -139,12 +150,14 @@ fn callback_of(
             [run.record.start_ns, run.record.close_ns],
         )
     } else if let Some(failure) = record.update_failure.clone() {
+        // A reset has ended the update without an event, so the callback has its failure.
         (
             Outcome::Failed(failure),
             event_reference(1, EventType::WorkflowExecutionStarted),
             [record.registered_ns; 2],
         )
     } else {
+        // The update has completed, or its run has closed first.
         let update = updates::find(tx, run, &record.update_id)?.unwrap_or_default();
         let (outcome, close_ns) = outcome_of_update(tx, run, update.completed_event_id)?;
         let reference = event_reference(
@@ -157,6 +170,7 @@ fn callback_of(
             [record.registered_ns.min(close_ns), close_ns],
         )
     };
+
     let outcome = NexusResult {
         result: Some(outcome),
         links: vec![event_link(tx, run, namespace, reference)],
@@ -173,6 +187,7 @@ fn callback_of(
     )))
 }
 
+/// The URL and the headers of a callback.
 fn target_of(record: CallbackRecord) -> callback::Nexus {
     match record.callback.and_then(|callback| callback.variant) {
         Some(callback::Variant::Nexus(target)) => target,
@@ -181,7 +196,8 @@ fn target_of(record: CallbackRecord) -> callback::Nexus {
     }
 }
 
-/// What the Completed event of an update means for an operation, and its time. Without one the run has closed before.
+/// The outcome of an update as that of an operation, and its time. If there is no Completed event, the run has closed
+/// first and the update has failed.
 fn outcome_of_update(
     tx: &Transaction<'_>,
     run: &Run,
@@ -202,6 +218,7 @@ fn outcome_of_update(
         ))
         .into());
     };
+
     let outcome = match completed.outcome.and_then(|outcome| outcome.value) {
         Some(Value::Failure(failure)) => Outcome::Failed(failure),
         Some(Value::Success(result)) => {
@@ -212,7 +229,7 @@ fn outcome_of_update(
     Ok((outcome, time_ns(event.event_time.as_ref())))
 }
 
-/// What the last event of a workflow means for an operation.
+/// The outcome of a workflow as that of an operation. `None` if the event does not end a chain of runs.
 fn outcome_of(event: Attributes) -> Option<Outcome> {
     let failure = |message: &str, info| Failure {
         message: message.into(),
@@ -222,7 +239,7 @@ fn outcome_of(event: Attributes) -> Option<Outcome> {
     Some(match event {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => Outcome::Completed(
             a.result
-                .and_then(|all| all.payloads.into_iter().next())
+                .and_then(|result| result.payloads.into_iter().next())
                 .unwrap_or_default(),
         ),
         Attributes::WorkflowExecutionFailedEventAttributes(a) => {
@@ -250,7 +267,7 @@ fn outcome_of(event: Attributes) -> Option<Outcome> {
     })
 }
 
-/// The leader has made a call.
+/// Gives the result of the leader's attempt at a call to the callback or operation that waits for it.
 pub(crate) fn end_attempt(
     tx: &mut Transaction<'_>,
     report: &EndNexusAttempt,
@@ -262,6 +279,7 @@ pub(crate) fn end_attempt(
         (Kind::Callback, _) => {
             let mut run = Run::load(tx, &report.run_id)?;
             callbacks::end_attempt(tx, &mut run, report)?;
+            // A deleted run was only kept for its callbacks.
             if run.record.is_deleted && run.record.undelivered_callback_count == 0 {
                 lifecycle::erase(tx, &run)?;
             } else {
@@ -274,7 +292,7 @@ pub(crate) fn end_attempt(
     Ok(empty())
 }
 
-/// A handler completes an operation.
+/// Gives a handler's completion to its operation, which is standalone or of a workflow.
 pub(crate) fn complete(
     tx: &mut Transaction<'_>,
     command: &CompleteNexusOperation,

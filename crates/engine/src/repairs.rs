@@ -1,9 +1,10 @@
 //! Repairs what two entities know of each other, after the logs of their shards have ended at different moments: one has forgotten what it told
 //! the other, or what it was told.
 //!
-//! Nothing that both can find out by themselves is repaired here. Outcomes of messages are forgotten on both sides, so what is in an outbox is
-//! executed again, and known by its request id if it was before. What is left is what no outbox has any more. It is put there again, or marked.
-//! Who compares the entities is above the engine.
+//! Nothing that both can find out by themselves is repaired here. The outcomes of messages are forgotten on both sides,
+//! so a message that is still in an outbox is executed again, and recognised by its request id if it was executed
+//! before. That leaves the messages that no outbox has any more: they are put there again, or their entity is marked.
+//! The comparison that finds the needed repairs is not part of the engine.
 //!
 //! The same repairs make up for messages that were acknowledged and never executed. Those come
 //! through the log of a running cluster ([`apply`]), some time after the comparison, and may come
@@ -32,7 +33,7 @@ use crate::state::transaction::Transaction;
 use crate::workflow::report;
 use crate::{ApplyResult, Context, Error, Stop, empty, schedule, standalone_activity};
 
-/// What an entity has to do.
+/// One repair, which is carried out at one entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// A child that a run knows to have started is missing: it begins again, under the run id that is known.
@@ -54,7 +55,7 @@ pub enum Repair {
         /// The event that asked for the child.
         initiated_event_id: i64,
     },
-    /// The chain of a run has ended, and who waits for it does not know.
+    /// The chain of a run has ended, and the parent or schedule that waits for it does not know.
     TellEnd {
         /// Any run of the chain.
         run: RunId,
@@ -176,7 +177,8 @@ pub(crate) fn apply(tx: &mut Transaction<'_>, command: &RepairRelation) -> Apply
     Ok(empty())
 }
 
-/// Repairs one thing. The context must be one that no entry had and none will have.
+/// Carries out one repair offline, and returns the changes to write. The context must be one that no entry had and
+/// none will have, since run ids and sequences are made from it.
 ///
 /// # Errors
 /// If the store fails or holds bytes that do not decode.
@@ -188,12 +190,13 @@ pub fn repair(
 ) -> Result<Vec<Change>, Fault> {
     let mut tx = Transaction::new(*context, store, Arc::new(entity.clone()));
     match carry_out(&mut tx, repair) {
-        // What it was about is gone.
+        // A refusal means that the subject of the repair is gone, so nothing is left to do.
         Ok(()) | Err(Stop::Refused(_)) => tx.into_changes(),
         Err(Stop::Broken(fault)) => Err(fault),
     }
 }
 
+/// Carries out a repair in a transaction.
 fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     match repair {
         Repair::StartChild {
@@ -284,6 +287,7 @@ fn carry_out(tx: &mut Transaction<'_>, repair: Repair) -> ApplyResult<()> {
     Ok(())
 }
 
+/// Delivers a callback of a workflow or a standalone activity again.
 fn deliver_callback(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> ApplyResult<()> {
     if standalone_activity::has_run(tx, run_id)? {
         standalone_activity::callbacks::deliver_again(tx, run_id, id)
@@ -302,6 +306,7 @@ fn repeat_call(
     if scheduled_event_id == 0 {
         return standalone::repeat(tx, run_id, lost);
     }
+
     let run = Run::load_open(tx, run_id)?;
     let Some(mut operation) = in_workflow::find(tx, run.id, scheduled_event_id)? else {
         return Ok(());
@@ -317,11 +322,14 @@ fn repeat_call(
     Ok(())
 }
 
+/// Sends the start of a child again, if the parent still waits for its answer and no outbox has it.
+///
 /// The start has the request id of the lost one, so a child that did start is not started twice.
 fn resend_start(tx: &mut Transaction<'_>, run: RunId, initiated_event_id: i64) -> ApplyResult<()> {
     let Some((run, mut child)) = child(tx, run, initiated_event_id)? else {
         return Ok(());
     };
+
     let message_id = MessageId {
         source_slot: tx.slot(),
         sequence: child.sequence,
@@ -340,6 +348,7 @@ fn resend_start(tx: &mut Transaction<'_>, run: RunId, initiated_event_id: i64) -
     Ok(())
 }
 
+/// Sends the signal or the cancel request of an Initiated event again, to the run `receiver`.
 fn resend_request(
     tx: &mut Transaction<'_>,
     run: RunId,
@@ -373,7 +382,8 @@ fn start_of(
     let Some(event) = report::event(tx, run, initiated_event_id)? else {
         return Ok(None);
     };
-    let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) = event.attributes
+    let Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated)) =
+        event.attributes
     else {
         return Ok(None);
     };
@@ -381,11 +391,12 @@ fn start_of(
         tx,
         run,
         initiated_event_id,
-        &a,
+        &initiated,
         event.user_metadata,
     )))
 }
 
+/// Finds a parent run, and its record of the child that this event has asked for.
 fn child(
     tx: &Transaction<'_>,
     run: RunId,
@@ -398,7 +409,7 @@ fn child(
     Ok(child.map(|child| (run, child)))
 }
 
-/// Returns the sequence of the message.
+/// Puts a message from a parent to its child into the outbox, and returns the message's sequence.
 fn send(tx: &mut Transaction<'_>, run: &Run, child: &ChildRecord, body: Body) -> u64 {
     let namespace_id = tx.entity.namespace_id.clone();
     let initiated_event_id = child.initiated_event_id;

@@ -1,8 +1,8 @@
-//! The Nexus protocol, as functions of their arguments: how requests, results, failures and links look over HTTP, and the rules for
+//! The Nexus protocol, as pure functions: how requests, results, failures and links look over HTTP, and the rules for
 //! endpoints, callback addresses and completion tokens.
 //!
 //! A request is a `temporal.api.nexus.v1.Request` wherever it goes. [`client`] turns it into HTTP and reads the response, [`server`] does the
-//! opposite, and [`worker`] reads what a worker says to it. This crate does not know where operations are stored, or who makes a call.
+//! opposite, and [`worker`] reads a worker's reply to it. This crate does not know where operations are stored, or which node makes a call.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -13,6 +13,7 @@ use mainstay_api::record::nexus_token_source::Source;
 use mainstay_api::record::{NexusEndpointRecord, NexusTokenSource};
 use mainstay_api::temporal::history::v1::NexusOperationStartedEventAttributes as Started;
 
+/// The mark on a token that an import could not trust.
 const UNVERIFIED_PREFIX: &str = "mainstay-unverified:";
 
 /// The source of a token that this endpoint's handler gives now.
@@ -41,6 +42,7 @@ pub fn may_return_to(source: Option<&NexusTokenSource>, endpoint: &NexusEndpoint
         None => true,
         Some(Source::NamespaceId(id)) => *id == endpoint.namespace_id,
         Some(Source::External(_)) => false,
+        // The token is known only from a history. It is this handler's if the endpoint has not changed since the start.
         Some(Source::HistoryNs(started_ns)) => {
             let last_change_ns = endpoint.created_ns.max(endpoint.modified_ns);
             last_change_ns <= *started_ns
@@ -72,6 +74,7 @@ pub fn unmark(started: &mut Started) {
     }
 }
 
+/// Both fields in which an event can have its token.
 #[expect(deprecated, reason = "older histories have the token in operation_id")]
 fn tokens_of(started: &mut Started) -> [&mut String; 2] {
     [&mut started.operation_token, &mut started.operation_id]

@@ -25,7 +25,8 @@ pub fn headers(headers: &mut BTreeMap<String, String>) {
     }
 }
 
-/// A URL without its path and query. Webhooks have their secrets in either.
+/// Redacts the path and the query of a URL, since webhooks have their secrets in either. A URL that has only its
+/// origin, or the path of the completion route, stays as it is.
 #[must_use]
 pub fn url(url: &str) -> String {
     if url.is_empty() || url == SYSTEM_CALLBACK {
@@ -74,7 +75,7 @@ pub fn callback(callback: &mut callback::Nexus) {
     headers(&mut callback.header);
 }
 
-/// Whether a callback has lost something to [`callback`].
+/// Whether [`callback`] has redacted a part of this callback.
 #[must_use]
 pub fn is_redacted_callback(callback: &callback::Nexus) -> bool {
     is_redacted_url(&callback.url) || callback.header.values().any(|value| value == REDACTED)

@@ -1,7 +1,7 @@
 //! What a child does with the messages of its parent.
 //!
-//! After the loss of a majority, parent and child may remember different things. What was executed before is known by its request id then, and
-//! by the run that it began: see [`crate::repairs`].
+//! After a quorum loss, parent and child may remember different things. A start that was executed before is then
+//! recognised by its request id, and by the run that it began: see [`crate::repairs`].
 
 use mainstay_api::record::{
     AskChild, ChildStarted, CloseChild, EntityMessage, MessageOutcome, ReleaseChild, StartChild,
@@ -28,9 +28,10 @@ use crate::workflow::report;
 use crate::workflow::start::{self, Policies, StartDecision};
 use crate::{ApplyResult, Error, Stop};
 
+/// The reason of a termination by the parent close policy.
 const PARENT_CLOSED: &str = "by parent close policy";
 
-/// Starts a child; it has no workflow task before its parent has recorded that.
+/// Handles `StartChild`. The child gets no workflow task before its parent has recorded the start and released it.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -39,6 +40,7 @@ pub(crate) fn start(
     if start.is_version_absent {
         return Ok(failed(Cause::InvalidVersioningOverride));
     }
+
     match started(tx, message, start) {
         Ok(run_id) => Ok(MessageOutcome {
             outcome: Some(Outcome::ChildStarted(ChildStarted { run_id })),
@@ -49,12 +51,15 @@ pub(crate) fn start(
     }
 }
 
+/// The outcome of a start that has failed.
 fn failed(cause: Cause) -> MessageOutcome {
     MessageOutcome {
         outcome: Some(Outcome::StartFailed(cause as i32)),
     }
 }
 
+/// Starts the child, or finds the one that this message has started before. Returns the run id by which the parent
+/// knows it.
 #[allow(deprecated)]
 fn started(
     tx: &mut Transaction<'_>,
@@ -67,21 +72,28 @@ fn started(
     if let Some(run_id) = adopted(tx, message)? {
         return Ok(run_id);
     }
+
+    // The deprecated reuse policy `TerminateIfRunning` is a conflict policy in effect.
     let request = or_default(&start.request);
-    let (mut reuse, mut conflict) = (request.workflow_id_reuse_policy(), Conflict::Fail);
+    let mut reuse = request.workflow_id_reuse_policy();
+    let mut conflict = Conflict::Fail;
     if reuse == Reuse::TerminateIfRunning {
-        (reuse, conflict) = (Reuse::AllowDuplicate, Conflict::TerminateExisting);
+        reuse = Reuse::AllowDuplicate;
+        conflict = Conflict::TerminateExisting;
     }
+
+    // The message names a run id only if it starts a lost child again.
     let id = start.run_id.parse().unwrap_or_else(|_| tx.new_run_id());
     match start::resolve(tx, &request.request_id, &Policies { reuse, conflict })? {
         StartDecision::Start => {}
         StartDecision::Repeated(run, _) | StartDecision::Use(run) => {
-            // Messages are executed once, unless the parent has forgotten the answer; then it has forgotten the child's end, too.
+            // A start is repeated only if the parent has forgotten the answer. Then it has forgotten the child's end, too.
             report::end_again(tx, &run)?;
             return Ok(report::started_run_id(tx, &run));
         }
         StartDecision::Terminate(mut run) => start::terminate_existing(tx, &mut run, id)?,
     }
+
     let mut attributes = start::attributes(tx, &request, false);
     attributes.parent_workflow_namespace = start.parent_namespace.clone();
     attributes.parent_workflow_namespace_id = message.source_namespace_id.clone();
@@ -99,12 +111,15 @@ fn started(
     attributes
         .inherited_auto_upgrade_info
         .clone_from(&start.upgrading_from);
+
+    // A lost child that begins again waits for no release, since its parent has recorded the start already.
     let mut run = start::create(tx, &request, id, attributes);
     run.record.awaits_parent = start.run_id.is_empty();
     debug_assert!(
         run.record.workflow_task.is_none(),
         "the child could end before its parent knows that it began"
     );
+
     run.make_current(tx);
     if !run.record.awaits_parent {
         workflow_task::wake(tx, &mut run)?;
@@ -113,8 +128,8 @@ fn started(
     Ok(id.to_string())
 }
 
-/// A child that this parent has started and forgotten is the one that it asks for now, though the event that asks may be another one. Answers
-/// the first run of its chain.
+/// Adopts an orphan: a child that this parent has started and then forgotten. It counts as the child that the parent
+/// asks for now, though another event may ask. Returns the first run of its chain, or `None` if there is no such child.
 fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option<String>> {
     let Some(execution) = tx
         .execution()?
@@ -129,10 +144,11 @@ fn adopted(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Opt
     else {
         return Ok(None);
     };
+
     let details = run.details(tx);
-    let is_its = details.parent_namespace_id == message.source_namespace_id
+    let has_this_parent = details.parent_namespace_id == message.source_namespace_id
         && details.parent_workflow_id == message.source_workflow_id;
-    if !details.is_orphan || !is_its {
+    if !details.is_orphan || !has_this_parent {
         return Ok(None);
     }
 
@@ -153,7 +169,7 @@ fn begun_by(tx: &Transaction<'_>, message: &EntityMessage) -> ApplyResult<Option
     Ok(requests::run_of(tx, Kind::Start, &request_id)?)
 }
 
-/// The last run of a chain has this parent from now on, and tells it how the chain has ended, if it has.
+/// Makes the message's sender the parent of `run`, the last run of a chain. If the chain has ended, the parent is told how.
 fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) -> ApplyResult<()> {
     let details = run.details_mut(tx);
     details.is_orphan = false;
@@ -164,29 +180,34 @@ fn belong_to(tx: &mut Transaction<'_>, mut run: Run, message: &EntityMessage) ->
     details.parent_initiated_event_id = message.initiated_event_id;
     run.mark_listed();
     run.clone().save_uncounted(tx);
+
     report::end_again(tx, &run)
 }
 
-/// A parent that goes on from a backup asks for a child that had started by then.
+/// Handles `AskChild`, by which a parent asks for a child that it knows to have started, as after a restore. The child
+/// reports to that parent from now on. The outcome names the child only if it exists and has this parent.
 pub(crate) fn asked(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
     ask: &AskChild,
 ) -> ApplyResult<MessageOutcome> {
+    // Begin at the current run if it belongs to the chain, and otherwise at the chain's first run.
     let first_run_id = &ask.first_run_id;
     let current = tx
         .execution()?
         .filter(|execution| execution.first_execution_run_id == *first_run_id);
-    let known = current
+    let run_id = current
         .as_ref()
         .map_or(first_run_id, |execution| &execution.current_run_id);
-    let Some(run) = known.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
+    let Some(run) = run_id.parse().map_or(Ok(None), |id| Run::find(tx, id))? else {
         return Ok(done());
     };
+
     let last = report::last_of_chain(tx, run)?;
     if !last.record.is_child || last.details(tx).parent_workflow_id != message.source_workflow_id {
         return Ok(done());
     }
+
     belong_to(tx, last, message)?;
     Ok(MessageOutcome {
         outcome: Some(Outcome::ChildStarted(ChildStarted {
@@ -195,7 +216,10 @@ pub(crate) fn asked(
     })
 }
 
-/// The parent takes back a start. That comes before the start, which is never executed then, unless the parent has forgotten the answer.
+/// Handles `WithdrawStart`, by which a parent takes back a start.
+///
+/// The withdrawal has replaced the start under the same message id, so normally the start was never executed. It may
+/// have been if the parent has forgotten the answer. The outcome then names the run that it began.
 pub(crate) fn withdrawn(
     tx: &Transaction<'_>,
     message: &EntityMessage,
@@ -211,7 +235,7 @@ pub(crate) fn withdrawn(
     }))
 }
 
-/// The parent has recorded the start.
+/// Handles `ReleaseChild`: the parent has recorded the start, so the child gets its first workflow task.
 pub(crate) fn release(
     tx: &mut Transaction<'_>,
     release: &ReleaseChild,
@@ -227,7 +251,7 @@ pub(crate) fn release(
     Ok(done())
 }
 
-/// The parent closed: the chain's current run ends or is asked to.
+/// Handles `CloseChild`: the parent has closed, so the chain's current run is terminated or asked to cancel.
 pub(crate) fn parent_closed(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -236,11 +260,14 @@ pub(crate) fn parent_closed(
     let Some(mut run) = open_run(tx, "")? else {
         return Ok(done());
     };
+
+    // Another workflow may have taken the child's id since.
     let is_meant = close.first_run_id.is_empty()
         || run.details(tx).first_execution_run_id == close.first_run_id;
     if !is_meant || !is_child_of(tx, &run, message) {
         return Ok(done());
     }
+
     run.record.awaits_parent = false;
     if close.policy() == Policy::RequestCancel {
         let request = CancelRequest::of_workflow(message, String::new(), String::new());

@@ -18,13 +18,15 @@ use crate::workflow::cancellation::{self, CancelRequest};
 use crate::workflow::signals::{self, Signal};
 use crate::{ApplyResult, Stop};
 
-/// The run that is meant. A workflow cannot mean itself.
+/// The run that a message is for, or the current one if `run_id` is empty. `None` if there is none, or if the workflow
+/// has addressed itself.
 fn target(tx: &Transaction<'_>, message: &EntityMessage, run_id: &str) -> ApplyResult<Option<Run>> {
-    let itself = message.namespace_id == message.source_namespace_id
+    let is_to_itself = message.namespace_id == message.source_namespace_id
         && message.workflow_id == message.source_workflow_id;
-    if itself {
+    if is_to_itself {
         return Ok(None);
     }
+
     match Run::load(tx, run_id) {
         Ok(run) => Ok(Some(run)),
         Err(Stop::Refused(_)) => Ok(None),
@@ -32,6 +34,7 @@ fn target(tx: &Transaction<'_>, message: &EntityMessage, run_id: &str) -> ApplyR
     }
 }
 
+/// Handles `SignalExternal`: adds the signal to the run, or says in the outcome why that is not possible.
 pub(crate) fn signal(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -41,9 +44,12 @@ pub(crate) fn signal(
         outcome: Some(Outcome::SignalFailed(cause as i32)),
     };
     let not_found = failed(SignalCause::ExternalWorkflowExecutionNotFound);
+
     let Some(mut run) = target(tx, message, &signal.run_id)? else {
         return Ok(not_found);
     };
+
+    // A repetition of a signal that was taken is a success, also if the run has closed since.
     if signals::taker(tx, &run, &signal.request_id, signal.run_id.is_empty())?.is_some() {
         return Ok(done());
     }
@@ -53,6 +59,7 @@ pub(crate) fn signal(
     if run.record.signal_count >= limits::SIGNALS_MAX || run.is_full(tx) {
         return Ok(failed(SignalCause::SignalCountLimitExceeded));
     }
+
     let signal = Signal {
         name: signal.signal_name.clone(),
         input: signal.input.clone(),
@@ -68,7 +75,7 @@ pub(crate) fn signal(
     Ok(done())
 }
 
-/// Cancelling a closed run, or one that was asked before, is a success without effect.
+/// Handles `CancelExternal`. For a run that is closed or was asked before, it is a success without effect.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -78,6 +85,7 @@ pub(crate) fn request_cancel(
     let not_found = MessageOutcome {
         outcome: Some(Outcome::CancelFailed(cause)),
     };
+
     let Some(mut run) = target(tx, message, &cancel.run_id)? else {
         return Ok(not_found);
     };
@@ -87,6 +95,7 @@ pub(crate) fn request_cancel(
     if cancel.child_workflow_only && !is_child_of(tx, &run, message) {
         return Ok(not_found);
     }
+
     let request =
         CancelRequest::of_workflow(message, cancel.reason.clone(), cancel.request_id.clone());
     if cancellation::add_request(tx, &mut run, request)? {

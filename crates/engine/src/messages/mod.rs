@@ -18,7 +18,7 @@
 //! id then. The receiver knows a repetition by the request id or the run that the message names, as after the loss of a majority.
 //!
 //! **Withdrawing.** What was sent cannot be unsent, only replaced under its id: then the one that arrives first is executed, and the
-//! outcome tells which it was. A message that its own entry put into the outbox was seen by nobody, and is just removed.
+//! outcome tells which it was. A message that the same entry put into the outbox was never sent, and is just removed.
 //!
 //! This file knows ids and outcomes. What a message does at its destination is in `child`, `external` and `schedule`; what its sender does with
 //! the outcome is in `relations` and `schedule`.
@@ -40,6 +40,7 @@ use crate::state::transaction::{PACED_BYTES, Transaction};
 use crate::workflow::{early_limits, time_skipping};
 use crate::{ApplyResult, Error, Note, Stop, empty, reply_of, schedule};
 
+/// The id of a message. Refuses a source slot that is out of range.
 fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
     let source_slot =
         u16::try_from(source_slot).map_err(|_| Error::invalid("there is no such slot"))?;
@@ -49,61 +50,75 @@ fn id(source_slot: u32, sequence: u64) -> ApplyResult<MessageId> {
     })
 }
 
-/// Messages to entities of this shard. Those that were executed before are answered as then.
+/// Executes a batch of messages to entities of this shard, and replies with their outcomes in the same order. A message
+/// that was executed before gets its recorded outcome.
 pub(crate) fn deliver(
     tx: &mut Transaction<'_>,
     command: &log::DeliverMessages,
 ) -> ApplyResult<Reply> {
     let marks = raise_low_water_marks(tx, &command.floors)?;
     let mut outcomes = vec![done(); command.messages.len()];
-    let mut new: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
-    for (at, message) in command.messages.iter().enumerate() {
+
+    // Answer the repeated messages, and collect the others by receiver, each with its position in the batch.
+    let mut unexecuted: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::unexecuted();
+    for (position, message) in command.messages.iter().enumerate() {
         let id = id(message.source_slot, message.sequence)?;
-        let lowest = marks
+        let low_water_mark = marks
             .get(&id.source_slot)
             .copied()
             .unwrap_or(0)
             .max(tx.low_water_mark(id.source_slot)?);
-        if id.sequence < lowest {
+        if id.sequence < low_water_mark {
             sometimes!("messages: late copy below its low-water mark");
             if tx.has(features::BELOW_MARK_OUTCOME) {
-                outcomes[at] = below_mark();
+                outcomes[position] = below_mark();
             }
         } else if let Some(outcome) = tx.outcome(id)? {
             sometimes!("messages: redelivery answered with the recorded outcome");
-            outcomes[at] = outcome;
+            outcomes[position] = outcome;
         } else {
             let entity = EntityKey {
                 namespace_id: message.namespace_id.clone(),
                 workflow_id: message.workflow_id.clone(),
             };
-            new.entry(entity).or_default().insert(id, at);
+            unexecuted.entry(entity).or_default().insert(id, position);
         }
     }
-    let oldest = new.values().flat_map(BTreeMap::values).min().copied();
-    for (entity, messages) in new {
+
+    // Execute them, one receiver at a time.
+    let oldest = unexecuted
+        .values()
+        .flat_map(BTreeMap::values)
+        .min()
+        .copied();
+    for (entity, messages) in unexecuted {
         tx.switch(entity);
-        // A small message can make a schedule copy its input. Those without an outcome are sent again.
-        let has_oldest = messages.values().any(|at| Some(*at) == oldest);
+
+        // A small message can make a schedule copy its input, so the bytes that an entry writes are limited. Messages
+        // that are left without an outcome are sent again. The oldest is always executed, so that delivery advances.
+        let has_oldest = messages.values().any(|position| Some(*position) == oldest);
         if tx.has(features::PACED_WORK) && tx.written_bytes >= PACED_BYTES.get() && !has_oldest {
             sometimes!("messages: delivery cut at its byte limit");
-            messages
-                .into_values()
-                .for_each(|at| outcomes[at] = MessageOutcome::default());
+            for position in messages.into_values() {
+                outcomes[position] = MessageOutcome::default();
+            }
             continue;
         }
-        for (id, at) in messages {
-            let outcome = receive(tx, &command.messages[at])?;
+
+        for (id, position) in messages {
+            let outcome = receive(tx, &command.messages[position])?;
             mark::tell(|| Fact::Delivered {
                 slot: id.source_slot,
                 sequence: id.sequence,
             });
             tx.put_outcome(id, outcome.clone());
-            outcomes[at] = outcome;
+            outcomes[position] = outcome;
         }
+
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
+
     debug_assert_eq!(
         outcomes.len(),
         command.messages.len(),
@@ -114,22 +129,23 @@ pub(crate) fn deliver(
     )))
 }
 
+/// Raises the stored low-water marks to those of a delivery; none is lowered. Returns the raised marks by source slot.
 fn raise_low_water_marks(
     tx: &mut Transaction<'_>,
     marks: &[log::MessageFloor],
 ) -> ApplyResult<BTreeMap<u16, u64>> {
     let mut raised = BTreeMap::new();
-    for lowest in marks {
-        let lowest = id(lowest.source_slot, lowest.sequence)?;
-        if lowest.sequence > tx.low_water_mark(lowest.source_slot)? {
-            tx.raise_low_water_mark(lowest);
-            raised.insert(lowest.source_slot, lowest.sequence);
+    for mark in marks {
+        let mark = id(mark.source_slot, mark.sequence)?;
+        if mark.sequence > tx.low_water_mark(mark.source_slot)? {
+            tx.raise_low_water_mark(mark);
+            raised.insert(mark.source_slot, mark.sequence);
         }
     }
     Ok(raised)
 }
 
-/// Executes one message at its destination. A refusal is an outcome too: whatever one message meets, the others go on.
+/// Executes one message at its destination. A refusal is an outcome too, so that it does not stop the rest of the batch.
 fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<MessageOutcome> {
     let outcome = match &message.body {
         Some(Body::StartChild(start)) => child::start(tx, message, start),
@@ -145,18 +161,21 @@ fn receive(tx: &mut Transaction<'_>, message: &EntityMessage) -> ApplyResult<Mes
         Some(Body::AskChild(ask)) => child::asked(tx, message, ask),
         None => Ok(done()),
     };
+
     match outcome {
         Err(Stop::Refused(_)) => Ok(done()),
         outcome => outcome,
     }
 }
 
-/// Outcomes of messages that this shard sent. What is no longer in the outbox was acknowledged before.
+/// Applies the outcomes of messages that this shard has sent, and removes the messages from its outbox. A message that
+/// is no longer there was acknowledged before, and is skipped.
 pub(crate) fn acknowledge(
     tx: &mut Transaction<'_>,
     command: &log::AcknowledgeMessages,
 ) -> ApplyResult<Reply> {
-    let mut settled: BTreeMap<EntityKey, BTreeMap<MessageId, (EntityMessage, MessageOutcome)>> =
+    // Group the messages by sender, in the order of their ids.
+    let mut by_sender: BTreeMap<EntityKey, BTreeMap<MessageId, (EntityMessage, MessageOutcome)>> =
         BTreeMap::new();
     for acknowledged in &command.messages {
         let id = id(acknowledged.source_slot, acknowledged.sequence)?;
@@ -168,12 +187,13 @@ pub(crate) fn acknowledge(
             workflow_id: message.source_workflow_id.clone(),
         };
         let outcome = acknowledged.outcome.clone().unwrap_or_default();
-        settled
+        by_sender
             .entry(source)
             .or_default()
             .insert(id, (message, outcome));
     }
-    for (source, messages) in settled {
+
+    for (source, messages) in by_sender {
         tx.switch(source);
         for (id, (message, outcome)) in messages {
             if is_below_mark(&outcome) {
@@ -188,9 +208,11 @@ pub(crate) fn acknowledge(
             tx.remove_message(id);
             settle(tx, &message, &outcome)?;
         }
+
         early_limits::end_oversized(tx)?;
         time_skipping::skip_idle(tx)?;
     }
+
     Ok(empty())
 }
 
@@ -223,7 +245,7 @@ fn send_again(
     Ok(())
 }
 
-/// Tells the source what came of its message.
+/// Gives the outcome of a message to its sender. A refusal is ignored, so that it does not stop the rest of the batch.
 fn settle(
     tx: &mut Transaction<'_>,
     message: &EntityMessage,
@@ -232,6 +254,7 @@ fn settle(
     let Some(outcome) = &outcome.outcome else {
         return Ok(());
     };
+
     let settled = match &message.body {
         Some(Body::StartChild(start)) => children::start_answered(tx, message, start, outcome),
         Some(Body::WithdrawStart(withdrawn)) => {
@@ -249,6 +272,7 @@ fn settle(
         Some(Body::ReleaseChild(_) | Body::CloseChild(_) | Body::ChildClosed(_)) => Ok(()),
         Some(Body::StopScheduled(_) | Body::ScheduledClosed(_)) | None => Ok(()),
     };
+
     match settled {
         Err(Stop::Refused(_)) => Ok(()),
         settled => settled,

@@ -11,29 +11,35 @@ use prost::Message;
 use crate::Error;
 use crate::state::transaction::Transaction;
 
-/// The first backoff is doubled each time, up to the last.
+/// The backoff after the first attempt, in nanoseconds. It is doubled with each further attempt.
 const BACKOFF_FIRST: i64 = SECOND;
+/// The longest backoff, in nanoseconds.
 const BACKOFF_LAST: i64 = 3_600 * SECOND;
-/// A description shows the last failure of every pending call, and must fit into one message.
+/// The largest failure that is stored whole. A description shows the last failure of every pending call, and must fit
+/// into one message.
 const FAILURE_SIZE_MAX: usize = 4 << 10;
+/// How many bytes of a larger failure's message are stored.
 const MESSAGE_SIZE_KEPT: usize = 1 << 10;
 
-/// Which call of the entity at hand.
+/// Identifies an outbound call of the transaction's entity: the start or cancellation of an operation, or a callback.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) kind: Kind,
     pub(crate) run_id: &'a str,
+    /// The id of the callback, or the operation's Scheduled event. It is 0 for a standalone operation.
     pub(crate) id: i64,
+    /// The name of the endpoint, or the scheme and authority of the callback's URL.
     pub(crate) destination: &'a str,
 }
 
 impl Call<'_> {
-    /// Has the leader make the next attempt.
+    /// Adds the task row that has the leader make the next attempt. The call must have no task row yet.
     pub(crate) fn schedule(self, tx: &mut Transaction<'_>, attempts: &mut CallAttempts) {
         debug_assert!(
             attempts.task_sequence == 0,
             "nobody would remove the task row that it has"
         );
+
         attempts.set_state(State::Scheduled);
         attempts.next_ns = 0;
         attempts.task_sequence = tx.next_task_sequence();
@@ -56,7 +62,8 @@ impl Call<'_> {
         }
     }
 
-    /// The attempt has a result, which leads to a state.
+    /// Records the result of the current attempt, which leads to `state`. For a backoff it also sets the time of the
+    /// next attempt; the caller must add the timer for that.
     pub(crate) fn end(
         self,
         tx: &mut Transaction<'_>,
@@ -74,6 +81,7 @@ impl Call<'_> {
         }
     }
 
+    /// The task row of the current attempt.
     fn row(self, tx: &Transaction<'_>, attempts: &CallAttempts) -> TaskRow {
         TaskRow {
             kind: self.kind as i32,
@@ -90,13 +98,14 @@ impl Call<'_> {
     }
 }
 
-/// Refuses the result of an attempt that has one already, or that nobody waits for any more.
+/// Refuses the result of an attempt that has one already, or that was withdrawn.
 pub(crate) fn check_awaited(
     attempts: Option<&CallAttempts>,
     report: &EndNexusAttempt,
 ) -> Result<(), Error> {
-    let is_awaited = attempts
-        .is_some_and(|a| a.task_sequence != 0 && a.ended.saturating_add(1) == report.attempt);
+    let is_awaited = attempts.is_some_and(|attempts| {
+        attempts.task_sequence != 0 && attempts.ended.saturating_add(1) == report.attempt
+    });
     sometimes!(!is_awaited, "nexus: result of a stale attempt refused");
     if is_awaited {
         Ok(())
@@ -105,26 +114,30 @@ pub(crate) fn check_awaited(
     }
 }
 
+/// The error for a result of a kind that its call cannot have.
 pub(crate) fn malformed() -> Error {
     Error::invalid("the result does not fit its call")
 }
 
+/// The error for a result that no call waits for.
 pub(crate) fn not_awaited() -> Error {
     Error::not_found("this attempt is not awaited")
 }
 
-/// With jitter: 80 to 100 % of the nominal time.
+/// The exponential backoff after this attempt, in nanoseconds. Jitter makes it 80 to 100 % of the nominal time.
 fn backoff(tx: &mut Transaction<'_>, attempt: i32) -> i64 {
     let nominal = (BACKOFF_FIRST << (attempt - 1).clamp(0, 12)).min(BACKOFF_LAST);
     nominal - tx.prng.below(nominal.unsigned_abs() / 5) as i64
 }
 
-/// Of a large failure, its kind and the beginnings of its own message and of its cause's.
+/// A failure that is small enough to store. Of a large one, only the kind and the beginning of the message are kept,
+/// and the same of its direct cause.
 fn shortened(failure: &Failure) -> Failure {
     if failure.encoded_len() <= FAILURE_SIZE_MAX {
         return failure.clone();
     }
-    let own = |failure: &Failure| Failure {
+
+    let without_cause = |failure: &Failure| Failure {
         message: failure.message[..failure.message.floor_char_boundary(MESSAGE_SIZE_KEPT)].into(),
         failure_info: failure
             .failure_info
@@ -133,7 +146,10 @@ fn shortened(failure: &Failure) -> Failure {
         ..Failure::default()
     };
     Failure {
-        cause: failure.cause.as_deref().map(|cause| Box::new(own(cause))),
-        ..own(failure)
+        cause: failure
+            .cause
+            .as_deref()
+            .map(|cause| Box::new(without_cause(cause))),
+        ..without_cause(failure)
     }
 }

@@ -31,13 +31,16 @@ pub fn destination(callback: Option<&Callback>) -> &str {
     else {
         return "";
     };
+
     let authority = nexus.url.find("://").map_or(0, |at| at + 3);
-    &nexus.url[..nexus.url[authority..]
+    let authority_end = nexus.url[authority..]
         .find(['/', '?', '#'])
-        .map_or(nexus.url.len(), |at| authority + at)]
+        .map_or(nexus.url.len(), |at| authority + at);
+    &nexus.url[..authority_end]
 }
 
-/// The records of callbacks that a start request has brought; the request's id if they were attached to a run that existed.
+/// Builds the records of the callbacks that a request has brought. `attached_request_id` is the request's id if they
+/// are attached to an existing run, and empty if they come with its start.
 pub(crate) fn records(
     callbacks: &[Callback],
     attached_request_id: &str,
@@ -52,12 +55,11 @@ pub(crate) fn records(
     callbacks.iter().map(record).collect()
 }
 
-/// Refuses more callbacks than a run may have.
+/// Fails if these further callbacks would exceed a run's limit on their number or their size.
 pub(crate) fn check_room(run: &Run, more: &[Callback]) -> Result<(), Error> {
-    let (count, bytes) = (
-        run.record.callback_count as usize,
-        run.record.callback_bytes as usize,
-    );
+    let count = run.record.callback_count as usize;
+    let bytes = run.record.callback_bytes as usize;
+
     let limit = if count + more.len() > CALLBACKS_MAX {
         format!("{CALLBACKS_MAX} callbacks")
     } else if bytes + more.iter().map(Message::encoded_len).sum::<usize>() > CALLBACK_BYTES_MAX
@@ -72,7 +74,7 @@ pub(crate) fn check_room(run: &Run, more: &[Callback]) -> Result<(), Error> {
     )))
 }
 
-/// Adds callbacks to an open run.
+/// Adds callbacks to a run, and numbers them. They stand by until they are delivered.
 pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<CallbackRecord>) {
     for record in records {
         run.record.callback_count += 1;
@@ -89,7 +91,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, records: Vec<Callback
     }
 }
 
-/// The same for callbacks of other runs, of which several may have the same one.
+/// Like [`add`], for callbacks that come from other runs. Several of those may have the same one, which is added once.
 pub(crate) fn add_distinct(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -97,6 +99,7 @@ pub(crate) fn add_distinct(
 ) {
     let mut seen = BTreeSet::new();
     records.retain(|record| {
+        // The callbacks of an update are distinct if different requests have attached them.
         let is_by_request = !record.update_id.is_empty()
             && tx.has(mainstay_base::features::CALLBACKS_COME_WITH_UPDATES);
         let request_id = is_by_request.then(|| record.attached_request_id.clone());
@@ -109,6 +112,7 @@ pub(crate) fn add_distinct(
     add(tx, run, records);
 }
 
+/// All callbacks of a run, those of its updates included.
 pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>, Fault> {
     if run.record.callback_count == 0 {
         Ok(Vec::new())
@@ -117,6 +121,7 @@ pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>
     }
 }
 
+/// The callback of a run with this id.
 pub(crate) fn find(
     tx: &Transaction<'_>,
     run: &Run,
@@ -125,10 +130,12 @@ pub(crate) fn find(
     tx.get(&numbered(Table::Callback, run.id, id))
 }
 
+/// Stores a callback's row.
 pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &CallbackRecord) {
     tx.put(numbered(Table::Callback, run.id, record.id), record);
 }
 
+/// The outbound call that delivers a callback.
 fn call<'a>(run_id: &'a str, id: i64, callback: Option<&'a Callback>) -> Call<'a> {
     Call {
         kind: task_row::Kind::Callback,
@@ -146,19 +153,20 @@ pub(crate) fn is_under_way(record: &CallbackRecord) -> bool {
     )
 }
 
-/// What a callback waits for has ended.
+/// Schedules the delivery of a callback whose workflow, update or activity has ended. The caller stores the record.
 pub(crate) fn schedule(tx: &mut Transaction<'_>, run_id: &str, record: &mut CallbackRecord) {
     call(run_id, record.id, record.callback.as_ref())
         .schedule(tx, record.attempts.get_or_insert_default());
 }
 
-/// Takes the result of a call.
+/// Records the result of an attempt in a callback, and sets the timer for a retry. The caller stores the record.
 pub(crate) fn take_result(
     tx: &mut Transaction<'_>,
     record: &mut CallbackRecord,
     report: &EndNexusAttempt,
 ) -> ApplyResult<()> {
     attempts::check_awaited(record.attempts.as_ref(), report)?;
+
     let (state, failure) = match report
         .result
         .as_ref()
@@ -169,6 +177,7 @@ pub(crate) fn take_result(
         Some(Outcome::Retryable(failure)) => (State::BackingOff, Some(failure)),
         _ => return Err(attempts::malformed().into()),
     };
+
     let attempts = record.attempts.get_or_insert_default();
     call(&report.run_id, record.id, record.callback.as_ref()).end(tx, attempts, state, failure);
     if state == State::BackingOff {
@@ -203,7 +212,7 @@ pub(crate) fn withdraw(tx: &mut Transaction<'_>, run_id: &str, record: CallbackR
     }
 }
 
-/// Those that stand by for the end of the workflow, or have been told of it.
+/// The callbacks of a run that are for the end of the workflow, and not for an update.
 pub(crate) fn of_workflow(tx: &Transaction<'_>, run: &Run) -> Result<Vec<CallbackRecord>, Fault> {
     let mut records = all(tx, run)?;
     records.retain(|record| record.update_id.is_empty());
@@ -227,7 +236,7 @@ pub(crate) fn deliver_where(
     Ok(())
 }
 
-/// The workflow has ended with this run: its callbacks are due.
+/// Schedules all callbacks that still stand by, because the workflow has ended with this run.
 pub(crate) fn deliver(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
     debug_assert!(
         !run.is_open(),
@@ -248,7 +257,7 @@ pub(crate) fn deliver_again(tx: &mut Transaction<'_>, run_id: &str, id: i64) -> 
     Ok(())
 }
 
-/// The leader has called a callback.
+/// Records the result of the leader's attempt to deliver a callback of a run.
 pub(crate) fn end_attempt(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -261,7 +270,7 @@ pub(crate) fn end_attempt(
     Ok(())
 }
 
-/// The backoff of a callback is over.
+/// Handles the timer that ends a callback's backoff.
 pub(crate) fn timer_fired(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -275,12 +284,12 @@ pub(crate) fn timer_fired(
     Ok(())
 }
 
-/// The run is erased: removes what its callbacks have in the indexes of tasks and timers.
+/// Removes the task rows and timers of a run's callbacks, because the run is erased.
 pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fault> {
     if run.record.undelivered_callback_count > 0 {
-        all(tx, run)?
-            .into_iter()
-            .for_each(|record| withdraw(tx, &run.record.run_id, record));
+        for record in all(tx, run)? {
+            withdraw(tx, &run.record.run_id, record);
+        }
     }
     Ok(())
 }

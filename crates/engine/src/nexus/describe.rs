@@ -17,10 +17,12 @@ use prost_types::Duration;
 
 use crate::state::convert::{duration, or_default, time};
 
+/// A timeout as the API shows it: absent if it is 0.
 pub(crate) fn timeout(nanos: i64) -> Option<Duration> {
     duration(nanos).filter(|_| nanos != 0)
 }
 
+/// The API's state of a pending operation.
 pub(crate) fn state_of(record: &NexusOperationRecord) -> PendingNexusOperationState {
     match or_default(&record.start).state() {
         _ if record.started_ns != 0 => PendingNexusOperationState::Started,
@@ -29,6 +31,7 @@ pub(crate) fn state_of(record: &NexusOperationRecord) -> PendingNexusOperationSt
     }
 }
 
+/// The API's state of a cancellation with these attempts.
 pub(crate) fn cancellation_state(attempts: &CallAttempts) -> NexusOperationCancellationState {
     match attempts.state() {
         State::Standby => NexusOperationCancellationState::Unspecified,
@@ -39,6 +42,7 @@ pub(crate) fn cancellation_state(attempts: &CallAttempts) -> NexusOperationCance
     }
 }
 
+/// What `DescribeWorkflowExecution` shows of a pending operation.
 #[allow(deprecated)]
 pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperationInfo {
     let state = state_of(&record);
@@ -55,6 +59,7 @@ pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperat
             blocked_reason: String::new(),
         }
     });
+
     PendingNexusOperationInfo {
         endpoint: record.endpoint,
         service: record.service,
@@ -76,6 +81,7 @@ pub(crate) fn operation_info(record: NexusOperationRecord) -> PendingNexusOperat
     }
 }
 
+/// The API's state of a callback with these attempts.
 pub(crate) fn callback_state(attempts: &CallAttempts) -> CallbackState {
     match attempts.state() {
         State::Standby => CallbackState::Standby,
@@ -86,6 +92,7 @@ pub(crate) fn callback_state(attempts: &CallAttempts) -> CallbackState {
     }
 }
 
+/// What `DescribeWorkflowExecution` shows of a callback.
 pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
     let attempts = record.attempts.unwrap_or_default();
     let state = callback_state(&attempts);
@@ -95,6 +102,7 @@ pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
             update_id,
         }),
     };
+
     CallbackInfo {
         callback: record.callback,
         trigger: Some(Trigger {
@@ -110,25 +118,30 @@ pub(crate) fn callback_info(record: CallbackRecord) -> CallbackInfo {
     }
 }
 
+/// The reason that a description gives for a blocked call.
 pub(crate) const BLOCKED_REASON: &str = "The circuit breaker is open.";
 
-/// Turns a state from `scheduled` to `blocked`.
+/// Shows a call as blocked if it is scheduled. The array has the numbers of those two states in the call's enum.
 fn block(state: &mut i32, reason: &mut String, [scheduled, blocked]: [i32; 2]) {
     if *state == scheduled {
-        (*state, *reason) = (blocked, BLOCKED_REASON.into());
+        *state = blocked;
+        *reason = BLOCKED_REASON.into();
     }
 }
 
+/// The states "scheduled" and "blocked" of an operation, for [`block`].
 const OPERATION_STATES: [i32; 2] = [
     PendingNexusOperationState::Scheduled as i32,
     PendingNexusOperationState::Blocked as i32,
 ];
+/// The states "scheduled" and "blocked" of a cancellation, for [`block`].
 const CANCELLATION_STATES: [i32; 2] = [
     NexusOperationCancellationState::Scheduled as i32,
     NexusOperationCancellationState::Blocked as i32,
 ];
 
-/// Marks the calls that wait for a circuit breaker, which only the leader's memory knows. `is_blocked` is asked about destinations.
+/// Marks the calls in a description that wait for a circuit breaker. `is_blocked` tells whether the breaker of a
+/// destination is open, which only the leader's memory knows.
 pub fn show_blocked(
     described: &mut DescribeWorkflowExecutionResponse,
     is_blocked: impl Fn(&str) -> bool,
@@ -151,10 +164,11 @@ pub fn show_blocked(
             );
         }
     }
+
     for callback in described
         .callbacks
         .iter_mut()
-        .filter(|it| is_blocked(super::callbacks::destination(it.callback.as_ref())))
+        .filter(|callback| is_blocked(super::callbacks::destination(callback.callback.as_ref())))
     {
         let states = [
             CallbackState::Scheduled as i32,
@@ -164,13 +178,14 @@ pub fn show_blocked(
     }
 }
 
-/// The same for a standalone operation whose endpoint is blocked.
+/// Like [`show_blocked`], for a standalone operation whose endpoint is known to be blocked.
 pub fn show_blocked_standalone(operation: &mut NexusOperationExecutionInfo) {
     block(
         &mut operation.state,
         &mut operation.blocked_reason,
         OPERATION_STATES,
     );
+
     if let Some(cancellation) = operation
         .cancellation_info
         .as_mut()

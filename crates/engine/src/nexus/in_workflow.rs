@@ -1,4 +1,5 @@
-//! Operations of a workflow: their rows, and their events in both directions.
+//! The Nexus operations of a workflow: their rows, the events that they add to its history, and how a reset rebuilds
+//! them from those events.
 
 use std::collections::BTreeMap;
 
@@ -32,21 +33,21 @@ use crate::{ApplyResult, Error};
 pub(crate) fn scheduled(
     event_id: i64,
     at_ns: i64,
-    a: &NexusOperationScheduledEventAttributes,
+    attributes: &NexusOperationScheduledEventAttributes,
 ) -> NexusOperationRecord {
     NexusOperationRecord {
         scheduled_event_id: event_id,
-        endpoint: a.endpoint.clone(),
-        endpoint_id: a.endpoint_id.clone(),
-        service: a.service.clone(),
-        operation: a.operation.clone(),
-        request_id: a.request_id.clone(),
-        input: a.input.clone(),
-        header: a.nexus_header.clone(),
+        endpoint: attributes.endpoint.clone(),
+        endpoint_id: attributes.endpoint_id.clone(),
+        service: attributes.service.clone(),
+        operation: attributes.operation.clone(),
+        request_id: attributes.request_id.clone(),
+        input: attributes.input.clone(),
+        header: attributes.nexus_header.clone(),
         scheduled_ns: at_ns,
-        schedule_to_close_ns: nanos(a.schedule_to_close_timeout.as_ref()),
-        schedule_to_start_ns: nanos(a.schedule_to_start_timeout.as_ref()),
-        start_to_close_ns: nanos(a.start_to_close_timeout.as_ref()),
+        schedule_to_close_ns: nanos(attributes.schedule_to_close_timeout.as_ref()),
+        schedule_to_start_ns: nanos(attributes.schedule_to_start_timeout.as_ref()),
+        start_to_close_ns: nanos(attributes.start_to_close_timeout.as_ref()),
         ..NexusOperationRecord::default()
     }
 }
@@ -69,6 +70,7 @@ pub(crate) fn all(tx: &Transaction<'_>, run: &Run) -> Result<Vec<NexusOperationR
     }
 }
 
+/// Stores an operation's row.
 pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &NexusOperationRecord) {
     tx.put(
         numbered(Table::NexusOperation, run.id, record.scheduled_event_id),
@@ -76,6 +78,7 @@ pub(super) fn put(tx: &mut Transaction<'_>, run: &Run, record: &NexusOperationRe
     );
 }
 
+/// Deletes the row of an operation that has ended.
 fn remove(tx: &mut Transaction<'_>, run: &mut Run, record: &NexusOperationRecord) {
     tx.delete(numbered(
         Table::NexusOperation,
@@ -85,6 +88,7 @@ fn remove(tx: &mut Transaction<'_>, run: &mut Run, record: &NexusOperationRecord
     run.record.nexus_operation_count -= 1;
 }
 
+/// The state machine of one of the run's operations.
 fn of<'a>(run: &'a Run, record: &'a mut NexusOperationRecord) -> Operation<'a> {
     Operation {
         run_id: &run.record.run_id,
@@ -99,7 +103,7 @@ pub(crate) fn add(tx: &mut Transaction<'_>, run: &mut Run, mut record: NexusOper
     run.record.nexus_operation_count += 1;
 }
 
-/// The workflow has asked to cancel an operation, with this event.
+/// Records that the workflow has asked to cancel an operation, with the event `event_id`.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     run: &Run,
@@ -122,6 +126,7 @@ pub(crate) fn repeat(
     put(tx, run, &record);
 }
 
+/// A cancellation that has not been sent yet.
 fn cancellation(requested_event_id: i64, requested_ns: i64) -> NexusCancellation {
     NexusCancellation {
         requested_ns,
@@ -130,7 +135,7 @@ fn cancellation(requested_event_id: i64, requested_ns: i64) -> NexusCancellation
     }
 }
 
-/// The run closes: nobody is called for its operations any more. Their rows stay, since a closed run still shows them.
+/// Stops the calls and timers of a closing run's operations. Their rows stay, since a closed run still shows them.
 pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fault> {
     for mut record in all(tx, run)? {
         of(run, &mut record).stop(tx);
@@ -138,7 +143,7 @@ pub(crate) fn drop_pending(tx: &mut Transaction<'_>, run: &Run) -> Result<(), Fa
     Ok(())
 }
 
-/// The leader has made a call for an operation.
+/// Records the result of the leader's attempt to start or cancel an operation, and wakes the workflow if that adds an event.
 pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) -> ApplyResult<()> {
     let mut run = Run::load_open(tx, &report.run_id)?;
     let mut record = find(tx, run.id, report.id)?.ok_or_else(attempts::not_awaited)?;
@@ -150,24 +155,29 @@ pub(crate) fn end_attempt(tx: &mut Transaction<'_>, report: &EndNexusAttempt) ->
     Ok(())
 }
 
-/// A handler completes an operation. After a reset it is in the current run, where its request id tells it from another one with the same event.
+/// Applies the completion that a handler has sent for an operation.
+///
+/// If the run that the completion names is closed, a reset may have moved the operation to the current run. There its
+/// request id tells it from another operation with the same event id.
 pub(crate) fn complete(
     tx: &mut Transaction<'_>,
     command: &CompleteNexusOperation,
 ) -> ApplyResult<()> {
-    let meant = or_default(&command.operation);
-    let named = open_run(tx, &meant.run_id)?;
+    let reference = or_default(&command.operation);
+    let named_run = open_run(tx, &reference.run_id)?;
     sometimes!(
-        named.is_none(),
+        named_run.is_none(),
         "nexus: completion for a run that is closed"
     );
-    let mut run = named
+    let mut run = named_run
         .map_or_else(|| open_run(tx, ""), |run| Ok(Some(run)))?
         .ok_or_else(already_completed)?;
-    let found = find(tx, run.id, meant.scheduled_event_id)?
-        .filter(|record| record.request_id == meant.request_id);
+
+    let pending = find(tx, run.id, reference.scheduled_event_id)?
+        .filter(|record| record.request_id == reference.request_id);
     let mut record =
-        found.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
+        pending.ok_or_else(|| Error::not_found("operation not found: it has ended already"))?;
+
     let progress = of(&run, &mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, &mut run, record, progress);
     workflow_task::wake(tx, &mut run)?;
@@ -175,7 +185,7 @@ pub(crate) fn complete(
     Ok(())
 }
 
-/// An operation's timer is due; answers whether the workflow must be told.
+/// Handles the timer of an operation. Returns whether that has added an event, so that the workflow must be woken.
 pub(crate) fn timer_fired(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -189,7 +199,7 @@ pub(crate) fn timer_fired(
     Ok(record_progress(tx, run, record, progress))
 }
 
-/// Adds the events, and stores or removes the operation. Answers whether there was an event.
+/// Adds the events for an operation's progress, and stores or removes the operation. Returns whether there was an event.
 #[allow(deprecated)]
 fn record_progress(
     tx: &mut Transaction<'_>,
@@ -197,12 +207,15 @@ fn record_progress(
     mut record: NexusOperationRecord,
     progress: impl IntoIterator<Item = Progress>,
 ) -> bool {
-    let (scheduled_event_id, mut has_event, mut has_ended) =
-        (record.scheduled_event_id, false, false);
+    let scheduled_event_id = record.scheduled_event_id;
+    let mut has_event = false;
+    let mut has_ended = false;
+
     for step in progress {
         has_event = true;
         match step {
             Progress::Started(links) => {
+                // The start is not sent again, and the Scheduled event has the input too.
                 record.input = None;
                 let attributes =
                     A::NexusOperationStartedEventAttributes(NexusOperationStartedEventAttributes {
@@ -227,6 +240,7 @@ fn record_progress(
             }
         }
     }
+
     if has_ended {
         remove(tx, run, &record)
     } else {
@@ -235,6 +249,7 @@ fn record_progress(
     has_event
 }
 
+/// The event for the handler's answer to a cancel request, which has failed if there is a `failure`.
 fn cancel_event(record: &NexusOperationRecord, failure: Option<Failure>) -> A {
     let scheduled_event_id = record.scheduled_event_id;
     let requested_event_id = or_default(&record.cancellation).requested_event_id;
@@ -253,8 +268,11 @@ fn cancel_event(record: &NexusOperationRecord, failure: Option<Failure>) -> A {
     }
 }
 
+/// The event that ends an operation.
 fn end_event(record: &NexusOperationRecord, end: End) -> A {
-    let (scheduled_event_id, request_id) = (record.scheduled_event_id, record.request_id.clone());
+    let scheduled_event_id = record.scheduled_event_id;
+    let request_id = record.request_id.clone();
+
     match end {
         End::Completed(result) => {
             A::NexusOperationCompletedEventAttributes(NexusOperationCompletedEventAttributes {
@@ -287,6 +305,7 @@ fn end_event(record: &NexusOperationRecord, end: End) -> A {
     }
 }
 
+/// Wraps the cause of an unsuccessful end in a failure that names the operation.
 #[allow(deprecated)]
 fn wrapped(record: &NexusOperationRecord, cause: Failure) -> Option<Failure> {
     let info = NexusOperationFailureInfo {
@@ -305,7 +324,8 @@ fn wrapped(record: &NexusOperationRecord, cause: Failure) -> Option<Failure> {
     })
 }
 
-/// Takes note of what an event of a history says about operations, which are by their Scheduled events.
+/// Applies one event of a history, with this id and time, to the operations that are `pending` by the ids of their
+/// Scheduled events.
 pub(crate) fn replay(
     pending: &mut BTreeMap<i64, NexusOperationRecord>,
     id: i64,
@@ -315,11 +335,12 @@ pub(crate) fn replay(
     let mut answer_cancel = |scheduled_event_id: i64, state: State| {
         if let Some(cancellation) = pending
             .get_mut(&scheduled_event_id)
-            .and_then(|r| r.cancellation.as_mut())
+            .and_then(|record| record.cancellation.as_mut())
         {
             cancellation.attempts = Some(once(state, at_ns));
         }
     };
+
     match attributes {
         A::NexusOperationCancelRequestCompletedEventAttributes(a) => {
             answer_cancel(a.scheduled_event_id, State::Succeeded)
@@ -331,23 +352,24 @@ pub(crate) fn replay(
             drop(pending.insert(id, scheduled(id, at_ns, a)))
         }
         A::NexusOperationStartedEventAttributes(a) => {
-            pending
-                .get_mut(&a.scheduled_event_id)
-                .into_iter()
-                .for_each(|record| take_start(record, a, at_ns));
+            if let Some(record) = pending.get_mut(&a.scheduled_event_id) {
+                take_start(record, a, at_ns);
+            }
         }
         A::NexusOperationCancelRequestedEventAttributes(a) => {
             if let Some(record) = pending.get_mut(&a.scheduled_event_id) {
                 record.cancellation = Some(cancellation(id, at_ns));
             }
         }
-        other => drop(
-            event::nexus_close(other)
-                .map(|(scheduled_event_id, _)| pending.remove(&scheduled_event_id)),
-        ),
+        other => {
+            if let Some((scheduled_event_id, _)) = event::nexus_close(other) {
+                pending.remove(&scheduled_event_id);
+            }
+        }
     }
 }
 
+/// The attempts of a call that is known only from its event: a single one, which has led to this state.
 fn once(state: State, at_ns: i64) -> CallAttempts {
     CallAttempts {
         state: state as i32,
@@ -357,22 +379,29 @@ fn once(state: State, at_ns: i64) -> CallAttempts {
     }
 }
 
+/// Marks an operation as started, as a Started event says.
 #[allow(deprecated)]
 fn take_start(
     record: &mut NexusOperationRecord,
-    a: &NexusOperationStartedEventAttributes,
+    started: &NexusOperationStartedEventAttributes,
     at_ns: i64,
 ) {
-    record.token.clone_from(if a.operation_token.is_empty() {
-        &a.operation_id
-    } else {
-        &a.operation_token
-    });
-    (record.started_ns, record.input) = (at_ns.max(1), None);
+    // Older histories have the token in `operation_id`.
+    record
+        .token
+        .clone_from(if started.operation_token.is_empty() {
+            &started.operation_id
+        } else {
+            &started.operation_token
+        });
+
+    // A start time of 0 would mean that the operation has not started.
+    record.started_ns = at_ns.max(1);
+    record.input = None;
     record.start = Some(once(State::Succeeded, at_ns));
 }
 
-/// After a reset: adds the start or the end of an operation again that came after the reset point, if the run waits for it.
+/// Reapplies an event from behind a reset point that starts or ends an operation, if the new run waits for that.
 pub(crate) fn reapply(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -381,20 +410,24 @@ pub(crate) fn reapply(
     let Some(attributes) = event.attributes else {
         return Ok(());
     };
-    let (start, meant) = match &attributes {
+    let (start, ids) = match &attributes {
         A::NexusOperationStartedEventAttributes(a) => {
             (Some(a), Some((a.scheduled_event_id, a.request_id.as_str())))
         }
         other => (None, event::nexus_close(other)),
     };
-    let Some((scheduled_event_id, request_id)) = meant else {
+    let Some((scheduled_event_id, request_id)) = ids else {
         return Ok(());
     };
-    let found =
+
+    // It must be the same operation, which does not start twice.
+    let pending =
         find(tx, run.id, scheduled_event_id)?.filter(|record| record.request_id == request_id);
-    let Some(mut record) = found.filter(|record| start.is_none() || record.started_ns == 0) else {
+    let Some(mut record) = pending.filter(|record| start.is_none() || record.started_ns == 0)
+    else {
         return Ok(());
     };
+
     sometimes!("reset: event of a Nexus operation reapplied");
     of(run, &mut record).stop(tx);
     match start {

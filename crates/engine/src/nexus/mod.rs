@@ -1,4 +1,4 @@
-//! Nexus operations and completion callbacks: what waits for a call to somebody outside of its entity.
+//! Nexus operations and completion callbacks: the state of the calls that an entity makes to a handler or a URL.
 //!
 //! The engine makes no call. A call that is due is a task row; the shard's leader makes it after the commit, and proposes its result with the
 //! number of the attempt. So a call is made at least once, and at most one result of each attempt counts.

@@ -1,7 +1,7 @@
 //! The state machine of one operation, with or without a workflow: scheduled, perhaps backing off, perhaps started, ended.
 //!
-//! It changes the record and the rows of its calls and its timer, and says what has happened. Its owner stores the record, and makes events
-//! or a status of that.
+//! It changes the operation's record and the rows of its calls and its timer, and returns what has happened as
+//! [`Progress`]. Its owner stores the record, and turns the progress into events or a status.
 
 use mainstay_api::log::nexus_result::Result as Outcome;
 use mainstay_api::log::{EndNexusAttempt, NexusCompletion};
@@ -29,9 +29,11 @@ pub(crate) enum End {
 
 /// What has happened to an operation.
 pub(crate) enum Progress {
+    /// The operation has started asynchronously, with these links from the handler.
     Started(Vec<Link>),
-    /// The handler has accepted the request to cancel, or has refused it for good.
+    /// The handler has accepted the request to cancel, or has refused it for good with this failure.
     CancelAnswered(Option<Failure>),
+    /// The operation has ended, with these links from the handler.
     Ended(End, Vec<Link>),
 }
 
@@ -48,7 +50,7 @@ pub(crate) struct Operation<'a> {
     pub(crate) record: &'a mut NexusOperationRecord,
 }
 
-/// Cuts the time-outs that end at the start, or begin there, to the one of the whole operation.
+/// Limits the schedule-to-start and start-to-close timeouts to the schedule-to-close timeout, where they are set.
 pub(crate) fn cap_timeouts(record: &mut NexusOperationRecord) {
     for timeout in [
         &mut record.schedule_to_start_ns,
@@ -60,7 +62,7 @@ pub(crate) fn cap_timeouts(record: &mut NexusOperationRecord) {
     }
 }
 
-/// When an operation times out as it is now, and by which time-out.
+/// When an operation in its current state times out, and by which timeout. `None` if no timeout applies.
 #[must_use]
 pub fn next_timeout(record: &NexusOperationRecord) -> Option<(i64, TimeoutType)> {
     let whole = (
@@ -77,6 +79,7 @@ pub fn next_timeout(record: &NexusOperationRecord) -> Option<(i64, TimeoutType)>
             TimeoutType::StartToClose,
         ),
     };
+
     [whole, phase]
         .into_iter()
         .filter(|(due_ns, _)| *due_ns != 0)
@@ -93,6 +96,7 @@ pub fn awaits_start(record: &NexusOperationRecord) -> bool {
     record.started_ns == 0 || is_under_way
 }
 
+/// The failure of an operation that has timed out.
 fn timed_out(kind: TimeoutType) -> Failure {
     let info = TimeoutFailureInfo {
         timeout_type: kind as i32,
@@ -107,7 +111,8 @@ fn timed_out(kind: TimeoutType) -> Failure {
 }
 
 impl Operation<'_> {
-    /// The call that starts it, or the one that cancels it, with its attempts.
+    /// Runs `change` on the start call or the cancel call, as `kind` says. For the cancel call it does nothing unless
+    /// a cancellation was requested.
     fn with_call(
         &mut self,
         kind: task_row::Kind,
@@ -123,7 +128,9 @@ impl Operation<'_> {
         let attempts = if kind == task_row::Kind::NexusStart {
             Some(start)
         } else {
-            cancellation.as_mut().map(|c| &mut c.attempts)
+            cancellation
+                .as_mut()
+                .map(|cancellation| &mut cancellation.attempts)
         };
         if let Some(attempts) = attempts {
             let call = Call {
@@ -143,7 +150,8 @@ impl Operation<'_> {
         } else {
             task_row::Kind::NexusCancel
         };
-        // As recorded: an operation without a service is never called, and times out.
+
+        // As on Temporal, an operation without a service is never called, and times out.
         if !self.record.service.is_empty() {
             self.with_call(kind, |call, attempts| {
                 if attempts.state() == State::Standby {
@@ -151,10 +159,11 @@ impl Operation<'_> {
                 }
             });
         }
+
         self.arm(tx);
     }
 
-    /// The handler is asked once the operation has started.
+    /// Records a request to cancel. It is sent to the handler once the operation has started.
     pub(crate) fn request_cancel(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -199,7 +208,7 @@ impl Operation<'_> {
         });
     }
 
-    /// The leader has made a call.
+    /// Records the result of the leader's attempt to start or cancel the operation, and schedules what follows.
     pub(crate) fn end_attempt(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -208,6 +217,7 @@ impl Operation<'_> {
         let result = or_default(&report.result).into_owned();
         let outcome = result.result.ok_or_else(malformed)?;
         let has_token = matches!(outcome, Outcome::Started(_));
+
         let progress = if report.kind() == task_row::Kind::NexusStart {
             attempts::check_awaited(self.record.start.as_ref(), report)?;
             self.end_start(tx, outcome, result.links)?
@@ -216,14 +226,16 @@ impl Operation<'_> {
                 self.record
                     .cancellation
                     .as_ref()
-                    .and_then(|c| c.attempts.as_ref()),
+                    .and_then(|cancellation| cancellation.attempts.as_ref()),
                 report,
             )?;
             self.end_cancel(tx, outcome)?
         };
+
         if has_token && tx.has(features::TOKEN_SOURCES) {
             self.record.token_source.clone_from(&report.token_source);
         }
+
         if matches!(progress, Some(Progress::Ended(..))) {
             self.stop(tx)
         } else {
@@ -232,6 +244,7 @@ impl Operation<'_> {
         Ok(progress)
     }
 
+    /// Records the outcome of an attempt to start. `None` if the owner has nothing to record, as after a retryable failure.
     fn end_start(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -250,14 +263,16 @@ impl Operation<'_> {
             ),
             Outcome::Accepted(_) => return Err(malformed().into()),
         };
+
         self.with_call(task_row::Kind::NexusStart, |call, attempts| {
             let before = (attempts.last_ended_ns, attempts.last_failure.take());
             call.end(tx, attempts, state, failure.as_ref());
-            // As recorded: a standalone operation that answers at once still shows the attempt before.
+            // As on Temporal, a standalone operation that completes at once still shows the previous attempt.
             if matches!(outcome, Outcome::Completed(_)) {
                 (attempts.last_ended_ns, attempts.last_failure) = before;
             }
         });
+
         let end = match outcome {
             Outcome::Completed(result) => {
                 return Ok(Some(Progress::Ended(End::Completed(result), links)));
@@ -268,7 +283,8 @@ impl Operation<'_> {
                 return Ok(None);
             }
             Outcome::Started(token) => {
-                (self.record.token, self.record.started_ns) = (token, tx.now());
+                self.record.token = token;
+                self.record.started_ns = tx.now();
                 return Ok(Some(Progress::Started(links)));
             }
             Outcome::Failed(failure) => End::Failed(failure),
@@ -279,6 +295,7 @@ impl Operation<'_> {
         Ok(Some(Progress::Ended(end, Vec::new())))
     }
 
+    /// Records the outcome of an attempt to cancel. Only the first final answer is progress.
     fn end_cancel(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -306,7 +323,7 @@ impl Operation<'_> {
         Ok(is_first_answer.then_some(Progress::CancelAnswered(failure)))
     }
 
-    /// The handler says how it has ended. If that overtakes the response to the start, the operation starts first.
+    /// Applies the handler's completion. If that has overtaken the response to the start, the operation starts first.
     pub(crate) fn complete(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -319,6 +336,7 @@ impl Operation<'_> {
             Some(Outcome::Canceled(failure)) => End::Canceled(failure),
             _ => return Err(malformed().into()),
         };
+
         let mut progress = Vec::new();
         if self.record.started_ns == 0 {
             sometimes!("nexus: completion overtook the start");
@@ -326,12 +344,14 @@ impl Operation<'_> {
             self.record.started_ns = least(completion.started_ns.max(0), tx.now());
             progress.push(Progress::Started(outcome.links));
         }
+
         self.stop(tx);
         progress.push(Progress::Ended(end, Vec::new()));
         Ok(progress)
     }
 
-    /// Its timer has fired, and the row is gone.
+    /// Handles the operation's timer: it times out, or retries the calls whose backoff is over. The caller has removed
+    /// the timer's row.
     pub(crate) fn timer_fired(&mut self, tx: &mut Transaction<'_>) -> Option<Progress> {
         self.record.timer_ns = 0;
         if let Some((_, kind)) = next_timeout(self.record).filter(|(due_ns, _)| *due_ns <= tx.now())
@@ -340,6 +360,7 @@ impl Operation<'_> {
             self.stop(tx);
             return Some(Progress::Ended(End::TimedOut(timed_out(kind)), Vec::new()));
         }
+
         for kind in [task_row::Kind::NexusStart, task_row::Kind::NexusCancel] {
             self.with_call(kind, |call, attempts| call.retry_if_due(tx, attempts));
         }
@@ -347,7 +368,7 @@ impl Operation<'_> {
         None
     }
 
-    /// Removes what it has in the indexes of tasks and timers.
+    /// Removes the operation's task rows and its timer.
     pub(crate) fn stop(&mut self, tx: &mut Transaction<'_>) {
         for kind in [task_row::Kind::NexusStart, task_row::Kind::NexusCancel] {
             self.with_call(kind, |call, attempts| call.withdraw(tx, attempts));
@@ -355,13 +376,13 @@ impl Operation<'_> {
         self.set_timer(tx, 0);
     }
 
-    /// Sets its one timer: to the next time-out or the end of a backoff, whichever comes first.
+    /// Sets the operation's one timer: to the next timeout or the end of a backoff, whichever comes first.
     fn arm(&mut self, tx: &mut Transaction<'_>) {
         let cancel = self
             .record
             .cancellation
             .as_ref()
-            .and_then(|c| c.attempts.as_ref());
+            .and_then(|cancellation| cancellation.attempts.as_ref());
         let retries = [self.record.start.as_ref(), cancel]
             .into_iter()
             .flatten()
@@ -373,6 +394,7 @@ impl Operation<'_> {
         self.set_timer(tx, due_ns);
     }
 
+    /// Moves the timer's row to this time. 0 removes it.
     fn set_timer(&mut self, tx: &mut Transaction<'_>, due_ns: i64) {
         let before_ns = std::mem::replace(&mut self.record.timer_ns, due_ns);
         if before_ns != due_ns && before_ns != 0 {
@@ -383,6 +405,7 @@ impl Operation<'_> {
         }
     }
 
+    /// The row of the operation's timer. Only a standalone operation has no Scheduled event.
     fn timer(&self, tx: &Transaction<'_>, due_ns: i64) -> TimerRow {
         let id = self.record.scheduled_event_id;
         let kind = if id == 0 {

@@ -1,7 +1,7 @@
 //! The source of an operation's token, in a run that a reset or an import has rebuilt from a history.
 //!
 //! The source decides whether a cancellation may be sent (`mainstay_nexus::operation_token`). It is in the operation's
-//! row, and no event says it.
+//! row, and no event records it.
 
 use mainstay_api::record::NexusTokenSource;
 use mainstay_api::record::nexus_token_source::Source;

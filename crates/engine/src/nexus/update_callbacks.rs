@@ -18,6 +18,8 @@ use crate::state::transaction::Transaction;
 use crate::state::updates;
 use crate::{ApplyResult, Error, empty, failures};
 
+/// Attaches callbacks to an accepted update, and delivers them at once if it has ended.
+///
 /// A callback that the update has already is not added again, so a repeated request changes nothing.
 pub(crate) fn attach(
     tx: &mut Transaction<'_>,
@@ -27,20 +29,25 @@ pub(crate) fn attach(
     let id = &command.update_id;
     let update = updates::find(tx, &run, id)?.filter(|update| update.accepted_event_id != 0);
     let update = update.ok_or_else(|| Error::not_found(format!("update {id} was not accepted")))?;
-    let mut known = callbacks::all(tx, &run)?;
-    known.retain(|it| {
-        it.attached_request_id == command.request_id
+
+    // Drop the callbacks that the update has already. From `CALLBACKS_COME_WITH_UPDATES` on, only those count that the
+    // same request has attached.
+    let mut existing = callbacks::all(tx, &run)?;
+    existing.retain(|record| {
+        record.attached_request_id == command.request_id
             || !tx.has(features::CALLBACKS_COME_WITH_UPDATES)
     });
     let mut new = command.callbacks.clone();
     new.retain(|callback| {
-        !known
+        !existing
             .iter()
-            .any(|it| it.update_id == *id && it.callback.as_ref() == Some(callback))
+            .any(|record| record.update_id == *id && record.callback.as_ref() == Some(callback))
     });
     if new.is_empty() {
         return Ok(empty());
     }
+
+    // The update goes on in the run that the reset has made, so this run must not report it as failed.
     if !run.is_open() && update.completed_event_id == 0 && !run.details(tx).reset_run_id.is_empty()
     {
         return Err(Error::Unavailable(
@@ -48,6 +55,7 @@ pub(crate) fn attach(
         )
         .into());
     }
+
     sometimes!("nexus: callback attached to an update");
     callbacks::check_room(&run, &new)?;
     add(tx, &mut run, id, &command.request_id, &new);
@@ -58,6 +66,7 @@ pub(crate) fn attach(
     Ok(empty())
 }
 
+/// Adds the callbacks of a request to the run, marked as those of this update.
 fn add(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -78,7 +87,8 @@ fn add(
     );
 }
 
-/// A worker accepts an update, whose caller may be gone. If there is no room, [`attach`] tells the caller so.
+/// Adds the callbacks of an update's request when a worker accepts it, since its caller may be gone by then. If the run
+/// has no room for them, [`attach`] tells the caller so.
 pub(crate) fn accepted(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -98,7 +108,8 @@ pub(crate) fn accepted(
     }
 }
 
-/// An update that was accepted before a reset ends without an event.
+/// Delivers a failure to the callbacks of an update that was accepted before a reset, and now ends without an event.
+/// The callbacks store the failure, since no event has it.
 pub(crate) fn fail(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -108,10 +119,11 @@ pub(crate) fn fail(
     if !tx.has(features::CALLBACKS_COME_WITH_UPDATES) || update_id.is_empty() {
         return Ok(());
     }
+
     let is_small = prost::Message::encoded_len(failure) <= failures::KEPT_SIZE_MAX;
     for record in callbacks::all(tx, run)?
         .into_iter()
-        .filter(|it| it.update_id == update_id && it.attempts.is_none())
+        .filter(|record| record.update_id == update_id && record.attempts.is_none())
     {
         let update_failure = Some(if is_small {
             failure.clone()
@@ -127,10 +139,11 @@ pub(crate) fn fail(
             },
         );
     }
+
     completed(tx, run, update_id)
 }
 
-/// A reset has reapplied its events. Nothing would ever end the updates that it left out.
+/// Fails the callbacks of the updates that a reset has not reapplied. Nothing else would ever end those updates.
 pub(crate) fn fail_dropped(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
     let ids: BTreeSet<String> = callbacks::all(tx, run)?
         .into_iter()
@@ -155,7 +168,7 @@ pub(crate) fn fail_dropped(tx: &mut Transaction<'_>, run: &mut Run) -> Result<()
     Ok(())
 }
 
-/// An update has its outcome.
+/// Schedules the callbacks of an update that has its outcome.
 pub(crate) fn completed(
     tx: &mut Transaction<'_>,
     run: &mut Run,
@@ -166,12 +179,12 @@ pub(crate) fn completed(
     })
 }
 
-/// A run closes, and the run that follows it has none of its updates.
+/// Schedules the callbacks of all updates of a closing run, since the run that follows it has none of its updates.
 pub(crate) fn abort(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
     callbacks::deliver_where(tx, run, |record| !record.update_id.is_empty())
 }
 
-/// A reset has given a run these callbacks. The updates of some may be complete in its history.
+/// After a reset has given a run its callbacks, schedules those whose updates are complete in the run's history.
 pub(crate) fn settle(tx: &mut Transaction<'_>, run: &mut Run) -> Result<(), Fault> {
     for record in callbacks::all(tx, run)?
         .into_iter()

@@ -1,7 +1,10 @@
-//! Actions: workflows asked to start, heard of, made to give way.
+//! The actions of a schedule: it asks workflows to start, hears of their starts and ends, and stops those that must make way.
 //!
 //! An action is numbered when it is asked for, and the number comes back with every answer. Until a start is answered the
-//! action counts as running, so that no two overlap that must not. What closes after the schedule forgot it changes nothing.
+//! action counts as running, so that no two overlap that must not. A workflow that closes after the schedule has
+//! forgotten it changes nothing.
+//!
+//! An action is *tracked* if later ones may have to wait for it. Its workflow then reports its end to the schedule.
 
 use mainstay_api::record::{
     BufferedAction, RecentAction, RunningAction, ScheduleStop, ScheduledBy, ScheduledClosed,
@@ -22,11 +25,13 @@ use crate::{ApplyResult, ScheduleNote};
 
 use super::{SECOND, Schedule, overlap};
 
+/// How many of its latest actions a schedule remembers.
 pub(super) const RECENT_MAX: usize = 10;
 /// The window of starts that are sent and not answered. Each has a copy of the input. Frozen, since rows depend on it.
 const STARTING_MAX: usize = 32;
+/// A millisecond, in nanoseconds.
 const MILLI: i64 = 1_000_000;
-/// How far ahead of the clock the times of triggers may run that all come at once.
+/// How far ahead of the clock the times of triggers may get if many come at once.
 const AHEAD_MAX_MILLIS: i64 = 60_000;
 
 impl Schedule {
@@ -35,10 +40,13 @@ impl Schedule {
         if self.workflow().is_none() {
             self.record.buffered.clear();
         }
+
         loop {
             let buffered = std::mem::take(&mut self.record.buffered);
             let mut decision = overlap::decide(buffered, self.is_running(), self.overlap_policy());
             self.record.buffered = decision.kept;
+
+            // Actions that run side by side start only as far as the window has room. The others stay in the buffer.
             let room = self.room_for_starts(tx).min(decision.beside.len());
             sometimes!(
                 room < decision.beside.len(),
@@ -46,7 +54,9 @@ impl Schedule {
             );
             self.record.buffered.extend(decision.beside.drain(room..));
             self.record.overlap_skipped += decision.skipped;
-            let mut refused = false;
+
+            // A manual action is taken also if the schedule is paused or has no actions left.
+            let mut was_any_refused = false;
             let alone = decision.alone.into_iter().map(|action| (action, true));
             for (action, tracked) in decision
                 .beside
@@ -57,12 +67,13 @@ impl Schedule {
                 if action.manual || self.take_action() {
                     self.start(tx, &action, tracked)?;
                 } else {
-                    refused = true;
+                    was_any_refused = true;
                 }
             }
             self.stop_running(tx, decision.stop)?;
-            // What was refused has left the buffer: another may take its place.
-            if !refused {
+
+            // A refused action has left the buffer, so the policies decide again: another one may take its place.
+            if !was_any_refused {
                 let waits_for_none = !self.record.buffered.is_empty()
                     && !self.is_running()
                     && self.room_for_starts(tx) > 0;
@@ -98,17 +109,21 @@ impl Schedule {
         if !tx.has(features::EVERY_SCHEDULED_TIME) {
             return now;
         }
+
+        // Collect the milliseconds of buffered and recent actions, and of the one that the spec has for this second.
         let first = now.as_nanos().div_euclid(MILLI);
         let second = now.as_nanos().div_euclid(SECOND);
-        let r = &self.record;
-        let buffered = r.buffered.iter().map(|action| action.nominal_ns);
+        let record = &self.record;
+        let buffered = record.buffered.iter().map(|action| action.nominal_ns);
         let by_clock = self
             .acts_at(second)
             .then_some(second.saturating_mul(SECOND));
+
         let taken = buffered
             .chain(self.asked_for())
             .chain(by_clock)
             .map(|nominal_ns| nominal_ns.div_euclid(MILLI));
+
         let last = taken
             .filter(|milli| (first..first.saturating_add(AHEAD_MAX_MILLIS)).contains(milli))
             .max();
@@ -125,25 +140,24 @@ impl Schedule {
         starting.chain(self.record.recent.iter().map(|action| action.nominal_ns))
     }
 
-    /// Whether the spec has this second.
+    /// Whether the spec has an action at this second since 1970.
     fn acts_at(&self, second: i64) -> bool {
         let next = self.next_after(second.saturating_sub(1).saturating_mul(SECOND));
         next.is_some_and(|next| next.nominal.as_nanos() == second.saturating_mul(SECOND))
     }
 
-    /// What an action's workflow id ends with: its second. Only a trigger stands for a time within a second; it has milliseconds too where
-    /// another action has the second.
+    /// The suffix of an action's workflow id: its nominal time, to the second. Only a trigger stands for a time within
+    /// a second. Its suffix has milliseconds too if another action has that second.
     fn id_suffix(&self, tx: &Transaction<'_>, nominal_ns: i64) -> String {
-        let (at, second) = (
-            Timestamp::from_nanos(nominal_ns),
-            nominal_ns.div_euclid(SECOND),
-        );
+        let at = Timestamp::from_nanos(nominal_ns);
+        let second = nominal_ns.div_euclid(SECOND);
         let is_trigger = nominal_ns != second.saturating_mul(SECOND);
         let is_taken = || {
             self.asked_for()
-                .any(|known| known.div_euclid(SECOND) == second)
+                .any(|other_ns| other_ns.div_euclid(SECOND) == second)
                 || self.acts_at(second)
         };
+
         if is_trigger && tx.has(features::EVERY_SCHEDULED_TIME) && is_taken() {
             rfc3339_millis(at)
         } else {
@@ -151,7 +165,7 @@ impl Schedule {
         }
     }
 
-    /// Counts one action by the clock against the limit; answers whether it may be taken.
+    /// Counts an action of the spec against the limit of remaining actions. Returns whether it may be taken.
     fn take_action(&mut self) -> bool {
         if !self.may_act() {
             return false;
@@ -162,6 +176,7 @@ impl Schedule {
         true
     }
 
+    /// Numbers an action, and sends the message that starts its workflow.
     fn start(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -174,6 +189,7 @@ impl Schedule {
         tx.note_schedule(ScheduleNote::Acted {
             delay_ns: tx.now().saturating_sub(action.actual_ns),
         });
+
         self.record.last_number += 1;
         let number = self.record.last_number;
         let request = self.request(tx, workflow, action, tracked)?;
@@ -184,6 +200,7 @@ impl Schedule {
             tracked,
             closed: None,
         });
+
         let workflow_id = request.workflow_id.clone();
         let by = tracked.then(|| self.by(tx, number));
         let start = StartScheduled {
@@ -196,6 +213,7 @@ impl Schedule {
         Ok(())
     }
 
+    /// The return address to which the workflow of a tracked action reports its end.
     fn by(&self, tx: &Transaction<'_>, number: i64) -> ScheduledBy {
         ScheduledBy {
             entity_id: tx.entity.workflow_id.clone(),
@@ -204,6 +222,7 @@ impl Schedule {
         }
     }
 
+    /// The start request for an action. Its request id is made from `last_number`, which must be the action's number.
     fn request(
         &self,
         tx: &Transaction<'_>,
@@ -213,7 +232,7 @@ impl Schedule {
     ) -> ApplyResult<StartWorkflowExecutionRequest> {
         let nominal = rfc3339(Timestamp::from_nanos(action.nominal_ns));
         let mut attributes = workflow.search_attributes.unwrap_or_default();
-        let own = [
+        let schedule_attributes = [
             (
                 "TemporalScheduledStartTime",
                 typed_json("Datetime", &quote(&nominal)),
@@ -225,7 +244,8 @@ impl Schedule {
         ];
         attributes
             .indexed_fields
-            .extend(own.map(|(name, value)| (name.to_string(), value)));
+            .extend(schedule_attributes.map(|(name, value)| (name.to_string(), value)));
+
         Ok(StartWorkflowExecutionRequest {
             namespace: tx.namespace()?.name.clone(),
             workflow_id: format!(
@@ -246,7 +266,7 @@ impl Schedule {
             memo: workflow.memo,
             search_attributes: Some(attributes),
             header: workflow.header,
-            // Workflows side by side have no last one.
+            // Workflows that run side by side have no predecessor whose result they could get.
             continued_failure: self.record.last_failure.clone().filter(|_| tracked),
             last_completion_result: self.record.last_result.clone().filter(|_| tracked),
             user_metadata: workflow.user_metadata,
@@ -256,6 +276,7 @@ impl Schedule {
         })
     }
 
+    /// The identity under which the schedule starts and stops workflows.
     fn identity(&self, tx: &Transaction<'_>) -> ApplyResult<String> {
         Ok(format!(
             "temporal-scheduler-{}-{}",
@@ -264,14 +285,16 @@ impl Schedule {
         ))
     }
 
+    /// Asks the running workflows to stop, except those that were asked for this or a stronger stop before.
     fn stop_running(&mut self, tx: &mut Transaction<'_>, stop: ScheduleStop) -> ApplyResult<()> {
         let identity = self.identity(tx)?;
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         for running in &mut self.record.running {
             if running.stop() < stop {
                 running.stop = stop as i32;
-                let (stop, identity) = (stop as i32, identity.clone());
-                told.push((
+                let stop = stop as i32;
+                let identity = identity.clone();
+                messages.push((
                     running.workflow_id.clone(),
                     StopScheduled {
                         first_run_id: running.run_id.clone(),
@@ -281,13 +304,14 @@ impl Schedule {
                 ));
             }
         }
-        for (workflow_id, message) in told {
+
+        for (workflow_id, message) in messages {
             self.send(tx, &workflow_id, Body::StopScheduled(message));
         }
         Ok(())
     }
 
-    /// The answer to a start: the first run's id, or none if the workflow did not start, which drops the action.
+    /// Records the answer to a start: the first run's id, or `None` if the workflow did not start, which drops the action.
     pub(super) fn start_answered(&mut self, now: i64, number: i64, run_id: Option<&str>) {
         let Some(at) = self
             .record
@@ -299,6 +323,7 @@ impl Schedule {
         };
         let starting = self.record.starting.remove(at);
         let Some(run_id) = run_id else { return };
+
         self.record.action_count += 1;
         self.record.last_event_ns = now;
         if starting.tracked {
@@ -309,6 +334,7 @@ impl Schedule {
                 stop: ScheduleStop::Unspecified as i32,
             });
         }
+
         let recent = &mut self.record.recent;
         // Answers may overtake each other; actions are shown in the order in which they were asked for.
         let place = recent.partition_point(|action| action.number < number);
@@ -326,12 +352,14 @@ impl Schedule {
         if recent.len() > RECENT_MAX {
             recent.remove(0);
         }
+
+        // The report of the workflow's end may have overtaken this answer.
         if let Some(closed) = starting.closed {
             self.closed(number, &closed);
         }
     }
 
-    /// An action's workflow closed.
+    /// Records that the workflow of an action has closed.
     pub(super) fn closed(&mut self, number: i64, closed: &ScheduledClosed) {
         let Some(at) = self
             .record
@@ -350,6 +378,7 @@ impl Schedule {
             }
             return;
         };
+
         let running = self.record.running.remove(at);
         if let Some(recent) = self
             .record
@@ -359,6 +388,7 @@ impl Schedule {
         {
             recent.status = closed.status;
         }
+
         match closed.status() {
             Status::Completed => {
                 self.record.last_result = closed.result.clone();
@@ -379,10 +409,12 @@ impl Schedule {
         self.closed(number, &closed);
     }
 
+    /// Records the failure or timeout of an action's workflow, and pauses the schedule if its policy says so.
     fn failed(&mut self, workflow_id: &str, closed: &ScheduledClosed) {
         if closed.status() == Status::Failed {
             self.record.last_failure = closed.failure.clone();
         }
+
         let pauses = self
             .definition
             .policies
@@ -391,6 +423,7 @@ impl Schedule {
         if !pauses || self.state().paused {
             return;
         }
+
         let note = if closed.status() == Status::Failed {
             let message = closed
                 .failure
@@ -407,45 +440,49 @@ impl Schedule {
     }
 }
 
-/// The workflow of an action that was started is missing: it begins again, as the same action, under the run id that is known.
+/// Starts the missing workflow of a started action again, as the same action and under the run id that is known.
 pub(crate) fn start_again(tx: &mut Transaction<'_>, number: i64) -> ApplyResult<()> {
     let Some(mut schedule) = Schedule::find(tx)?.filter(|schedule| !schedule.is_closed()) else {
         return Ok(());
     };
-    let known = schedule
+
+    let recent = schedule
         .record
         .recent
         .iter()
         .find(|action| action.number == number)
         .cloned();
-    let (Some(known), Some(workflow)) = (known, schedule.workflow().cloned()) else {
+    let (Some(recent), Some(workflow)) = (recent, schedule.workflow().cloned()) else {
         return Ok(());
     };
+
     let tracked = schedule
         .record
         .running
         .iter()
         .any(|action| action.number == number);
     let action = BufferedAction {
-        nominal_ns: known.nominal_ns,
+        nominal_ns: recent.nominal_ns,
         ..BufferedAction::default()
     };
-    // The request id is made of it. The schedule is not saved.
+
+    // The request id is made from this number. The change is harmless, since the schedule is not saved.
     schedule.record.last_number = number;
     let request = schedule.request(tx, workflow, &action, tracked)?;
     let request = Some(StartWorkflowExecutionRequest {
-        workflow_id: known.workflow_id.clone(),
+        workflow_id: recent.workflow_id.clone(),
         ..request
     });
+
     let by = tracked.then(|| schedule.by(tx, number));
     schedule.send(
         tx,
-        &known.workflow_id,
+        &recent.workflow_id,
         Body::StartScheduled(StartScheduled {
             request,
             by,
             number,
-            run_id: known.run_id,
+            run_id: recent.run_id,
         }),
     );
     Ok(())

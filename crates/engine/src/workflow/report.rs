@@ -1,5 +1,5 @@
-//! Tells relatives how a chain of runs has ended: its parent, and the schedule that started it. When that happens, and again if they may have
-//! forgotten it.
+//! Reports the end of a chain of runs to its parent, and to the schedule that started it. The report is sent when the
+//! chain ends, and again if they may have forgotten it.
 
 use mainstay_api::RawHistory;
 use mainstay_api::record::child_closed::Close;
@@ -17,7 +17,7 @@ use crate::state::run::Run;
 use crate::state::store::{Fault, Table};
 use crate::state::transaction::{Transaction, decode, numbered};
 
-/// The last run of a chain closes.
+/// Reports the end of a chain, whose last run closes now.
 pub(crate) fn end(tx: &mut Transaction<'_>, run: &Run, close: Close) {
     if let Some(by) = run.record.scheduled_by.clone() {
         schedule::report(tx, run, by, run.record.status(), &close);
@@ -25,14 +25,15 @@ pub(crate) fn end(tx: &mut Transaction<'_>, run: &Run, close: Close) {
     children::report(tx, run, close);
 }
 
-/// Tells once more how the chain of this run ended, if it has.
+/// Reports once more how the chain of this run has ended. Does nothing if it has not.
 pub(crate) fn end_again(tx: &mut Transaction<'_>, run: &Run) -> ApplyResult<()> {
     // The links from an earlier run may lead to one that a reset has terminated, while the chain goes on.
-    let known = current_of_chain(tx, run)?.unwrap_or_else(|| run.clone());
-    let last = last_of_chain(tx, known)?;
+    let latest_known = current_of_chain(tx, run)?.unwrap_or_else(|| run.clone());
+    let last = last_of_chain(tx, latest_known)?;
     if last.is_open() || !last.details(tx).successor_run_id.is_empty() {
         return Ok(());
     }
+
     let event = event(tx, &last, last.record.next_event_id - 1)?;
     if let Some(close) = event.and_then(|event| event.attributes).and_then(close_of) {
         end(tx, &last, close);
@@ -65,9 +66,9 @@ fn current_of_chain(tx: &Transaction<'_>, run: &Run) -> ApplyResult<Option<Run>>
         .transpose()
 }
 
-/// The last run of the chain that a run belongs to.
+/// The last run of the chain that a run belongs to, following successors and resets as far as those runs exist.
 pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> ApplyResult<Run> {
-    // The runs of a migration could name each other.
+    // Migrated runs could name each other in a cycle.
     let mut seen = std::collections::BTreeSet::from([run.id]);
     loop {
         let details = run.details(tx);
@@ -84,13 +85,13 @@ pub(crate) fn last_of_chain(tx: &Transaction<'_>, mut run: Run) -> ApplyResult<R
     }
 }
 
-/// An event of a run that this entry did not write.
+/// Reads an event from a run's stored history. It must not be one that the current entry has added.
 pub(crate) fn event(
     tx: &Transaction<'_>,
     run: &Run,
     id: i64,
 ) -> Result<Option<HistoryEvent>, Fault> {
-    // A batch is found by its first event.
+    // A batch is stored under the id of its first event, so the search goes back from the event's id.
     for first in (1..=id).rev() {
         let Some(batch) = tx.get_bytes(&numbered(Table::History, run.id, first))? else {
             continue;
@@ -115,10 +116,9 @@ fn close_of(event: Attributes) -> Option<Close> {
             })
         }
         Attributes::WorkflowExecutionFailedEventAttributes(a) => {
-            let (failure, retry_state) = (a.failure, a.retry_state);
             Close::Failed(ChildWorkflowExecutionFailedEventAttributes {
-                failure,
-                retry_state,
+                failure: a.failure,
+                retry_state: a.retry_state,
                 ..Default::default()
             })
         }

@@ -31,7 +31,7 @@ pub fn row(run: RunId) -> Row {
     OPERATIONS.row(run)
 }
 
-/// A run, or the current one if `run_id` is empty.
+/// Finds a run, or the current one if `run_id` is empty.
 pub(crate) fn find(
     tx: &Transaction<'_>,
     run_id: &str,
@@ -54,10 +54,12 @@ pub fn read(
     Ok(find(&tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(&tx)))
 }
 
+/// Like [`find`], but refuses the command if there is no such run.
 fn load(tx: &Transaction<'_>, run_id: &str) -> ApplyResult<StandaloneOperationRecord> {
     Ok(find(tx, run_id)?.ok_or_else(|| OPERATIONS.not_found(tx))?)
 }
 
+/// The state machine of a run's operation.
 fn of(record: &mut StandaloneOperationRecord) -> Operation<'_> {
     Operation {
         run_id: &record.run_id,
@@ -65,6 +67,7 @@ fn of(record: &mut StandaloneOperationRecord) -> Operation<'_> {
     }
 }
 
+/// The run id of a stored record.
 fn run_of(record: &StandaloneOperationRecord) -> Result<RunId, Fault> {
     record
         .run_id
@@ -72,8 +75,10 @@ fn run_of(record: &StandaloneOperationRecord) -> Result<RunId, Fault> {
         .map_err(|_| Fault("a stored operation has no run id".into()))
 }
 
+/// Stores a run, and counts the transition.
 fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> ApplyResult<()> {
     record.transitions += 1;
+    // Lists show only what changes at the start and at the end.
     if record.transitions == 1 || record.close_ns != 0 {
         tx.put_visibility(shown::visibility(&tx.entity, &record));
     }
@@ -81,24 +86,28 @@ fn save(tx: &mut Transaction<'_>, mut record: StandaloneOperationRecord) -> Appl
     Ok(())
 }
 
+/// Starts a new run of the operation id, unless the request is a repetition or the id's policies forbid it.
 pub(crate) fn start(
     tx: &mut Transaction<'_>,
     command: &log::StartNexusOperation,
 ) -> ApplyResult<Reply> {
     let request = or_default(&command.request);
-    let answer = |run_id: String, started| {
+    let response = |run_id: String, started| {
         reply_of(reply::Reply::StartNexusOperation(
             api::StartNexusOperationExecutionResponse { run_id, started },
         ))
     };
-    if let Some(known) = OPERATIONS.started_by(tx, &request.request_id)? {
+
+    if let Some(earlier_run) = OPERATIONS.started_by(tx, &request.request_id)? {
         sometimes!("nexus: duplicate start of a standalone operation answered");
-        return Ok(answer(known.to_string(), false));
+        return Ok(response(earlier_run.to_string(), false));
     }
+
+    // The conflict policy decides about an open run, and the reuse policy about a closed one.
     if let Some(current) = find(tx, "")? {
         let is_open = current.status() == Status::Running;
         if is_open && request.id_conflict_policy() == Conflict::UseExisting {
-            return Ok(answer(current.run_id, false));
+            return Ok(response(current.run_id, false));
         }
         if is_open
             || !allows_reuse(
@@ -109,6 +118,7 @@ pub(crate) fn start(
             return Err(already_started(current).into());
         }
     }
+
     let run = OPERATIONS.begin(tx, &request.request_id);
     let mut record = StandaloneOperationRecord {
         run_id: run.to_string(),
@@ -123,9 +133,10 @@ pub(crate) fn start(
     };
     of(&mut record).dispatch(tx);
     save(tx, record)?;
-    Ok(answer(run.to_string(), true))
+    Ok(response(run.to_string(), true))
 }
 
+/// The operation that a start request describes.
 fn scheduled(
     tx: &mut Transaction<'_>,
     request: &api::StartNexusOperationExecutionRequest,
@@ -149,6 +160,7 @@ fn scheduled(
     record
 }
 
+/// The error for a start that the current run prevents.
 fn already_started(current: StandaloneOperationRecord) -> Error {
     let StandaloneOperationRecord {
         start_request_id,
@@ -166,6 +178,7 @@ fn already_started(current: StandaloneOperationRecord) -> Error {
     }
 }
 
+/// Requests the cancellation of an open run. A repetition of the same request succeeds; a second request is refused.
 pub(crate) fn request_cancel(
     tx: &mut Transaction<'_>,
     request: &api::RequestCancelNexusOperationExecutionRequest,
@@ -183,7 +196,9 @@ pub(crate) fn request_cancel(
     if let Some(text) = refusal {
         return Err(Error::FailedPrecondition(text).into());
     }
-    let (request_id, reason) = (request.request_id.clone(), request.reason.clone());
+
+    let request_id = request.request_id.clone();
+    let reason = request.reason.clone();
     let cancellation = NexusCancellation {
         requested_ns: tx.now(),
         request_id,
@@ -195,6 +210,7 @@ pub(crate) fn request_cancel(
     Ok(empty())
 }
 
+/// Terminates an open run without telling its handler. A repetition of the same request succeeds.
 pub(crate) fn terminate(
     tx: &mut Transaction<'_>,
     request: &api::TerminateNexusOperationExecutionRequest,
@@ -217,6 +233,7 @@ pub(crate) fn terminate(
     if let Some(text) = refusal {
         return Err(Error::FailedPrecondition(text).into());
     }
+
     of(&mut record).stop(tx);
     let info = FailureInfo::TerminatedFailureInfo(TerminatedFailureInfo {
         identity: request.identity.clone(),
@@ -227,6 +244,7 @@ pub(crate) fn terminate(
         ..Failure::default()
     });
     record.terminate_request_id.clone_from(&request.request_id);
+
     close(tx, &mut record, Status::Terminated)?;
     save(tx, record)?;
     Ok(empty())
@@ -243,7 +261,7 @@ pub(crate) fn delete(tx: &mut Transaction<'_>, run_id: &str) -> ApplyResult<Repl
     Ok(empty())
 }
 
-/// The leader has made a call for it.
+/// Records the result of the leader's attempt to start or cancel the operation.
 pub(crate) fn end_attempt(
     tx: &mut Transaction<'_>,
     report: &log::EndNexusAttempt,
@@ -260,26 +278,28 @@ pub(crate) fn repeat(tx: &mut Transaction<'_>, run_id: &str, lost: LostCall) -> 
     save(tx, record)
 }
 
-/// Its handler completes it.
+/// Applies the completion that the operation's handler has sent.
 pub(crate) fn complete(
     tx: &mut Transaction<'_>,
     command: &log::CompleteNexusOperation,
 ) -> ApplyResult<()> {
     let mut record = load(tx, &or_default(&command.operation).run_id)?;
     if record.close_ns != 0 {
-        // As recorded.
+        // Temporal refuses a late completion in these words.
         return Err(Error::invalid("bad request").into());
     }
+
     let progress = of(&mut record).complete(tx, &or_default(&command.completion))?;
     record_progress(tx, record, progress)
 }
 
-/// Its time-out, the end of a backoff, or the end of its retention is due.
+/// Handles a timer of a run: a timeout, the end of a backoff, or the end of its retention.
 pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResult<()> {
     if !tx.has_timer(row)? {
         return Ok(());
     }
     tx.remove_timer(row.clone());
+
     let Some(mut record) = find(tx, &row.run_id)? else {
         return Ok(());
     };
@@ -290,6 +310,7 @@ pub(crate) fn timer_fired(tx: &mut Transaction<'_>, row: &TimerRow) -> ApplyResu
     record_progress(tx, record, progress)
 }
 
+/// Adds the links of an operation's progress to its run, closes the run if the operation has ended, and saves it.
 fn record_progress(
     tx: &mut Transaction<'_>,
     mut record: StandaloneOperationRecord,
@@ -302,6 +323,7 @@ fn record_progress(
             Progress::Ended(end, links) => (Some(end), links),
         };
         record.links.extend(links.into_iter().take(LINKS_MAX));
+
         let (status, result, failure) = match end {
             None => continue,
             Some(End::Completed(result)) => (Status::Completed, Some(result), None),
@@ -309,12 +331,14 @@ fn record_progress(
             Some(End::Canceled(failure)) => (Status::Canceled, None, Some(failure)),
             Some(End::TimedOut(failure)) => (Status::TimedOut, None, Some(failure)),
         };
-        (record.result, record.failure) = (result, failure);
+        record.result = result;
+        record.failure = failure;
         close(tx, &mut record, status)?;
     }
     save(tx, record)
 }
 
+/// Gives a run its final status, and begins its retention.
 fn close(
     tx: &mut Transaction<'_>,
     record: &mut StandaloneOperationRecord,
@@ -323,6 +347,7 @@ fn close(
     debug_assert!(record.close_ns == 0, "an operation ends once");
     record.set_status(status);
     record.close_ns = tx.now();
+
     let retention_ns = tx.namespace()?.retention_ns;
     OPERATIONS.keep_for(
         tx,

@@ -19,8 +19,9 @@ use crate::state::convert::{deadline, duration, or_default, time};
 use crate::state::search_attributes::{DIVISION, put_division};
 use crate::state::store::EntityKey;
 
-/// Keeps the rows out of the indexes and counters of workflows.
+/// The namespace division of these rows, which keeps them out of the indexes and counters of workflows.
 const OWN_DIVISION: &str = "TemporalNexusOperation";
+/// Each status of an operation, and the workflow status that stands for it in a list row.
 const STATUSES: [(Status, Listed); 6] = [
     (Status::Running, Listed::Running),
     (Status::Completed, Listed::Completed),
@@ -30,6 +31,7 @@ const STATUSES: [(Status, Listed); 6] = [
     (Status::TimedOut, Listed::TimedOut),
 ];
 
+/// The list row of a run. The operation's own attributes are stored in columns of workflows.
 pub(super) fn visibility(
     entity: &EntityKey,
     record: &StandaloneOperationRecord,
@@ -38,6 +40,7 @@ pub(super) fn visibility(
     let mut attributes = record.search_attributes.clone().unwrap_or_default();
     put_division(&mut attributes, OWN_DIVISION);
     let is_closed = record.close_ns != 0;
+
     VisibilityRecord {
         namespace_id: entity.namespace_id.clone(),
         workflow_id: entity.workflow_id.clone(),
@@ -48,7 +51,7 @@ pub(super) fn visibility(
         root_run_id: operation.request_id.clone(),
         status: STATUSES
             .iter()
-            .find(|(own, _)| *own == record.status())
+            .find(|(status, _)| *status == record.status())
             .map_or(0, |(_, listed)| *listed as i32),
         start_ns: operation.scheduled_ns,
         execution_ns: operation.scheduled_ns,
@@ -65,18 +68,19 @@ pub(super) fn visibility(
     }
 }
 
-/// What a list shows of such a row.
+/// What a list shows of an operation. It reads the columns that [`visibility`] has written.
 #[must_use]
 pub fn list_info(mut row: VisibilityRecord) -> NexusOperationExecutionListInfo {
-    row.search_attributes
-        .iter_mut()
-        .for_each(|attributes| drop(attributes.indexed_fields.remove(DIVISION)));
+    if let Some(attributes) = &mut row.search_attributes {
+        attributes.indexed_fields.remove(DIVISION);
+    }
+
     NexusOperationExecutionListInfo {
         operation_id: EntityKind::NexusOperation.id_of(&row.workflow_id).into(),
         status: STATUSES
             .iter()
             .find(|(_, listed)| *listed == row.status())
-            .map_or(0, |(own, _)| *own as i32),
+            .map_or(0, |(status, _)| *status as i32),
         run_id: row.run_id,
         endpoint: row.task_queue,
         service: row.root_workflow_id,
@@ -90,7 +94,7 @@ pub fn list_info(mut row: VisibilityRecord) -> NexusOperationExecutionListInfo {
     }
 }
 
-/// Unlike those of a workflow's operation, they count from the moment that they are scheduled.
+/// How many attempts have begun. Unlike for a workflow's operation, an attempt counts as soon as it is scheduled.
 fn begun(attempts: &CallAttempts) -> i32 {
     attempts
         .ended
@@ -103,7 +107,8 @@ pub fn execution_info(
     operation_id: &str,
     record: &StandaloneOperationRecord,
 ) -> NexusOperationExecutionInfo {
-    let (operation, is_open) = (or_default(&record.operation), record.close_ns == 0);
+    let operation = or_default(&record.operation);
+    let is_open = record.close_ns == 0;
     let start = or_default(&operation.start);
     let cancellation_info = operation.cancellation.as_ref().map(|cancellation| {
         let attempts = or_default(&cancellation.attempts);
@@ -117,6 +122,7 @@ pub fn execution_info(
             ..NexusOperationExecutionCancellationInfo::default()
         }
     });
+
     NexusOperationExecutionInfo {
         operation_id: operation_id.into(),
         run_id: record.run_id.clone(),

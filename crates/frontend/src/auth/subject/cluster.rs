@@ -18,6 +18,7 @@ use crate::auth::redact;
 const CLUSTER: &str = "cluster";
 const BACKUP: &str = "backup";
 
+/// The audit subject of a request, if it is one of those that change the cluster.
 pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
     of_members(request)
         .or_else(|| of_shards(request))
@@ -25,6 +26,7 @@ pub(super) fn subject_of(request: &dyn Any) -> Option<Subject> {
         .or_else(|| of_backups(request))
 }
 
+/// The subject of a request that changes a member.
 fn of_members(request: &dyn Any) -> Option<Subject> {
     let member = request.downcast_ref::<ChangeMemberRequest>()?;
     let change = match member.change() {
@@ -44,6 +46,7 @@ fn of_members(request: &dyn Any) -> Option<Subject> {
     Some(Subject::new(&member.node, change + forced))
 }
 
+/// The subject of a request that moves or splits a shard.
 fn of_shards(request: &dyn Any) -> Option<Subject> {
     if let Some(MoveShardRequest {
         shard, from, to, ..
@@ -62,6 +65,7 @@ fn of_shards(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&format!("shard {}", abort.shard)))
 }
 
+/// The subject of a request about upgrades, the fence, alarms or remote clusters.
 fn of_whole_cluster(request: &dyn Any) -> Option<Subject> {
     if let Some(upgrade) = request.downcast_ref::<UpgradeClusterRequest>() {
         let action = match upgrade.action() {
@@ -93,6 +97,7 @@ fn of_whole_cluster(request: &dyn Any) -> Option<Subject> {
     Some(Subject::named(&remove.cluster_name))
 }
 
+/// The subject of a request about backups or archival.
 fn of_backups(request: &dyn Any) -> Option<Subject> {
     if let Some(PutArchiveRequest { archive }) = request.downcast_ref() {
         let archive = archive.clone().unwrap_or_default();
@@ -120,7 +125,8 @@ fn of_backups(request: &dyn Any) -> Option<Subject> {
         .then(|| Subject::new(BACKUP, "begin"))
 }
 
-/// A feature that writes to an object store. A request without an address stops it.
+/// The subject of a request that configures a feature which writes to an object store. A request without an address
+/// stops the feature.
 fn of_location(feature: &str, address: &str, is_update: bool) -> Subject {
     let change = if address.is_empty() {
         "stop"
