@@ -60,7 +60,7 @@ pub(crate) fn deliver(
     let mut outcomes = vec![done(); command.messages.len()];
 
     // Answer the repeated messages, and collect the others by receiver, each with its position in the batch.
-    let mut unexecuted: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::unexecuted();
+    let mut unexecuted: BTreeMap<EntityKey, BTreeMap<MessageId, usize>> = BTreeMap::new();
     for (position, message) in command.messages.iter().enumerate() {
         let id = id(message.source_slot, message.sequence)?;
         let low_water_mark = marks

@@ -215,7 +215,7 @@ fn record_progress(
         has_event = true;
         match step {
             Progress::Started(links) => {
-                // The start is not sent again, and the Scheduled event has the input too.
+                // The row needs the input only for the start. The Scheduled event still has it.
                 record.input = None;
                 let attributes =
                     A::NexusOperationStartedEventAttributes(NexusOperationStartedEventAttributes {

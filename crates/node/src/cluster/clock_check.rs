@@ -138,7 +138,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 ///
 /// `None` if fewer nodes answer than could elect this one, or if a new cluster must wait for clocks that agree.
 async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(Reading<R>, bool)> {
-    // As many clocks must answer as could elect this node in any of its groups, its own included.
+    // As many clocks must answer as could elect this node in at least one group. Its own clock counts too.
     let voters: Vec<BTreeSet<u64>> = node.groups().map(|group| group.members().voters).collect();
     let needed = voters
         .iter()
@@ -206,8 +206,8 @@ async fn compare<R: Runtime>(node: &Node<R>, agreed: &AgreedTime<R>) -> Option<(
             // This node did not answer.
             Some(_) => {}
 
-            // All requests have ended, and there is no tie to break: too few clocks have answered, or at least as
-            // many as there are voters, or all that have answered agree.
+            // All requests have ended, and there is no tie to break: too few clocks have answered, or a voter has
+            // as many answers as there are other voters, or all clocks that have answered agree.
             None if outcome.is_none()
                 || is_voter && readings.len() >= other_voter_count
                 || agreeing > readings.len() =>

@@ -134,7 +134,7 @@ async fn settle<R: Runtime>(node: &Node<R>, group: u32) -> Result<bool, Error> {
         voters.len().max(1)
     };
 
-    // The counts are in descending order, so `quorum` replicas have discarded at least as many entries as this one says.
+    // The counts are in descending order, so the one at `quorum` tells how many entries a quorum has discarded.
     indexes.truncate(agreed.get(quorum - 1).copied().unwrap_or_default());
     debug_assert!(
         indexes.iter().all(|index| *index > local.confirmed_through),
