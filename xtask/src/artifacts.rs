@@ -3,10 +3,38 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use serde::Deserialize;
+
 use crate::{Failure, cargo};
 
-/// The message of one compiled target.
-pub struct Artifact(String);
+/// One line of cargo's output.
+#[derive(Deserialize)]
+#[serde(tag = "reason", rename_all = "kebab-case")]
+enum Message {
+    CompilerArtifact(Artifact),
+    #[serde(other)]
+    Other,
+}
+
+/// One compiled target.
+#[derive(Deserialize)]
+pub struct Artifact {
+    manifest_path: PathBuf,
+    target: Target,
+    profile: Profile,
+    filenames: Vec<PathBuf>,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    name: String,
+    kind: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Profile {
+    test: bool,
+}
 
 /// Runs cargo, and lists its artifacts, also those that were up to date.
 pub fn build(arguments: &[&str]) -> Result<Vec<Artifact>, Failure> {
@@ -23,47 +51,46 @@ pub fn build(arguments: &[&str]) -> Result<Vec<Artifact>, Failure> {
             output.status
         ));
     }
-    Ok(parse(&String::from_utf8_lossy(&output.stdout)))
+
+    parse(&String::from_utf8_lossy(&output.stdout))
 }
 
-fn parse(messages: &str) -> Vec<Artifact> {
-    let all = messages.lines().map(|line| Artifact(line.to_owned()));
-    all.filter(|message| message.text("reason") == "compiler-artifact")
-        .collect()
+fn parse(messages: &str) -> Result<Vec<Artifact>, Failure> {
+    let mut artifacts = Vec::new();
+
+    // Cargo passes on what a procedural macro prints, so only the lines that begin as an object are messages.
+    for line in messages.lines().filter(|line| line.starts_with('{')) {
+        let message = serde_json::from_str(line)
+            .map_err(|error| format!("cargo's message cannot be read: {error}: {line}"))?;
+        if let Message::CompilerArtifact(artifact) = message {
+            artifacts.push(artifact);
+        }
+    }
+
+    Ok(artifacts)
 }
 
 impl Artifact {
-    /// The first string of the first field with this name; empty if there is none.
-    fn text(&self, field: &str) -> &str {
-        let value = self
-            .0
-            .split_once(&format!("\"{field}\":"))
-            .map_or("", |(_, value)| value);
-        value
-            .trim_start_matches('[')
-            .strip_prefix('"')
-            .and_then(|text| text.split('"').next())
-            .unwrap_or_default()
-    }
-
     /// The target's name.
     pub fn name(&self) -> &str {
-        self.text("name")
+        &self.target.name
     }
 
     /// `lib`, `bin`, `test` and so on.
     pub fn kind(&self) -> &str {
-        self.text("kind")
+        self.target.kind.first().map_or("", String::as_str)
     }
 
     /// The library or the program.
     pub fn file(&self) -> &Path {
-        Path::new(self.text("filenames"))
+        self.filenames
+            .first()
+            .map_or(Path::new(""), PathBuf::as_path)
     }
 
     /// The folder of its package.
     pub fn package(&self) -> PathBuf {
-        Path::new(self.text("manifest_path"))
+        self.manifest_path
             .parent()
             .map(Path::to_path_buf)
             .unwrap_or_default()
@@ -71,11 +98,7 @@ impl Artifact {
 
     /// Whether it is a program of unit or integration tests.
     pub fn is_test(&self) -> bool {
-        let profile = self
-            .0
-            .split_once("\"profile\":")
-            .and_then(|(_, rest)| rest.split('}').next());
-        profile.is_some_and(|profile| profile.contains("\"test\":true"))
+        self.profile.test
     }
 }
 
@@ -98,7 +121,8 @@ mod tests {
                 message(true),
             ]
             .join("\n"),
-        );
+        )
+        .expect("parsed");
         assert_eq!(
             all.iter().map(Artifact::is_test).collect::<Vec<_>>(),
             [false, true]

@@ -1,5 +1,4 @@
-//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo`. Without dependencies, so
-//! that it starts within seconds.
+//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo`.
 
 mod artifacts;
 mod bounded;
@@ -16,6 +15,7 @@ mod host_paths;
 mod libfuzzer;
 mod lint;
 mod long;
+mod metadata;
 mod mutants;
 mod platforms;
 mod processes;

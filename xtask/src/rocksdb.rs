@@ -8,11 +8,12 @@
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use crate::metadata::Metadata;
 use crate::progress::{self, Progress};
 use crate::scheduler::WARNING;
 use crate::target::Target;
@@ -243,26 +244,14 @@ struct Sources {
 
 impl Sources {
     fn find(workspace: &Path, profile: Profile, target: Target) -> Result<Self, Failure> {
-        let asked = [
-            "metadata",
-            "--format-version",
-            "1",
-            "--locked",
-            "--filter-platform",
-            "host-tuple",
-        ];
-        let answer = Command::new("cargo")
-            .args(asked)
-            .current_dir(workspace)
-            .stderr(Stdio::inherit())
-            .output();
-        let answer = answer.map_err(|error| format!("cargo did not start: {error}"))?;
-        Self::of_metadata(&String::from_utf8_lossy(&answer.stdout), profile, target)
+        Self::of_metadata(&Metadata::of(workspace)?, profile, target)
     }
 
-    fn of_metadata(text: &str, profile: Profile, target: Target) -> Result<Self, Failure> {
+    fn of_metadata(metadata: &Metadata, profile: Profile, target: Target) -> Result<Self, Failure> {
         let of = |package: &str| {
-            directory_of(text, package).ok_or(format!("cargo does not know {package}"))
+            metadata
+                .directory_of(package)
+                .ok_or(format!("cargo does not know {package}"))
         };
         Ok(Self {
             rocksdb: of("librocksdb-sys")?,
@@ -338,24 +327,6 @@ impl Sources {
         };
         self.joined()?.into_iter().enumerate().map(write).collect()
     }
-}
-
-/// The directory of a package, out of cargo's description of the workspace.
-fn directory_of(metadata: &str, package: &str) -> Option<PathBuf> {
-    let manifests = metadata
-        .split("\"manifest_path\":\"")
-        .skip(1)
-        .filter_map(|rest| rest.split('"').next());
-    manifests
-        .map(Path::new)
-        .filter_map(Path::parent)
-        .find_map(|directory| {
-            let name = directory.file_name()?.to_str()?;
-            // The version follows the name: `lz4-sys-1.11.1`.
-            let version = name.strip_prefix(package)?;
-            (version.is_empty() || version[1..].starts_with(|c: char| c.is_ascii_digit()))
-                .then(|| directory.to_path_buf())
-        })
 }
 
 /// Compiles the joined files side by side, and puts the library where it belongs once it is whole.
@@ -477,22 +448,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_package_is_found_by_its_name_and_version() {
-        let metadata = r#"{"packages":[{"manifest_path":"/c/rocksdb-0.25.0/Cargo.toml"},
-            {"manifest_path":"/c/lz4-sys-extra-1.0.0/Cargo.toml"},{"manifest_path":"/c/lz4-sys-1.11.1+lz4-1.10.0/Cargo.toml"}]}"#;
-        assert_eq!(
-            directory_of(metadata, "lz4-sys"),
-            Some("/c/lz4-sys-1.11.1+lz4-1.10.0".into())
-        );
-        assert_eq!(directory_of(metadata, "librocksdb-sys"), None);
-    }
-
-    #[test]
     fn a_release_without_zstd_gets_a_library_without_it() {
-        let metadata = r#""manifest_path":"/c/librocksdb-sys-0.19.0/Cargo.toml","manifest_path":"/c/lz4-sys-1.1/Cargo.toml""#;
-        let with_zstd = format!(r#"{metadata},"manifest_path":"/c/zstd-sys-2.0/Cargo.toml""#);
-        let [old, new] = [metadata, &with_zstd].map(|text| {
-            Sources::of_metadata(text, Profile::Dev, Target::X86_LINUX).expect("found")
+        let packages = ["librocksdb-sys", "lz4-sys", "zstd-sys"];
+        let [old, new] = [&packages[..2], &packages[..]].map(|packages| {
+            let metadata = Metadata::with_packages(packages);
+            Sources::of_metadata(&metadata, Profile::Dev, Target::X86_LINUX).expect("found")
         });
         assert!(!old.flags().contains(&WITH_ZSTD) && new.flags().contains(&WITH_ZSTD));
         assert_ne!(old.key("c++"), new.key("c++"));

@@ -47,9 +47,10 @@ impl Mutant {
         writeln!(out, "[{name}]")?;
         writeln!(out, "description = '{file}:{line} {}'", mutation.function)?;
         writeln!(out, "file = '{file}'")?;
-        writeln!(out, "original = {original:?}")?;
-        writeln!(out, "replacement = {:?}", mutation.replacement)?;
-        writeln!(out, "occurrence = '{occurrence}'\n")
+        writeln!(out, "original = {}", toml::Value::from(original))?;
+        let replacement = toml::Value::from(mutation.replacement.as_str());
+        writeln!(out, "replacement = {replacement}")?;
+        writeln!(out, "occurrence = {occurrence}\n")
     }
 }
 

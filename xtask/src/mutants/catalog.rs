@@ -1,5 +1,4 @@
-//! The mutants as data: each file in `sim/mutants` has a table for each, in a subset of TOML with strings
-//! of one line.
+//! The mutants as data: each file in `sim/mutants` has a table for each.
 //!
 //! ```toml
 //! [one-attempt-too-many]
@@ -16,10 +15,12 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use serde::Deserialize;
+use toml::Spanned;
+
 use crate::Failure;
 
 const FOLDERS: [&str; 2] = ["sim/mutants", "sim/mutants/aimed"];
-const KEYS: [&str; 4] = ["description", "file", "original", "replacement"];
 
 /// A deliberate mistake in production code.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,18 +55,20 @@ pub struct Aim {
 impl fmt::Display for Mutant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "[{}]", self.name)?;
-        for (key, value) in KEYS.iter().zip([
-            &self.description,
-            &self.file,
-            &self.original,
-            &self.replacement,
-        ]) {
-            writeln!(f, "{key} = {value:?}")?;
+        if let Some(occurrence) = self.occurrence {
+            writeln!(f, "occurrence = {occurrence}")?;
         }
-        self.occurrence
-            .iter()
-            .try_for_each(|occurrence| writeln!(f, "occurrence = \"{occurrence}\""))?;
-        writeln!(f, "result = {:?}", self.result)
+
+        for (key, text) in [
+            ("description", &self.description),
+            ("file", &self.file),
+            ("original", &self.original),
+            ("replacement", &self.replacement),
+            ("result", &self.result),
+        ] {
+            writeln!(f, "{key} = {}", toml::Value::from(text.as_str()))?;
+        }
+        Ok(())
     }
 }
 
@@ -105,91 +108,60 @@ pub fn files_in(folder: &Path, extension: &str) -> Result<BTreeSet<PathBuf>, Fai
     Ok(files)
 }
 
-/// Of `'literal'` or `"escaped"`.
-fn unquote(quoted: &str) -> Option<String> {
-    let inside = |quote| quoted.strip_prefix(quote)?.strip_suffix(quote);
-    let unescape = |text: &str| {
-        let parts = text
-            .split("\\\\")
-            .map(|part| part.replace("\\n", "\n").replace("\\\"", "\""));
-        parts.collect::<Vec<_>>().join("\\")
-    };
-    inside('\'')
-        .map(str::to_owned)
-        .or_else(|| inside('"').map(unescape))
-}
-
+/// Reads the tables of one file, in the order in which they are written.
 pub fn parse(text: &str) -> Result<Vec<Mutant>, Failure> {
-    let mut lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .peekable();
-    let mut mutants = Vec::new();
-    while let Some(line) = lines.next() {
-        let name = line
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
-        let name = name
-            .filter(|name| !name.is_empty())
-            .ok_or_else(|| format!("expected [NAME], found {line}"))?;
+    let tables: BTreeMap<Spanned<String>, Table> =
+        toml::from_str(text).map_err(|error| error.to_string())?;
 
-        let mut table = Table::default();
-        while let Some(line) = lines.next_if(|line| !line.starts_with('[')) {
-            let entry = line
-                .split_once(" = ")
-                .and_then(|(key, quoted)| Some((key, unquote(quoted)?)));
-            let (key, value) =
-                entry.ok_or_else(|| format!("{name}: expected KEY = '…', found {line}"))?;
-            table.0.insert(key, value);
-        }
-
-        let mutant = table.into_mutant(name);
-        mutants.push(mutant.map_err(|problem| format!("{name}: {problem}"))?);
-    }
-    Ok(mutants)
+    let mut tables = Vec::from_iter(tables);
+    tables.sort_by_key(|(name, _)| name.span().start);
+    tables
+        .into_iter()
+        .map(|(name, table)| table.into_mutant(name.into_inner()))
+        .collect()
 }
 
-/// The keys of one mutant that have not been read yet.
-#[derive(Default)]
-struct Table<'a>(BTreeMap<&'a str, String>);
+/// The keys of one mutant, as they are written.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Table {
+    description: String,
+    file: String,
+    original: String,
+    replacement: String,
+    occurrence: Option<usize>,
+    #[serde(default)]
+    result: String,
+    invariant: Option<String>,
+    play: Option<String>,
+    seed: Option<u64>,
+    step: Option<u64>,
+}
 
-impl Table<'_> {
-    fn into_mutant(mut self, name: &str) -> Result<Mutant, Failure> {
-        let aim = match self.0.remove("invariant") {
-            Some(invariant) => Some(Aim {
+impl Table {
+    fn into_mutant(self, name: String) -> Result<Mutant, Failure> {
+        let has_seeds = self.seed.is_some() || self.step.is_some();
+        let aim = match (self.invariant, self.play) {
+            (Some(invariant), Some(play)) => Some(Aim {
                 invariant,
-                play: self.required("play")?,
-                seed: self.number("seed")?.unwrap_or(1),
-                step: self.number("step")?.unwrap_or(1),
+                play,
+                seed: self.seed.unwrap_or(1),
+                step: self.step.unwrap_or(1),
             }),
-            None => None,
+            (None, None) if !has_seeds => None,
+            _ => return Err(format!("{name}: an aim needs both `invariant` and `play`")),
         };
-        let mutant = Mutant {
-            name: name.to_owned(),
-            description: self.required("description")?,
-            file: self.required("file")?,
-            original: self.required("original")?,
-            replacement: self.required("replacement")?,
-            occurrence: self.number("occurrence")?,
-            result: self.0.remove("result").unwrap_or_default(),
+
+        Ok(Mutant {
+            name,
+            description: self.description,
+            file: self.file,
+            original: self.original,
+            replacement: self.replacement,
+            occurrence: self.occurrence,
+            result: self.result,
             aim,
-        };
-
-        match self.0.keys().next() {
-            Some(key) => Err(format!("unknown key {key}")),
-            None => Ok(mutant),
-        }
-    }
-
-    fn required(&mut self, key: &str) -> Result<String, Failure> {
-        let value = self.0.remove(key);
-        value.ok_or_else(|| format!("expected {key} = '…'"))
-    }
-
-    fn number<T: std::str::FromStr>(&mut self, key: &str) -> Result<Option<T>, Failure> {
-        let parsed = self.0.remove(key).map(|text| text.parse()).transpose();
-        parsed.map_err(|_| format!("{key} must be a number"))
+        })
     }
 }
 
@@ -200,8 +172,8 @@ mod tests {
     const TABLE: &str = "# Why.\n[a]\ndescription = 'Lost.'\nfile = 'a.rs'\noriginal = 'x = \"y\";'\nreplacement = ''\n\n";
 
     #[test]
-    fn tables_are_read_literally() {
-        let mutants = parse(&[TABLE, &TABLE.replace("[a]", "[b]")].concat()).expect("parsed");
+    fn tables_are_read_literally_and_in_their_order() {
+        let mutants = parse(&[TABLE, &TABLE.replace("[a]", "[B]")].concat()).expect("parsed");
         let [first, second] = &mutants[..] else {
             panic!("{mutants:?}")
         };
@@ -211,7 +183,7 @@ mod tests {
         );
         assert_eq!(
             [&second.name, &second.original, &second.replacement],
-            ["b", "x = \"y\";", ""]
+            ["B", "x = \"y\";", ""]
         );
     }
 
@@ -235,22 +207,19 @@ mod tests {
 
         assert_eq!(aim(&aimed).invariant, "never-early");
         assert_eq!(aim(&aimed).seed, 1);
-        assert_eq!(aim(&format!("{aimed}seed = '7'")).seed, 7);
+        assert_eq!(aim(&format!("{aimed}seed = 7")).seed, 7);
     }
 
     #[test]
     fn a_missing_name_or_key_is_refused() {
-        assert_eq!(
-            parse(&format!("{TABLE}sead = '7'")),
-            Err("a: unknown key sead".into())
-        );
-        assert!(
-            parse(&TABLE.replace("[a]\n", ""))
-                .is_err_and(|problem| problem.contains("expected [NAME]"))
-        );
-        assert!(
-            parse(&TABLE.replace("file", "path"))
-                .is_err_and(|problem| problem.contains("a: expected file"))
-        );
+        for (text, expected) in [
+            (format!("{TABLE}sead = 7"), "unknown field `sead`"),
+            (format!("{TABLE}seed = 7"), "a: an aim needs both"),
+            (TABLE.replace("[a]\n", ""), "invalid type: string"),
+            (TABLE.replace("file = 'a.rs'", ""), "missing field `file`"),
+        ] {
+            let problem = parse(&text).expect_err("refused");
+            assert!(problem.contains(expected), "{problem}");
+        }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
+
 use super::tree::Tree;
 
 /// Functions of their arguments: no runtime, clock, ambient randomness or `async`. `words.rs` checks that.
@@ -72,7 +74,15 @@ pub fn check(tree: &Tree, offences: &mut Vec<String>) {
             ));
             continue;
         };
-        for needed in needed(manifest) {
+        let manifest: Manifest = match toml::from_str(manifest) {
+            Ok(manifest) => manifest,
+            Err(error) => {
+                offences.push(format!("{path}: {error}"));
+                continue;
+            }
+        };
+
+        for needed in manifest.needed_crates() {
             if order.get(needed).is_none_or(|other| other >= place) {
                 offences.push(format!(
                     "{path}: {name} depends on {needed}, which is not below it; move what it needs down, \
@@ -83,20 +93,29 @@ pub fn check(tree: &Tree, offences: &mut Vec<String>) {
     }
 }
 
-/// Our own crates among the dependencies and build dependencies of a manifest.
-fn needed(manifest: &str) -> impl Iterator<Item = &str> {
-    let mut counts = false;
-    manifest.lines().filter_map(move |line| {
-        if let Some(table) = line.trim().strip_prefix('[') {
-            let table = table.trim_end_matches(']');
-            let (_, table) = table.rsplit_once("'.").unwrap_or(("", table));
-            let (kind, name) = table.split_once('.').unwrap_or((table, ""));
-            counts = matches!(kind, "dependencies" | "build-dependencies");
-            return name.strip_prefix("mainstay-").filter(|_| counts);
-        }
-        let name = line.trim().strip_prefix("mainstay-").filter(|_| counts)?;
-        name.split(['.', ' ', '=']).next()
-    })
+/// The tables of a `Cargo.toml` that say what a crate needs to be built.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Manifest {
+    dependencies: toml::Table,
+    build_dependencies: toml::Table,
+    /// The same tables for single platforms.
+    target: BTreeMap<String, Manifest>,
+}
+
+impl Manifest {
+    /// Our own crates among the dependencies and build dependencies, on any platform.
+    fn needed_crates(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self)
+            .chain(self.target.values())
+            .flat_map(|tables| {
+                tables
+                    .dependencies
+                    .keys()
+                    .chain(tables.build_dependencies.keys())
+            })
+            .filter_map(|package| package.strip_prefix("mainstay-"))
+    }
 }
 
 #[cfg(test)]
