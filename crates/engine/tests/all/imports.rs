@@ -249,6 +249,10 @@ fn poll_for_a_fast_forward_ends_at_runs_that_follow_each_other() {
 
     // In a thread of its own, so that an endless loop fails the test.
     let (sender, receiver) = mpsc::channel();
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the engine is pure, and its test is not"
+    )]
     std::thread::spawn(move || {
         let answer = fast_forward(&store, &entity, &first.to_string(), "ff");
         sender.send(answer).unwrap();
