@@ -1,4 +1,4 @@
-//! Conditions that programs act on, and that peer messages and rows carry only as text.
+//! Conditions that programs act on, and that peer messages, rows and gRPC statuses carry only as text.
 //!
 //! Earlier releases send and expect these very words, so they never change. Text becomes a code here, and nowhere else.
 
@@ -27,10 +27,15 @@ pub enum Reason {
     OtherCluster,
     /// A replica is quarantined because its rows differ from those of other replicas, and not because they are unreadable.
     ReplicaDiverged,
+    /// The copy of a run was refused, since another run of its workflow is open here. That run must be copied again first.
+    RunStillOpen,
+    /// A request names a search attribute that its namespace does not have. The words are Temporal's.
+    UnknownSearchAttribute,
 }
 
 impl Reason {
-    /// How its text begins; for [`Reason::DeepEntry`], how it ends.
+    /// The fixed words of its text. Most texts begin with them. That of [`Reason::DeepEntry`] ends with them, and those of
+    /// [`Reason::RunStillOpen`] and [`Reason::UnknownSearchAttribute`] have them after a name.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -53,10 +58,12 @@ impl Reason {
             Self::DeepEntry => "recursion limit reached",
             Self::OtherCluster => "these nodes are of different clusters",
             Self::ReplicaDiverged => "its rows at entry ",
+            Self::RunStillOpen => "of the workflow is still open here",
+            Self::UnknownSearchAttribute => "has no mapping defined for search attribute",
         }
     }
 
-    /// The code of a text from a peer or from disk.
+    /// The code of a text from a peer, from disk or from a status.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let refusals = [
@@ -84,7 +91,10 @@ impl Reason {
         if text.ends_with(Self::DeepEntry.text()) {
             return Some(Self::DeepEntry);
         }
-        None
+
+        [Self::RunStillOpen, Self::UnknownSearchAttribute]
+            .into_iter()
+            .find(|reason| text.contains(reason.text()))
     }
 }
 
@@ -106,6 +116,8 @@ mod tests {
             "an entry: recursion limit reached",
             "these nodes are of different clusters (a and b); the advice of another release",
             "its rows at entry 7 are not those of the other replicas",
+            "run 0199 of the workflow is still open here",
+            "Namespace default has no mapping defined for search attribute Nope",
         ];
         for (number, text) in released.into_iter().enumerate() {
             assert_eq!(

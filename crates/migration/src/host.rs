@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mainstay_api::grpc::Frame;
-use mainstay_base::Timestamp;
+use mainstay_api::pb::google::rpc;
+use mainstay_base::{Reason, Timestamp};
+use prost::Message;
 use tonic::{Code, Request, Status};
 
 /// One of the two clusters.
@@ -75,6 +77,28 @@ impl Error {
     /// Whether a call has failed with one of these status codes.
     pub(crate) fn is(&self, codes: &[Code]) -> bool {
         matches!(self, Self::Call { status, .. } if codes.contains(&status.code()))
+    }
+
+    /// The code of the server's message, if it is one that programs act on.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Call { status, .. } => Reason::of(status.message()),
+            Self::Refused(_) => None,
+        }
+    }
+
+    /// Whether a call has failed because its namespace does not exist, which only the status's details tell.
+    pub(crate) fn is_namespace_not_found(&self) -> bool {
+        let Self::Call { status, .. } = self else {
+            return false;
+        };
+
+        let details = rpc::Status::decode(status.details())
+            .unwrap_or_default()
+            .details;
+        details
+            .iter()
+            .any(|detail| detail.type_url.ends_with(".NamespaceNotFoundFailure"))
     }
 
     /// Returns the server's message if it has refused a request for its content, and any other error

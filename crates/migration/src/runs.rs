@@ -12,7 +12,7 @@ use mainstay_api::temporal::workflow::v1::{WorkflowExecutionExtendedInfo, Workfl
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::limits::IMPORT_SIZE_MAX;
 use mainstay_base::sync::lock;
-use mainstay_base::{Knob, sometimes};
+use mainstay_base::{Knob, Reason, sometimes};
 use prost::Message;
 use tonic::Code;
 
@@ -402,7 +402,7 @@ impl Migration {
                 }
                 Err(error)
                     if error.is(&[Code::FailedPrecondition])
-                        && error.to_string().contains(mainstay_engine::STILL_OPEN) =>
+                        && error.reason() == Some(Reason::RunStillOpen) =>
                 {
                     let stale = self.target.describe(&execution(id, "")).await?;
                     return Ok(Some(Outcome::Behind(

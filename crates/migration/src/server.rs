@@ -193,11 +193,7 @@ pub(crate) fn unless<T>(result: Result<T>, codes: &[Code]) -> Result<Option<T>> 
 /// error.
 pub(crate) fn found<T>(result: Result<T>) -> Result<Option<T>> {
     match &result {
-        Err(Error::Call { status, .. })
-            if String::from_utf8_lossy(status.details()).contains("NamespaceNotFoundFailure") =>
-        {
-            result.map(Some)
-        }
+        Err(error) if error.is_namespace_not_found() => result.map(Some),
         _ => unless(result, &[Code::NotFound]),
     }
 }

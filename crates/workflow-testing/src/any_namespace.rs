@@ -12,6 +12,7 @@ use mainstay_api::temporal::operatorservice::v1::{
     AddSearchAttributesRequest, RemoveSearchAttributesRequest,
 };
 use mainstay_api::temporal::workflowservice::v1::RegisterNamespaceRequest;
+use mainstay_base::Reason;
 use mainstay_frontend::interceptor::{Interceptor, Next, RawCall, ReplyFuture};
 use prost::Message;
 use tokio::sync::Mutex;
@@ -74,7 +75,7 @@ impl AnyNamespace {
             };
             // Another call may have been first. If nobody was, the second refusal says what is missing.
             let _registered = self.register(request, &next).await;
-        } else if status.message().contains("has no mapping defined")
+        } else if Reason::of(status.message()) == Some(Reason::UnknownSearchAttribute)
             && call.method != "RespondWorkflowTaskCompleted"
         {
             // Its namespace may be about to get its attributes.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mainstay_api::record::NamespaceRecord;
 use mainstay_api::temporal::common::v1::{Memo, Payload, SearchAttributes};
 use mainstay_api::temporal::enums::v1::{IndexedValueType as Type, VersioningBehavior};
-use mainstay_base::features;
+use mainstay_base::{Reason, features};
 
 use crate::state::run::Run;
 use crate::state::search_attribute_value as value;
@@ -114,8 +114,9 @@ fn type_of(name: &str, namespace: &NamespaceRecord) -> Result<Type, String> {
     }
 
     Err(format!(
-        "Namespace {} has no mapping defined for search attribute {name}",
-        namespace.name
+        "Namespace {} {} {name}",
+        namespace.name,
+        Reason::UnknownSearchAttribute.text()
     ))
 }
 

@@ -8,7 +8,7 @@ mod read;
 use mainstay_api::log::RunCopy;
 use mainstay_api::record::{ScheduledBy, WorkflowTaskRecord, timer_row::Kind as TimerKind};
 use mainstay_api::temporal::enums::v1::EventType;
-use mainstay_base::{RunId, sometimes};
+use mainstay_base::{Reason, RunId, sometimes};
 
 use crate::relations::children;
 use crate::state::requests::{self, Kind};
@@ -22,9 +22,6 @@ use crate::workflow::{lifecycle, reset, time_skipping};
 use crate::{ApplyResult, Error};
 pub use read::check;
 use read::{CheckedCopy, Closed};
-
-/// Part of the error text for a copy that is refused because another run of its workflow is open here. That run must be copied again first.
-pub const STILL_OPEN: &str = "of the workflow is still open here";
 
 /// Stores the copy of a run, and replaces an earlier copy of it. A copy with fewer events than the stored one is ignored.
 pub(crate) fn put(tx: &mut Transaction<'_>, copy: &RunCopy) -> ApplyResult<()> {
@@ -79,7 +76,7 @@ fn becomes_current(
     let must_be_current = copy.is_current || checked.close.is_none();
     if must_be_current {
         if current.is_open() {
-            let text = format!("run {} {STILL_OPEN}", current.id);
+            let text = format!("run {} {}", current.id, Reason::RunStillOpen.text());
             return Err(Error::FailedPrecondition(text).into());
         }
         return Ok(true);
