@@ -11,13 +11,22 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
-use crate::Failure;
-
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(1);
 const TAIL_BYTES: u64 = 8 << 10;
 const TAIL_LINES: usize = 20;
+
+/// Why the user's command did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum SpawnError {
+    #[error(
+        "the command {program:?} was not found; give the program and each of its arguments behind --"
+    )]
+    NotFound { program: String },
+    #[error("the command {program:?} cannot be started: {source}")]
+    Failed { program: String, source: io::Error },
+}
 
 /// Dropping it ends the process and all that it has started.
 pub struct Child {
@@ -68,7 +77,7 @@ pub fn quoted(words: &[OsString]) -> String {
 
 impl Child {
     /// `output` gets stdout and stderr, and must be readable.
-    pub fn spawn(command: &mut Command, output: File) -> Result<Self, Failure> {
+    pub fn spawn(command: &mut Command, output: File) -> Result<Self, SpawnError> {
         let mut spawn = || {
             command
                 .stdin(Stdio::null())
@@ -79,7 +88,7 @@ impl Child {
         };
         match spawn() {
             Ok(process) => Ok(Self { process, output }),
-            Err(error) => Err(not_started(command, &error)),
+            Err(error) => Err(not_started(command, error)),
         }
     }
 
@@ -130,15 +139,11 @@ fn without_colors(text: &str) -> String {
     std::iter::once(first).chain(rest).collect()
 }
 
-fn not_started(command: &Command, error: &io::Error) -> Failure {
-    let program = command.get_program().to_string_lossy();
-    match error.kind() {
-        ErrorKind::NotFound => {
-            format!(
-                "the command {program:?} was not found; give the program and each of its arguments behind --"
-            )
-        }
-        _ => format!("the command {program:?} cannot be started: {error}"),
+fn not_started(command: &Command, source: io::Error) -> SpawnError {
+    let program = command.get_program().to_string_lossy().into_owned();
+    match source.kind() {
+        ErrorKind::NotFound => SpawnError::NotFound { program },
+        _ => SpawnError::Failed { program, source },
     }
 }
 

@@ -28,6 +28,7 @@ mod shell;
 mod surface;
 mod telemetry;
 mod times;
+mod transition;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -38,7 +39,7 @@ use cli::{Cli, Command};
 use commands::{
     auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow,
 };
-use config::{CommandLineError, Sources};
+use config::{CommandLineError, ConfigError, Sources};
 use output::tell;
 use processes::Variables;
 use serve::flags::ServerCommand;
@@ -125,8 +126,8 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
             command: ServerCommand::StartTest(flags),
         } => serve::test_server::run(&cli.global, &flags),
         Command::Server { command } => {
-            let settings =
-                Settings::of(&cli.global, command).map_err(|wrong| sources.located(wrong))?;
+            let settings = Settings::of(&cli.global, command)
+                .map_err(|wrong| sources.located(ConfigError::serve(wrong)))?;
             settings.reload.settings_from(sources);
             serve::run(settings)
         }
@@ -137,7 +138,9 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Auth { command } => auth::run(&cli.global, &command),
         Command::Ui { command } => auth::link::run(&cli.global, &command),
         Command::Certs { command } => certs::run(&cli.global, &command),
-        Command::Config { command } => config::run(&Cli::command(), &command, typed),
+        Command::Config { command } => {
+            config::run(&Cli::command(), &command, typed).map_err(|error| error.to_string())
+        }
         Command::Health(flags) => health::run(&flags),
         Command::Namespace { command } => namespace::run(&command),
         Command::Migrate(flags) => commands::migrate::run(&cli.global, &flags),
@@ -150,7 +153,9 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
             Ok(())
         }
         Command::View(flags) => commands::view::run(&flags),
-        Command::Man(flags) => shell::man(examples::documented_cli(), &flags),
+        Command::Man(flags) => {
+            shell::man(examples::documented_cli(), &flags).map_err(|error| error.to_string())
+        }
         // They say themselves how they end, see `main`.
         Command::Query(_)
         | Command::Test(_)
@@ -169,14 +174,15 @@ pub fn check<T: Into<OsString> + Clone>(
     arguments: impl IntoIterator<Item = T>,
 ) -> Result<(), String> {
     let typed = arguments.into_iter().map(Into::into).collect();
-    let (cli, sources) = parse(typed, Variables::new()).map_err(CommandLineError::into_sentence)?;
+    let (cli, sources) =
+        parse(typed, Variables::new()).map_err(|error| ConfigError::from(error).to_string())?;
     match cli.command {
         Command::Server {
             command: ServerCommand::StartTest(_),
         } => Ok(()),
         Command::Server { command } => Settings::of(&cli.global, command)
             .map(drop)
-            .map_err(|wrong| sources.located(wrong)),
+            .map_err(|wrong| sources.located(ConfigError::serve(wrong)).to_string()),
         _ => Ok(()),
     }
 }
@@ -197,4 +203,5 @@ pub fn check_environment(value: impl Fn(&str) -> Option<String>) -> Result<(), S
     LogFlags::default()
         .settings_in(LogLevel::Warn, value)
         .map(drop)
+        .map_err(|error| error.to_string())
 }

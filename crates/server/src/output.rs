@@ -7,8 +7,8 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 use std::time::{Duration, Instant};
 
+use crate::FAILED;
 use crate::global_flags::Global;
-use crate::{FAILED, Failure};
 pub use json::to_json;
 pub use mainstay_base::escape::{
     is_unprintable, printable, printable_json, printable_lines, printable_record,
@@ -17,12 +17,17 @@ pub use mainstay_base::escape::{
 /// How often a long command says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
+/// The value of `-o` is no format that the command has.
+#[derive(Debug, thiserror::Error)]
+#[error("-o {0} is not table or json")]
+pub struct UnknownFormat(String);
+
 /// Whether programs read the output: `-o json`.
-pub fn wants_json(global: &Global) -> Result<bool, Failure> {
+pub fn wants_json(global: &Global) -> Result<bool, UnknownFormat> {
     match global.ignored.output.as_deref() {
         None | Some("table" | "text") => Ok(false),
         Some("json") => Ok(true),
-        Some(other) => Err(format!("-o {other} is not table or json")),
+        Some(other) => Err(UnknownFormat(other.to_owned())),
     }
 }
 

@@ -6,7 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::Failure;
+/// The manual pages could not be written.
+#[derive(Debug, thiserror::Error)]
+#[error("the pages cannot be written to {directory}: {source}")]
+pub struct ManError {
+    directory: PathBuf,
+    source: std::io::Error,
+}
 
 /// Flags of `completion`.
 #[derive(Debug, Args)]
@@ -37,15 +43,13 @@ pub fn completion(mut cli: Command, flags: &CompletionFlags) {
 }
 
 /// Writes a page for each command.
-pub fn man(cli: Command, flags: &ManFlags) -> Result<(), Failure> {
+pub fn man(cli: Command, flags: &ManFlags) -> Result<(), ManError> {
     let directory: &Path = &flags.directory;
     let written =
         std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(cli, directory));
-    written.map_err(|error| {
-        format!(
-            "the pages cannot be written to {}: {error}",
-            directory.display()
-        )
+    written.map_err(|source| ManError {
+        directory: directory.into(),
+        source,
     })
 }
 
@@ -71,7 +75,9 @@ mod tests {
         assert!(page("mainstay.1").contains("mainstay\\-server(1)"));
         assert!(page("mainstay-server-start.1").contains("data\\-dir"));
         let file = directory.join("mainstay.1");
-        let sentence = man(Cli::command(), &ManFlags { directory: file }).expect_err("a file");
+        let sentence = man(Cli::command(), &ManFlags { directory: file })
+            .expect_err("a file")
+            .to_string();
         assert!(sentence.contains("mainstay.1: "), "{sentence}");
     }
 }

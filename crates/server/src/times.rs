@@ -7,11 +7,31 @@ use mainstay_calendar::read_time;
 
 use crate::durations;
 
-const HOW: &str = "write it as 2026-12-26 16:45 UTC, 2026-12-26T17:45+01:00, 2026-12-26 17:45 Europe/Berlin, or 1h ago";
+/// Why a text is not a point in time. The message does not repeat the text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    #[error(
+        "write it as 2026-12-26 16:45 UTC, 2026-12-26T17:45+01:00, 2026-12-26 17:45 Europe/Berlin, or 1h ago"
+    )]
+    Malformed,
+    /// The words before `ago` are no duration.
+    #[error("{reason}")]
+    InvalidDuration { reason: String },
+    #[error("it has both an offset and a time zone; leave one out")]
+    OffsetAndZone,
+    #[error("there is no time zone {zone:?}")]
+    UnknownZone { zone: String },
+    #[error(
+        "the clocks of {zone} were changed then, and showed that time twice or never; write an offset instead"
+    )]
+    Ambiguous { zone: String },
+    #[error("the year must be 1678 to 2261")]
+    OutOfRange,
+}
 
 /// A time as RFC 3339 has it, or with a blank before its offset or zone, or `now`, or a duration and `ago`. Without an
 /// offset or a zone it is UTC, whatever the machine's zone is. The error says what to write, and does not repeat the text.
-pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
+pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is =
         |word: &str, any_of: &[&str]| any_of.iter().any(|known| word.eq_ignore_ascii_case(known));
@@ -19,7 +39,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     match words.as_slice() {
         [word] if is(word, &["now"]) => Ok(now),
         [span @ .., last] if is(last, &["ago"]) => {
-            let span = durations::parse(&span.join(" "))?;
+            let span = durations::parse(&span.join(" "))
+                .map_err(|reason| TimeError::InvalidDuration { reason })?;
             in_range(i128::from(now.as_nanos()) - span.as_nanos().cast_signed())
         }
         // Go prints the zone's abbreviation behind the offset.
@@ -40,7 +61,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
                 Some((time, zone)) if !zone.contains('=') => {
                     exact(&text).or_else(|_| in_zone(time.trim(), zone))
                 }
-                _ => read_time(&text).ok_or_else(|| HOW.into()),
+                _ => read_time(&text).ok_or(TimeError::Malformed),
             }
         }
     }
@@ -53,33 +74,34 @@ fn has_no_more(rest: &[&str]) -> bool {
 }
 
 /// A time with an offset.
-fn exact(text: &str) -> Result<Timestamp, String> {
+fn exact(text: &str) -> Result<Timestamp, TimeError> {
     in_range(
         text.parse::<jiff::Timestamp>()
-            .map_err(|_| HOW)?
+            .map_err(|_| TimeError::Malformed)?
             .as_nanosecond(),
     )
 }
 
 /// What the clocks of a zone showed.
-fn in_zone(text: &str, name: &str) -> Result<Timestamp, String> {
+fn in_zone(text: &str, name: &str) -> Result<Timestamp, TimeError> {
     if exact(text).is_ok() {
-        return Err("it has both an offset and a time zone; leave one out".into());
+        return Err(TimeError::OffsetAndZone);
     }
-    let time: DateTime = text.parse().map_err(|_| HOW)?;
+    let time: DateTime = text.parse().map_err(|_| TimeError::Malformed)?;
     let zone = TimeZoneDatabase::bundled()
         .get(name)
-        .map_err(|_| format!("there is no time zone {name:?}"))?;
-    let time = zone.to_ambiguous_timestamp(time).unambiguous().map_err(|_| {
-        format!("the clocks of {name} were changed then, and showed that time twice or never; write an offset instead")
-    })?;
+        .map_err(|_| TimeError::UnknownZone { zone: name.into() })?;
+    let time = zone
+        .to_ambiguous_timestamp(time)
+        .unambiguous()
+        .map_err(|_| TimeError::Ambiguous { zone: name.into() })?;
     in_range(time.as_nanosecond())
 }
 
-fn in_range(nanos: i128) -> Result<Timestamp, String> {
+fn in_range(nanos: i128) -> Result<Timestamp, TimeError> {
     i64::try_from(nanos)
         .map(Timestamp::from_nanos)
-        .map_err(|_| "the year must be 1678 to 2261".into())
+        .map_err(|_| TimeError::OutOfRange)
 }
 
 #[cfg(test)]
@@ -88,6 +110,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Timestamp, String> {
         parse(text, read_time("2026-12-26T17:45Z").expect("is a time"))
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -22,9 +22,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, TimeoutExpired};
 
 use super::Admin;
+use super::error::{CallError, ClientError, Diagnosis};
 use super::target::{Address, Target, Way};
 use super::{pages, socket};
-use crate::Failure;
 
 /// For the connection and, with TLS, the handshake.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -33,30 +33,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 /// The server's message for a denied call. The reason may follow.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
-/// Why there is no connection.
-#[derive(Debug)]
-pub enum Problem {
-    /// Nobody is there who could be spoken to.
-    Unreachable(String),
-    /// Somebody is there, and does not answer in time.
-    Late(String),
-}
-
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
-        match problem {
-            Problem::Unreachable(sentence) | Problem::Late(sentence) => sentence,
-        }
-    }
-}
-
 /// A connection, whatever carries it.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 impl Target {
     /// Connects, and sees that the other side answers. Each call may take as long as `within` says.
-    pub async fn connect(&self, within: Option<Duration>) -> Result<Connection, Problem> {
+    pub async fn connect(&self, within: Option<Duration>) -> Result<Connection, ClientError> {
         let connection =
             InterceptedService::new(self.channel(within).await?.into(), self.headers.clone());
         self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN))
@@ -65,7 +48,7 @@ impl Target {
     }
 
     /// A connection that speaks HTTP/2, and adds no credentials.
-    pub(super) async fn channel(&self, within: Option<Duration>) -> Result<Channel, Problem> {
+    pub(super) async fn channel(&self, within: Option<Duration>) -> Result<Channel, Diagnosis> {
         let (authority, scheme) = match &self.way {
             Way::Network(address, secure) => (
                 address.to_string(),
@@ -78,13 +61,15 @@ impl Target {
         } else {
             &self.authority
         };
-        let unusable = |_| Problem::Unreachable(format!("{called:?} is not a valid server name"));
+        let invalid_name = || Diagnosis::InvalidServerName {
+            name: called.clone(),
+        };
         // The connector encrypts by itself, so the library sees no TLS.
         let endpoint =
-            Endpoint::from_shared(format!("http://{authority}")).map_err(|_| unusable(()))?;
+            Endpoint::from_shared(format!("http://{authority}")).map_err(|_| invalid_name())?;
         let origin: Uri = format!("{scheme}://{called}")
             .parse()
-            .map_err(|_| unusable(()))?;
+            .map_err(|_| invalid_name())?;
         let endpoint = endpoint.origin(origin);
         let endpoint = if let Some(within) = within {
             endpoint.timeout(within)
@@ -92,89 +77,94 @@ impl Target {
             endpoint
         };
         let Ok(channel) = endpoint.connect_with_connector(Dialer(self.clone())).await else {
-            return Err(Problem::Unreachable(self.reason().await));
+            return Err(self.diagnose().await);
         };
         Ok(channel)
     }
 
     /// Makes a call that everybody may make. A connection alone says little: the wrong protocol shows only now.
-    async fn greet(&self, connection: Connection, within: Duration) -> Result<(), Problem> {
+    async fn greet(&self, connection: Connection, within: Duration) -> Result<(), ClientError> {
         let mut request = Request::new(GetSystemInfoRequest::default());
         request.set_timeout(within);
         match WorkflowServiceClient::new(connection)
             .get_system_info(request)
             .await
         {
-            Err(status) if is_late(&status) => Err(Problem::Late(self.explain(&status))),
-            // Only what happened on the way has a source. Whatever the server itself says, it answers.
-            Err(status) if status.source().is_some() => {
-                Err(Problem::Unreachable(self.reason().await))
+            Err(status) if is_late(&status) => {
+                Err(ClientError::GreetingTimedOut(self.classify(&status)))
             }
+            // Only what happened on the way has a source. Whatever the server itself says, it answers.
+            Err(status) if status.source().is_some() => Err(self.diagnose().await.into()),
             // A proxy may keep this one call from a server that it lets others reach.
             Err(status) if pages::http_status(&status).is_some() => self
                 .wrong_port()
                 .await
-                .map_or(Ok(()), |sentence| Err(Problem::Unreachable(sentence))),
+                .map_or(Ok(()), |diagnosis| Err(diagnosis.into())),
             _ => Ok(()),
         }
     }
 
     /// Connects to the service for operators.
-    pub async fn admin(&self) -> Result<Admin, Failure> {
+    pub async fn admin(&self) -> Result<Admin, ClientError> {
         Ok(AdminServiceClient::new(
             self.connect(Some(ANSWER_WITHIN)).await?,
         ))
     }
 
-    /// What to say of a call that failed.
+    /// The error to report for a call that failed with `status`.
+    #[allow(dead_code, reason = "TEMPORARY: until the commands use it")]
+    pub fn call_error(&self, status: &Status) -> ClientError {
+        self.classify(status).into()
+    }
+
+    /// The message of [`Self::call_error`], for a caller that only prints it.
     pub fn explain(&self, status: &Status) -> String {
-        let text = status.message();
-        if let Some(http) = pages::http_status(status) {
-            return format!(
-                "{self} responds with HTTP status {http}, not with gRPC; is this the gRPC port, or is a proxy in the way?"
-            );
+        self.classify(status).to_string()
+    }
+
+    fn classify(&self, status: &Status) -> CallError {
+        let server = self.to_string();
+        if let Some(http_status) = pages::http_status(status) {
+            return CallError::NotGrpc {
+                server,
+                status: http_status.to_owned(),
+            };
         }
+
+        let reason = status.message().to_owned();
         match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => {
-                match text.strip_prefix(UNAUTHORIZED).map(str::trim) {
+                match reason.strip_prefix(UNAUTHORIZED).map(str::trim) {
                     Some("") => self.unknown_caller(),
-                    Some(reason) => reason.to_owned(),
-                    None => text.to_owned(),
+                    Some(detail) => CallError::Denied {
+                        reason: detail.to_owned(),
+                    },
+                    None => CallError::Denied { reason },
                 }
             }
-            _ if is_late(status) => format!("{self} did not respond in time"),
-            Code::Unimplemented => {
-                format!(
-                    "{self} does not know this command: is it a Mainstay server of this release?"
-                )
-            }
-            _ if status.source().is_some() => format!("the connection to {self} broke: {text}"),
-            code if text.is_empty() => format!("{self} answered {code:?}"),
-            _ => text.to_owned(),
+            _ if is_late(status) => CallError::TimedOut { server },
+            Code::Unimplemented => CallError::Unimplemented { server },
+            _ if status.source().is_some() => CallError::ConnectionBroke { server, reason },
+            code if reason.is_empty() => CallError::RefusedWithoutReason { server, code },
+            _ => CallError::Refused { reason },
         }
     }
 
-    fn unknown_caller(&self) -> String {
-        let secure = if let Way::Network(_, Some(secure)) = &self.way {
-            Some(&secure.said)
-        } else {
-            None
-        };
-        let shows_certificate = secure.is_some_and(|said| !said.client_cert_path.is_empty());
-        let near = "on the server's own machine, --data-dir DIRECTORY needs none";
+    /// Explains a denial for which the server gave no reason, by the credentials that were sent.
+    fn unknown_caller(&self) -> CallError {
+        let server = self.to_string();
+        let has_certificate = matches!(
+        &self.way,
+        Way::Network(_, Some(secure)) if !secure.said.client_cert_path.is_empty()
+        );
+
         match &self.authorization {
-            Some(value) if value.starts_with("Bearer mainstay_") => format!(
-                "{self} rejects this API key: it is unknown, expired or revoked. Create another with `mainstay auth key create`; {near}"
-            ),
-            Some(_) => format!("{self} rejects this token; its log says why"),
-            None if shows_certificate => {
-                format!(
-                    "{self} grants your certificate no role; add an access rule for it, or use an API key"
-                )
+            Some(value) if value.starts_with("Bearer mainstay_") => {
+                CallError::KeyRejected { server }
             }
-            None => format!(
-                "{self} requires authentication: add --api-key, or set TEMPORAL_API_KEY; {near}"
-            ),
+            Some(_) => CallError::TokenRejected { server },
+            None if has_certificate => CallError::CertificateWithoutRole { server },
+            None => CallError::CredentialsRequired { server },
         }
     }
 
@@ -236,17 +226,24 @@ impl tower_service::Service<Uri> for Dialer {
 impl Reach for Target {
     fn connect(&self) -> ConnectFuture<'_, Connection> {
         // Polls wait for long.
-        Box::pin(async { Ok(Self::connect(self, None).await?) })
+        Box::pin(async {
+            Self::connect(self, None)
+                .await
+                .map_err(|error| error.to_string())
+        })
     }
 
     fn open<'a>(&'a self, address: &'a str) -> ConnectFuture<'a, Stream<TcpStream>> {
         Box::pin(async move {
             let broken = |error: io::Error| format!("{address}: {error}");
-            let place = Address::parse(address)?;
+            let place = Address::parse(address).map_err(|error| error.to_string())?;
             let stream = place.open().await.map_err(broken)?;
             match &self.way {
                 Way::Network(_, Some(secure)) => {
-                    let client = secure.said.client(Verify::All, HTTP_1)?;
+                    let client = secure
+                        .said
+                        .client(Verify::All, HTTP_1)
+                        .map_err(|error| error.to_string())?;
                     client.connect(&place.host, stream).await.map_err(broken)
                 }
                 _ => Ok(stream.into()),

@@ -12,6 +12,7 @@
 //! ```
 
 mod connect;
+mod error;
 mod flags;
 mod pages;
 mod pem;
@@ -25,7 +26,7 @@ mod tests;
 use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_load_generator::Connection;
 
-pub use connect::Problem;
+pub use error::ClientError;
 pub use flags::{ClientFlags, ConnectFlags, FlagValue};
 pub use target::Target;
 

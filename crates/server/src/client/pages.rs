@@ -13,8 +13,9 @@ use tonic::codegen::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tower_service::Service;
 
+use super::error::Diagnosis;
+use super::socket;
 use super::target::{Target, Way};
-use super::{LOCAL, socket};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// What the gRPC library says before the status of an answer that is not gRPC. It has no other way to tell.
@@ -57,7 +58,7 @@ impl Target {
     }
 
     /// A sentence if what answers there looks like another port of a server.
-    pub(super) async fn wrong_port(&self) -> Option<String> {
+    pub(super) async fn wrong_port(&self) -> Option<Diagnosis> {
         let front = self
             .get("/")
             .await
@@ -76,9 +77,10 @@ impl Target {
         } else {
             return None;
         };
-        Some(format!(
-            "{self} looks like the port of {port}; pass --address with the gRPC port, as {LOCAL}"
-        ))
+        Some(Diagnosis::WrongPort {
+            server: self.to_string(),
+            service: port,
+        })
     }
 
     async fn get(&self, path: &'static str) -> Option<Response<Body>> {

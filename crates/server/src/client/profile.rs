@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::error::{ClientError, ProfileError};
 use super::flags::ConnectFlags;
 
 /// Variables and their values.
@@ -167,7 +168,7 @@ impl Profile {
     ///
     /// # Errors
     /// If the file cannot be read, or has no such profile.
-    pub fn load(flags: &ConnectFlags, environment: &Environment) -> Result<Self, String> {
+    pub fn load(flags: &ConnectFlags, environment: &Environment) -> Result<Self, ClientError> {
         let chosen = chosen(flags, environment);
         let named = flags
             .config_file
@@ -183,7 +184,7 @@ impl Profile {
         let mut profile = match (file.profile.remove(chosen.unwrap_or(DEFAULT)), chosen) {
             (Some(profile), _) => profile,
             (None, None) => Self::default(),
-            (None, Some(name)) => return Err(no_profile(name, path.as_deref(), &file)),
+            (None, Some(name)) => return Err(no_profile(name, path, file).into()),
         };
         profile.apply(environment);
         Ok(profile)
@@ -247,37 +248,41 @@ fn default_file(environment: &Environment) -> Option<PathBuf> {
     Some(folder.join("temporalio/temporal.toml"))
 }
 
-fn read(path: &Path, must_exist: bool) -> Result<File, String> {
+fn read(path: &Path, must_exist: bool) -> Result<File, ProfileError> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && !must_exist => {
             return Ok(File::default());
         }
-        Err(error) => {
-            return Err(format!(
-                "the configuration file {} cannot be read: {error}",
-                path.display()
-            ));
+        Err(source) => {
+            return Err(ProfileError::Unreadable {
+                path: path.to_path_buf(),
+                source,
+            });
         }
     };
     toml::from_str(&text).map_err(|error| {
-        // The error's own text shows the line, which may hold a key.
         let line = error.span().map_or(1, |span| {
             text[..span.start.min(text.len())].lines().count().max(1)
         });
-        format!("{}, line {line}: {}", path.display(), error.message())
+        ProfileError::Malformed {
+            path: path.to_path_buf(),
+            line,
+            reason: error.message().to_owned(),
+        }
     })
 }
 
-fn no_profile(name: &str, path: Option<&Path>, file: &File) -> String {
-    let path = path.map_or("the configuration file".to_owned(), |path| {
-        path.display().to_string()
-    });
-    match file.profile.keys().cloned().collect::<Vec<_>>().join(", ") {
-        known if known.is_empty() => {
-            format!("there is no profile {name}: {path} has none, or does not exist")
-        }
-        known => format!("there is no profile {name} in {path}; there are {known}"),
+/// The error for a profile that `file` does not have.
+fn no_profile(name: &str, path: Option<PathBuf>, file: File) -> ProfileError {
+    let name = name.to_owned();
+    let known: Vec<String> = file.profile.into_keys().collect();
+
+    // A single profile with an empty name leaves nothing to list.
+    if known.iter().all(String::is_empty) {
+        ProfileError::NoProfiles { name, path }
+    } else {
+        ProfileError::UnknownProfile { name, path, known }
     }
 }
 
@@ -346,8 +351,9 @@ mod tests {
             ),
             ("", "PEM")
         );
-        let missing =
-            Profile::load(&flags(Some("prd")), &Environment::new()).expect_err("has none");
+        let missing = Profile::load(&flags(Some("prd")), &Environment::new())
+            .expect_err("has none")
+            .to_string();
         assert!(missing.ends_with("there are default, prod"), "{missing}");
     }
 
@@ -360,7 +366,9 @@ mod tests {
             config_file: Some(path),
             ..ConnectFlags::default()
         };
-        let sentence = Profile::load(&flags, &Environment::new()).expect_err("is broken");
+        let sentence = Profile::load(&flags, &Environment::new())
+            .expect_err("is broken")
+            .to_string();
         assert!(
             sentence.contains("temporal.toml, line 2: ") && !sentence.contains("secret"),
             "{sentence}"

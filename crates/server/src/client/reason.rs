@@ -2,10 +2,10 @@
 //! below them.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use mainstay_base::Certificate;
-use mainstay_calendar::rfc3339;
 use mainstay_tls::expiry::Chain;
 use mainstay_tls::{HTTP_2, Verify, rejection};
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::connect::Io;
+use super::error::{Diagnosis, TrustedCa};
 use super::profile::Tls;
 use super::target::{Address, Secure, Target, Way};
 
@@ -32,199 +33,200 @@ impl Target {
         }
     }
 
-    /// Whether nobody listens there.
+    /// Whether no process listens on the target's port or socket.
     pub async fn is_silent(&self) -> bool {
-        let refused = |error: &io::Error| {
-            matches!(
-                error.kind(),
-                io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
-            )
-        };
         match &self.way {
-            Way::Socket(_) => self.dial().await.err().is_some_and(|error| refused(&error)),
+            Way::Socket(_) => self
+                .dial()
+                .await
+                .is_err_and(|error| has_no_listener(&error)),
             Way::Network(address, _) => address
                 .open()
                 .await
-                .err()
-                .is_some_and(|error| refused(&error)),
+                .is_err_and(|error| has_no_listener(&error)),
         }
     }
 
-    /// The reason, as a sentence.
-    pub(super) async fn reason(&self) -> String {
-        match &self.way {
-            Way::Socket(directory) => {
-                let path = directory.join(super::socket::NAME);
-                let path = path.display();
-                match self.dial().await {
-                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                        format!(
-                            "{path} is for the user who runs the server, and for root; run this command as one of them"
-                        )
-                    }
-                    Err(error)
-                        if matches!(
-                            error.kind(),
-                            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-                        ) =>
-                    {
-                        format!(
-                            "no server is listening at {path}; start the one that keeps its data there, or name another --data-dir"
-                        )
-                    }
-                    Err(error) => format!("{path} cannot be used: {error}"),
-                    Ok(_) => format!(
-                        "the server at {path} denies this user access; run this command as its owner, or as root"
-                    ),
-                }
-            }
-            Way::Network(address, secure) => match address.open().await {
-                Err(error) => unreachable(address, &error),
-                Ok(_) => match secure {
-                    Some(secure) => self.reason_with_tls(address, secure).await,
-                    None if speaks_tls(address).await => format!(
-                        "{address} requires TLS: add --tls-ca-path FILE with the CA of its certificate, or --tls if a public CA signed it"
-                    ),
-                    None => {
-                        format!("{address} responds, but not with gRPC; is this the gRPC port?")
-                    }
+    /// Finds out why a connection has failed, by connecting again one layer at a time.
+    pub(super) async fn diagnose(&self) -> Diagnosis {
+        let (address, secure) = match &self.way {
+            Way::Socket(directory) => return self.diagnose_socket(directory).await,
+            Way::Network(address, secure) => (address, secure),
+        };
+
+        match address.open().await {
+            Err(error) => diagnose_tcp(address, error),
+            Ok(_) => match secure {
+                Some(secure) => self.diagnose_tls(address, secure).await,
+                None if speaks_tls(address).await => Diagnosis::TlsRequired {
+                    address: address.to_string(),
+                },
+                None => Diagnosis::NotGrpc {
+                    address: address.to_string(),
                 },
             },
         }
     }
 
-    async fn reason_with_tls(&self, address: &Address, secure: &Secure) -> String {
+    async fn diagnose_socket(&self, directory: &Path) -> Diagnosis {
+        let path = directory.join(super::socket::NAME);
+        match self.dial().await {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Diagnosis::SocketForbidden { path }
+            }
+            Err(error) if has_no_listener(&error) => Diagnosis::SocketNotListening { path },
+            Err(source) => Diagnosis::SocketUnusable { path, source },
+            // The socket accepts connections, so the server has closed the earlier one after checking the user.
+            Ok(_) => Diagnosis::SocketUserDenied { path },
+        }
+    }
+
+    /// Diagnoses a server that accepts TCP connections, for a client that uses TLS.
+    async fn diagnose_tls(&self, server: &Address, secure: &Secure) -> Diagnosis {
+        let address = server.to_string();
+
+        // With TLS 1.3, the rejection of a client certificate arrives only after the handshake, so a greeting follows.
         let error = match self.dial().await {
             Ok(mut stream) => match greet(&mut stream).await {
-                Ok(true) => return format!("the connection to {address} broke; try again"),
-                Ok(false) => {
-                    return format!(
-                        "{address} responds, but not with gRPC; is this the gRPC port?"
-                    );
-                }
+                Ok(true) => return Diagnosis::ConnectionBroke { address },
+                Ok(false) => return Diagnosis::NotGrpc { address },
                 Err(error) => error,
             },
             Err(error) => error,
         };
+
         let tls_error = error
             .get_ref()
             .and_then(|inner| inner.downcast_ref::<TlsError>());
-        if let Some(explained) = tls_error.and_then(rejection::explanation) {
-            return format!("the certificate of {address} {explained}");
+        if let Some(reason) = tls_error.and_then(rejection::explanation) {
+            return Diagnosis::CertificateRejected {
+                address,
+                reason: reason.to_string(),
+            };
         }
+
         match tls_error {
             Some(TlsError::InvalidCertificate(problem)) => {
-                bad_certificate(address, &secure.said, problem).await
+                diagnose_certificate(server, &secure.said, problem).await
             }
             Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
-                format!(
-                    "{address} requires a client certificate (mTLS): add --tls-cert-path and --tls-key-path"
-                )
+                Diagnosis::ClientCertificateRequired { address }
             }
-            _ if speaks_plain(address).await => {
-                let because = if self.authorization.is_some() {
-                    ", and an API key turns it on"
-                } else {
-                    ""
-                };
-                format!(
-                    "{address} does not use TLS{because}: add --tls=false if the network between is trusted, or give the server a certificate"
-                )
-            }
+            _ if speaks_plain(server).await => Diagnosis::TlsNotOffered {
+                address,
+                has_key: self.authorization.is_some(),
+            },
             Some(TlsError::AlertReceived(alert)) if !secure.said.client_cert_path.is_empty() => {
-                format!(
-                    "{address} does not accept {}: {alert:?}",
-                    secure.said.client_cert_path
-                )
+                Diagnosis::ClientCertificateRejected {
+                    address,
+                    path: secure.said.client_cert_path.clone(),
+                    alert: *alert,
+                }
             }
-            _ => format!("TLS with {address} fails: {error}"),
+            _ => Diagnosis::TlsFailed {
+                address,
+                source: error,
+            },
         }
     }
 }
 
-fn unreachable(address: &Address, error: &io::Error) -> String {
+/// Whether a connection failed because no process listens on the port or the socket.
+fn has_no_listener(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+    )
+}
+
+fn diagnose_tcp(server: &Address, error: io::Error) -> Diagnosis {
+    let address = server.to_string();
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => {
-            format!(
-                "no server is listening at {address}; start one with `mainstay server start-dev`, or pass another --address"
-            )
-        }
-        io::ErrorKind::TimedOut => {
-            format!(
-                "{address} does not answer: is the machine up, and does a firewall let this port through?"
-            )
-        }
-        _ => format!("{address} cannot be reached: {error}; pass another --address"),
+        io::ErrorKind::ConnectionRefused => Diagnosis::NotListening { address },
+        io::ErrorKind::TimedOut => Diagnosis::ConnectTimedOut { address },
+        _ => Diagnosis::ConnectFailed {
+            address,
+            source: error,
+        },
     }
 }
 
-async fn bad_certificate(address: &Address, said: &Tls, problem: &CertificateError) -> String {
-    let chain = presented(address).await;
-    let shown = chain
+/// Explains why the server's certificate failed verification. It fetches the chain again, for its names and dates.
+async fn diagnose_certificate(
+    server: &Address,
+    tls: &Tls,
+    problem: &CertificateError,
+) -> Diagnosis {
+    let address = server.to_string();
+    let chain = presented(server).await;
+    let leaf = chain
         .as_ref()
         .map(|chain| chain.leaf.subject.clone())
         .unwrap_or_default();
+
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            let whose = match (
-                said.server_ca_cert_path.as_str(),
-                said.server_ca_cert_data.is_empty(),
-            ) {
-                ("", true) => "no CA that this system trusts has signed".to_owned(),
-                ("", false) => "the given CA has not signed".to_owned(),
-                (path, _) => format!("the CA in {path} has not signed"),
-            };
-            format!(
-                "{whose} the certificate of {address}; name the file of the one that has with --tls-ca-path"
-            )
+            Diagnosis::UnknownIssuer {
+                address,
+                trusted: trusted_ca(tls),
+            }
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            let name = if said.server_name.is_empty() {
-                &address.host
+            let expected = if tls.server_name.is_empty() {
+                &server.host
             } else {
-                &said.server_name
+                &tls.server_name
             };
-            wrong_name(address, name, &shown)
+            wrong_name(address, expected, leaf)
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            match chain
+            let expired_intermediate = chain
                 .as_ref()
                 .map(Chain::first_to_expire)
-                .filter(|first| first.subject != shown)
-            {
-                Some(issuer) => format!(
-                    "the intermediate CA {:?} in the certificate chain of {address} expired at {}; its server needs a new chain",
-                    issuer.subject.common_name,
-                    rfc3339(issuer.subject.not_after)
-                ),
-                None => format!(
-                    "the certificate of {address} expired at {}; its server needs a new one: mainstay certs create-node NAME --renew",
-                    rfc3339(shown.not_after)
-                ),
+                .filter(|first| first.subject != leaf);
+            match expired_intermediate {
+                Some(issuer) => Diagnosis::IntermediateExpired {
+                    address,
+                    name: issuer.subject.common_name.clone(),
+                    at: issuer.subject.not_after,
+                },
+                None => Diagnosis::CertificateExpired {
+                    address,
+                    at: leaf.not_after,
+                },
             }
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            format!(
-                "the certificate of {address} is not valid yet: is the clock of this machine right?"
-            )
+            Diagnosis::CertificateNotYetValid { address }
         }
-        problem => format!("the certificate of {address} cannot be trusted: {problem}"),
+        problem => Diagnosis::CertificateUntrusted {
+            address,
+            problem: problem.clone(),
+        },
     }
 }
 
-fn wrong_name(address: &Address, name: &str, shown: &Certificate) -> String {
-    let names: Vec<&str> = shown
-        .dns_names
-        .iter()
-        .chain(&shown.addresses)
-        .map(String::as_str)
-        .collect();
-    match names.first() {
-        Some(first) => format!(
-            "the certificate of {address} is not for {name}, but for {}; use one of these names, or add --tls-server-name {first}",
-            names.join(", ")
-        ),
-        None => format!("the certificate of {address} names no host; the server needs another one"),
+fn trusted_ca(tls: &Tls) -> TrustedCa {
+    if !tls.server_ca_cert_path.is_empty() {
+        TrustedCa::File(tls.server_ca_cert_path.clone())
+    } else if !tls.server_ca_cert_data.is_empty() {
+        TrustedCa::Inline
+    } else {
+        TrustedCa::System
+    }
+}
+
+/// The diagnosis for a certificate that is not valid for the `expected` name.
+fn wrong_name(address: String, expected: &str, leaf: Certificate) -> Diagnosis {
+    let names: Vec<String> = leaf.dns_names.into_iter().chain(leaf.addresses).collect();
+    match names.first().cloned() {
+        Some(suggested) => Diagnosis::WrongName {
+            address,
+            expected: expected.to_owned(),
+            names,
+            suggested,
+        },
+        None => Diagnosis::NoHostName { address },
     }
 }
 

@@ -8,6 +8,7 @@ use mainstay_load_generator::Headers;
 use mainstay_tls::{Client, ClientOptions, HTTP_2, Pair, Verify};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
+use super::error::ClientError;
 use super::flags::{ConnectFlags, FlagValue};
 use super::pem::Pem;
 use super::profile::{self, Environment, Profile, Tls};
@@ -53,7 +54,7 @@ impl Target {
     ///
     /// # Errors
     /// A sentence about what cannot be used.
-    pub fn new(flags: &ConnectFlags, namespace: Option<&str>) -> Result<Self, String> {
+    pub fn new(flags: &ConnectFlags, namespace: Option<&str>) -> Result<Self, ClientError> {
         let texts = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -64,7 +65,7 @@ impl Target {
     ///
     /// # Errors
     /// If it is no address.
-    pub fn plain(address: &str) -> Result<Self, String> {
+    pub fn plain(address: &str) -> Result<Self, ClientError> {
         Ok(Self::over(
             Way::Network(Address::parse(address)?, None),
             LOCAL_NAMESPACE.to_owned(),
@@ -75,7 +76,10 @@ impl Target {
     ///
     /// # Errors
     /// A sentence about what cannot be used.
-    pub fn of_profile(flags: &ConnectFlags, name: &str) -> Result<(Self, Option<String>), String> {
+    pub fn of_profile(
+        flags: &ConnectFlags,
+        name: &str,
+    ) -> Result<(Self, Option<String>), ClientError> {
         let flags = ConnectFlags {
             profile: Some(name.into()),
             config_file: flags.config_file.clone(),
@@ -91,7 +95,7 @@ impl Target {
     ///
     /// # Errors
     /// A sentence about what cannot be used.
-    pub fn second(flags: &ConnectFlags) -> Result<Self, String> {
+    pub fn second(flags: &ConnectFlags) -> Result<Self, ClientError> {
         Self::of(
             flags,
             None,
@@ -117,7 +121,7 @@ impl Target {
         flags: &ConnectFlags,
         namespace: Option<&str>,
         environment: &Environment,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ClientError> {
         let profile = Profile::load(flags, environment)?;
         let typed = flags.address.as_ref().and_then(FlagValue::typed);
         let namespace = namespace.unwrap_or(&profile.namespace);
@@ -167,10 +171,9 @@ impl Target {
         Ok(target)
     }
 
-    fn add_key(&mut self, key: &str) -> Result<(), String> {
+    fn add_key(&mut self, key: &str) -> Result<(), ClientError> {
         if is_api_key(key) {
-            ApiKey::parse(key)
-                .map_err(|problem| format!("the API key is malformed: {problem}; copy it again"))?;
+            ApiKey::parse(key).map_err(ClientError::MalformedKey)?;
         }
         let value = format!("Bearer {key}");
         self.add_header("authorization", &value)?;
@@ -178,14 +181,15 @@ impl Target {
         Ok(())
     }
 
-    fn add_header(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn add_header(&mut self, name: &str, value: &str) -> Result<(), ClientError> {
         let parsed = AsciiMetadataKey::from_bytes(name.as_bytes());
-        let parsed = parsed.map_err(|_| format!("{name:?} is not a valid header name"))?;
-        let mut value = AsciiMetadataValue::try_from(value).map_err(|_| {
-            format!(
-                "the value of {name} has a character that no header can carry, such as a line's end"
-            )
+        let parsed = parsed.map_err(|_| ClientError::InvalidHeaderName {
+            name: name.to_owned(),
         })?;
+        let mut value =
+            AsciiMetadataValue::try_from(value).map_err(|_| ClientError::InvalidHeaderValue {
+                name: name.to_owned(),
+            })?;
         value.set_sensitive(true);
         self.headers.add(parsed, value);
         Ok(())
@@ -246,8 +250,12 @@ fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
 
 impl Tls {
     /// A client that speaks so. `verify` may ask for less than the profile does.
-    pub(super) fn client(&self, verify: Verify, protocol: &'static [u8]) -> Result<Client, String> {
-        let failed = |error| format!("a certificate cannot be handed over: {error}");
+    pub(super) fn client(
+        &self,
+        verify: Verify,
+        protocol: &'static [u8],
+    ) -> Result<Client, ClientError> {
+        let failed = ClientError::PemPipe;
         let authorities = Pem::new(
             &self.server_ca_cert_path,
             &self.server_ca_cert_data,
@@ -274,10 +282,8 @@ impl Tls {
                 key: key.path().into(),
             }),
             (None, None) => None,
-            (Some(_), None) => return Err("a certificate needs its key: add --tls-key-path".into()),
-            (None, Some(_)) => {
-                return Err("a key needs its certificate: add --tls-cert-path".into());
-            }
+            (Some(_), None) => return Err(ClientError::CertificateWithoutKey),
+            (None, Some(_)) => return Err(ClientError::KeyWithoutCertificate),
         };
         let options = ClientOptions {
             ca_file: authorities.as_ref().map(|pem| pem.path().into()),
@@ -292,14 +298,17 @@ impl Tls {
         };
         Client::new(&options).map_err(|problem| {
             let given = [authorities, certificate, key].into_iter().flatten();
-            given.fold(problem, |sentence, pem| pem.named(&sentence))
+            let reason = given.fold(problem, |sentence, pem| pem.named(&sentence));
+            ClientError::InvalidTlsFiles { reason }
         })
     }
 }
 
 impl Address {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not ADDRESS:PORT, as {LOCAL}");
+    pub fn parse(text: &str) -> Result<Self, ClientError> {
+        let wrong = || ClientError::InvalidAddress {
+            text: text.to_owned(),
+        };
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
                 (host, port.parse().map_err(|_| wrong())?)
@@ -350,7 +359,7 @@ mod tests {
     }
 
     fn target(flags: &ConnectFlags, pairs: &[(&str, &str)]) -> Result<Target, String> {
-        Target::of(flags, None, &environment(pairs))
+        Target::of(flags, None, &environment(pairs)).map_err(|error| error.to_string())
     }
 
     fn reached(flags: &ConnectFlags, pairs: &[(&str, &str)]) -> (String, bool) {
@@ -423,7 +432,11 @@ mod tests {
 
     #[test]
     fn addresses_are_read_as_people_write_them() {
-        let read = |text: &str| Address::parse(text).map(|address| address.to_string());
+        let read = |text: &str| {
+            Address::parse(text)
+                .map(|address| address.to_string())
+                .map_err(|error| error.to_string())
+        };
         for (text, address) in [
             ("a.example:1", "a.example:1"),
             ("a", "a:7233"),

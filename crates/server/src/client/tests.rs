@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
 
-use super::{ConnectFlags, Problem, Target};
+use super::{ConnectFlags, Target};
 
 /// Answers every call, if only by saying that it does not know it.
 async fn converse(stream: Stream<TcpStream>) {
@@ -83,7 +83,7 @@ async fn problem(port: u16, flags: ConnectFlags) -> String {
     let target = Target::of(&flags, None, &said).unwrap_or_else(|problem| panic!("{problem}"));
     match target.connect(None).await {
         Ok(_) => "connected".to_owned(),
-        Err(Problem::Unreachable(sentence) | Problem::Late(sentence)) => sentence,
+        Err(error) => error.to_string(),
     }
 }
 

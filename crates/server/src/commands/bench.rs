@@ -73,5 +73,5 @@ pub fn run(arguments: BenchArguments) -> Result<(), Failure> {
 }
 
 fn place(flags: &BenchPlace) -> Result<Target, Failure> {
-    Target::new(&flags.client.connect, flags.namespace.typed())
+    Target::new(&flags.client.connect, flags.namespace.typed()).map_err(|error| error.to_string())
 }

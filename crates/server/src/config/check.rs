@@ -6,31 +6,29 @@ use std::path::Path;
 use clap::Command;
 use clap::error::ErrorKind;
 
+use super::ConfigError;
 use super::completed::{complete, settings};
 use super::definitions::{Definitions, Which};
 use super::file::{self, Mistake};
 use super::layers::{Layers, Origin, SettingValue};
 use super::named_files;
-use super::sources::CommandLineError;
-use crate::Failure;
 use crate::processes::Variables;
 use crate::serve::addresses;
 use crate::serve::dynamic_config::file::DynamicFile;
 
 /// Says what is wrong, and how many values are fine if nothing is. Of `variables` only the names count: the server may
 /// get other values.
-pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, Failure> {
-    const BETWEEN: &str = "\nmainstay: ";
-    let (name, content) = (path.display(), file::read(path)?);
-    let lines = |mistakes: Vec<Mistake>| -> Vec<String> {
-        mistakes
-            .iter()
-            .map(|mistake| format!("{name}, line {}: {}", mistake.line, mistake.what))
-            .collect()
+pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, ConfigError> {
+    let name = path.display();
+    let content = file::read(path).map_err(ConfigError::serve)?;
+    let findings = |mistakes, insecure| ConfigError::Findings {
+        path: path.into(),
+        mistakes,
+        insecure,
     };
     if is_dynamic(path, &content) {
         let file =
-            DynamicFile::parse(&content).map_err(|mistakes| lines(mistakes).join(BETWEEN))?;
+            DynamicFile::parse(&content).map_err(|mistakes| findings(mistakes, Vec::new()))?;
         return Ok(format!(
             "{name} is a valid dynamic configuration file{}",
             file.report(&[]).text()
@@ -38,12 +36,8 @@ pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, 
     }
     let mut of_variables = Layers::default();
     of_variables.add_variables(&Definitions::of(cli, Which::Start), variables, None);
-    let insecure: Vec<_> = of_variables
-        .insecure
-        .into_iter()
-        .map(|remark| remark.what)
-        .collect();
-    match layers(cli, &content).map_err(lines) {
+    let insecure = of_variables.insecure;
+    match layers(cli, &content) {
         Ok(layers) if insecure.is_empty() => {
             let more = together(cli, path, &layers)?;
             Ok(format!(
@@ -51,8 +45,8 @@ pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, 
                 layers.given.len()
             ))
         }
-        Ok(_) => Err(insecure.join(BETWEEN)),
-        Err(mistakes) => Err([mistakes, insecure].concat().join(BETWEEN)),
+        Ok(_) => Err(findings(Vec::new(), insecure)),
+        Err(mistakes) => Err(findings(mistakes, insecure)),
     }
 }
 
@@ -109,7 +103,7 @@ fn mistakes(layers: &Layers) -> Vec<Mistake> {
 
 /// Whether a server would start with the file. Returns further lines, each beginning with a new line: what it needs
 /// besides, which may come from flags or variables, and what there is to say about the files that it names.
-fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failure> {
+fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, ConfigError> {
     let definitions = Definitions::of(cli, Which::Start);
     let which = |given: &SettingValue| definitions.find(&given.name).map(|setting| setting.which);
     let is_for_dev = layers
@@ -145,12 +139,9 @@ fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failu
             .map_err(|wrong| completed.located(wrong))?,
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             let places = completed.places(&error.to_string());
-            format!(
-                "\n{}",
-                CommandLineError::Usage(error, places).into_sentence()
-            )
+            format!("\n{}", ConfigError::Usage { error, places })
         }
-        Err(error) => return Err(completed.located(error.to_string())),
+        Err(error) => return Err(completed.located(error.into())),
     };
     // These are checked also in a file that the nodes of a cluster share, which lacks what is each node's own.
     let join = layers
@@ -162,7 +153,7 @@ fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, Failu
         .into_iter()
         .next()
     {
-        return Err(completed.located(wrong));
+        return Err(completed.located(ConfigError::serve(wrong)));
     }
     Ok(needs + &named_files::check(&completed).map_err(|wrong| completed.located(wrong))?)
 }
@@ -174,13 +165,13 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    fn check(text: &str) -> Result<String, Failure> {
+    fn check(text: &str) -> Result<String, String> {
         let file = tempfile::NamedTempFile::new().expect("there is room");
         std::fs::write(file.path(), text).expect("can be written");
         let named = |said: String| said.replace(&file.path().display().to_string(), "F");
         run(&Cli::command(), file.path(), &Variables::new())
             .map(named)
-            .map_err(named)
+            .map_err(|error| named(error.to_string()))
     }
 
     #[test]

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, FromArgMatches};
 
+use super::ConfigError;
 use super::definitions::{DYNAMIC, Definitions, Setting, Which};
 use super::file;
 use super::layers::{Layers, Origin, Remark, SettingValue, dynamic_slot};
 use super::variables;
-use crate::Failure;
 use crate::global_flags::Global;
 use crate::processes::Variables;
 use crate::serve::flags::ServerCommand;
@@ -56,7 +56,7 @@ pub fn complete(
     cli: &Command,
     arguments: &[OsString],
     variables: &Variables,
-) -> Result<EffectiveConfig, Failure> {
+) -> Result<EffectiveConfig, ConfigError> {
     let unchanged = EffectiveConfig {
         cli: cli.clone(),
         arguments: arguments.to_vec(),
@@ -85,7 +85,8 @@ pub fn complete(
     let content = file
         .as_deref()
         .map(file::read)
-        .transpose()?
+        .transpose()
+        .map_err(ConfigError::serve)?
         .unwrap_or_default();
     let layers = layers(&definitions, file.as_deref(), &content, variables)?;
     let mut given = layers.given;
@@ -193,23 +194,24 @@ fn layers(
     file: Option<&Path>,
     content: &[u8],
     variables: &Variables,
-) -> Result<Layers, Failure> {
+) -> Result<Layers, ConfigError> {
     let home = std::env::var("HOME")
         .ok()
         .filter(|home| home.starts_with('/'));
     let mut layers = Layers::default();
     if let Some(path) = file {
-        let entries = file::entries(content).map_err(|mistakes| {
-            let said = mistakes
-                .first()
-                .map(|first| format!(", line {}: {}", first.line, first.what));
-            format!("{}{}", path.display(), said.unwrap_or_default())
+        let entries = file::entries(content).map_err(|mistakes| ConfigError::Syntax {
+            path: path.into(),
+            first: mistakes.into_iter().next(),
         })?;
         layers.add_file(definitions, entries, home.as_deref());
     }
     layers.add_variables(definitions, variables, home.as_deref());
     match layers.wrong.first() {
-        Some(wrong) => Err(wrong.sentence(file)),
+        Some(remark) => Err(ConfigError::InvalidValue {
+            remark: remark.clone(),
+            file: file.map(Path::to_path_buf),
+        }),
         None => Ok(layers),
     }
 }
@@ -238,12 +240,14 @@ fn typed(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
 }
 
 /// The settings of a parsed command line; none if it starts no server.
-pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, Failure>> {
+pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, ConfigError>> {
     let command = ServerCommand::from_arg_matches(matches.subcommand_matches("server")?);
     let both = command.and_then(|command| Ok((Global::from_arg_matches(matches)?, command)));
     Some(
-        both.map_err(|error| error.to_string())
-            .and_then(|(global, command)| Settings::of(&global, command)),
+        both.map_err(ConfigError::Flags)
+            .and_then(|(global, command)| {
+                Settings::of(&global, command).map_err(ConfigError::serve)
+            }),
     )
 }
 
@@ -261,12 +265,15 @@ impl EffectiveConfig {
     }
 
     /// Adds to a sentence that names flags where they were set, if nobody typed them.
-    pub fn located(&self, sentence: String) -> String {
-        let places = self.places(&sentence);
+    pub fn located(&self, error: ConfigError) -> ConfigError {
+        let places = self.places(&error.to_string());
         if places.is_empty() {
-            sentence
+            error
         } else {
-            format!("{} ({places})", sentence.trim_end())
+            ConfigError::Located {
+                source: Box::new(error),
+                places,
+            }
         }
     }
 
@@ -362,13 +369,13 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    fn completed(line: &str, variables: &[(&str, &str)]) -> Result<EffectiveConfig, Failure> {
+    fn completed(line: &str, variables: &[(&str, &str)]) -> Result<EffectiveConfig, String> {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let variables = variables
             .iter()
             .map(|(name, value)| ((*name).to_owned(), Ok((*value).to_owned())))
             .collect();
-        complete(&Cli::command(), &arguments, &variables)
+        complete(&Cli::command(), &arguments, &variables).map_err(|error| error.to_string())
     }
 
     fn line(completed: &EffectiveConfig) -> String {
@@ -455,14 +462,20 @@ mod tests {
     fn sentences_about_flags_say_where_they_were_set() {
         let completed =
             completed("mainstay server start", &[("MAINSTAY_REPLICAS", "4")]).expect("is a number");
+        let located = |what: &str| {
+            let remark = Remark {
+                origin: Origin::Flag,
+                what: what.into(),
+            };
+            completed
+                .located(ConfigError::InvalidValue { remark, file: None })
+                .to_string()
+        };
         assert_eq!(
-            completed.located("--replicas 4 is odd".into()),
+            located("--replicas 4 is odd"),
             "--replicas 4 is odd (--replicas is set in MAINSTAY_REPLICAS)"
         );
-        assert_eq!(
-            completed.located("--replicas-x, --shards".into()),
-            "--replicas-x, --shards"
-        );
+        assert_eq!(located("--replicas-x, --shards"), "--replicas-x, --shards");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 mod check;
 mod completed;
 pub mod definitions;
+mod error;
 mod file;
 mod layers;
 mod mistakes;
@@ -20,11 +21,11 @@ use std::path::{Path, PathBuf};
 use clap::error::ErrorKind;
 use clap::{Args, Command, Subcommand};
 
-use crate::Failure;
 use crate::output::{print, tell};
 use crate::processes::Variables;
 use crate::serve::settings::Settings;
 use definitions::Which;
+pub use error::ConfigError;
 pub use sources::{CommandLineError, Sources};
 pub use variables::of_process;
 
@@ -73,7 +74,7 @@ pub struct ShowFlags {
 }
 
 /// Names what is wrong with single values of a file.
-pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), Failure> {
+pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), String> {
     let said = |mistakes: Vec<file::Mistake>| {
         mistakes
             .into_iter()
@@ -98,7 +99,7 @@ pub fn json_example(cli: &Command) -> String {
 /// A start command that was looked at and not carried out.
 pub struct Inspection {
     /// What the server works with, or why it would not start.
-    pub settings: Result<Settings, Failure>,
+    pub settings: Result<Settings, ConfigError>,
     pub file: Option<PathBuf>,
     /// Each setting and where it comes from, without secrets.
     pub lines: String,
@@ -111,13 +112,15 @@ pub fn look(
     cli: &Command,
     typed: &[OsString],
     variables: &Variables,
-) -> Result<Inspection, Failure> {
+) -> Result<Inspection, ConfigError> {
     let completed = completed::complete(cli, typed, variables)?;
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
     let settings = match completed.parse() {
-        Ok(matches) => completed::settings(&matches)
-            .unwrap_or_else(|| Err("this command starts no server".into())),
-        Err(error) => Err(CommandLineError::Usage(error, String::new()).into_sentence()),
+        Ok(matches) => completed::settings(&matches).unwrap_or(Err(ConfigError::NotAStartCommand)),
+        Err(error) => Err(ConfigError::Usage {
+            error,
+            places: String::new(),
+        }),
     };
     let settings = settings.map_err(|wrong| completed.located(wrong));
     Ok(Inspection {
@@ -129,7 +132,7 @@ pub fn look(
 }
 
 /// Does what one of the commands says; `typed` is the whole command line.
-pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), Failure> {
+pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), ConfigError> {
     let text = match command {
         ConfigCommand::Check { file } => check::run(cli, file, &of_process())? + "\n",
         ConfigCommand::Example { dev } => {
@@ -142,7 +145,7 @@ pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result
     Ok(())
 }
 
-fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
+fn show(cli: &Command, typed: &[OsString]) -> Result<(), ConfigError> {
     let completed = completed::complete(cli, &as_start(typed), &of_process())?;
     let problem = completed.parse().err();
     if let Some(error) = problem
@@ -164,7 +167,10 @@ fn show(cli: &Command, typed: &[OsString]) -> Result<(), Failure> {
         .for_each(|warning| tell(format_args!("mainstay: {warning}")));
     // What is missing may be on the command line of the real start.
     let missing = problem.map(|error| {
-        completed.located(CommandLineError::Usage(error, String::new()).into_sentence())
+        completed.located(ConfigError::Usage {
+            error,
+            places: String::new(),
+        })
     });
     missing
         .iter()

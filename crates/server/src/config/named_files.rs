@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::FromArgMatches;
 
+use super::ConfigError;
 use super::completed::{Effective, EffectiveConfig, lenient, start};
 use super::definitions::{DYNAMIC, Definitions, Which};
-use crate::Failure;
 use crate::serve::auth::{self, AuthFlags};
 use crate::serve::dynamic_config::file::DynamicFile;
 use crate::serve::nexus::NexusFlags;
@@ -17,7 +17,7 @@ use crate::serve::tls::{Ports, TlsFlags};
 const WRITTEN: [&str; 1] = ["audit-log"];
 
 /// Fails for what would stop a start. Returns what else there is to say, each line beginning with a new line.
-pub fn check(completed: &EffectiveConfig) -> Result<String, Failure> {
+pub fn check(completed: &EffectiveConfig) -> Result<String, ConfigError> {
     let mut said = String::new();
     let hidden = hidden_files(completed);
     if hidden.is_empty() {
@@ -49,14 +49,17 @@ pub fn check(completed: &EffectiveConfig) -> Result<String, Failure> {
             Some(why) => format!("\n{name} was not checked: {why}"),
             None => format!(
                 "\n{name} is a valid dynamic configuration file{}",
-                DynamicFile::read(path)?.report(&pairs).text()
+                DynamicFile::read(path)
+                    .map_err(ConfigError::serve)?
+                    .report(&pairs)
+                    .text()
             ),
         };
     }
     Ok(said)
 }
 
-fn check_security(completed: &EffectiveConfig) -> Result<(), Failure> {
+fn check_security(completed: &EffectiveConfig) -> Result<(), ConfigError> {
     // Other flags that a start needs may be missing.
     let matches = lenient(&completed.cli, &completed.arguments);
     let Some((_, flags)) = matches.as_ref().and_then(start) else {
@@ -68,27 +71,30 @@ fn check_security(completed: &EffectiveConfig) -> Result<(), Failure> {
     ) else {
         return Ok(());
     };
-    Ports::open(&tls)?;
+    Ports::open(&tls).map_err(ConfigError::serve)?;
     NexusFlags::from_arg_matches(flags)
         .ok()
         .map(NexusFlags::client)
-        .transpose()?;
+        .transpose()
+        .map_err(ConfigError::serve)?;
     check_callers(callers)
 }
 
 /// Reads the files that configure authentication.
-pub fn check_callers(callers: AuthFlags) -> Result<(), Failure> {
+pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
     // Nobody runs this runtime, so the task that would fetch the keys of the identity provider never begins.
     let idle = tokio::runtime::Builder::new_current_thread()
         .build()
-        .map_err(|error| error.to_string())?;
+        .map_err(ConfigError::Runtime)?;
     let _inside = idle.enter();
     // Opening the audit log would create it, and as the wrong user.
     let flags = AuthFlags {
         audit_log: None,
         ..callers
     };
-    auth::open(&flags, "", &Reload::default()).map(drop)
+    auth::open(&flags, "", &Reload::default())
+        .map(drop)
+        .map_err(ConfigError::serve)
 }
 
 /// Why files of security settings cannot be judged by this process.

@@ -13,8 +13,7 @@ use clap::Command;
 use mainstay_platform::is_on_writable_device;
 use rustix::fs::{Access, access};
 
-use super::{look, named_files, of_process};
-use crate::Failure;
+use super::{ConfigError, look, named_files, of_process};
 use crate::data_dir::{self, Identity};
 use crate::serve::dynamic_config::file::DynamicFile;
 use crate::serve::settings::Settings;
@@ -25,16 +24,16 @@ use crate::serve::{addresses, not_bound};
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Checks `server start` with these flags, in this process's environment and as its user. Writes nothing.
-pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), Failure> {
+pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), ConfigError> {
     let start = ["mainstay", "server", "start"].map(OsString::from);
     let settings = match look(cli, &[&start[..], flags].concat(), &of_process())?.settings {
-        Err(failure) if addresses::is_unresolved(&failure) => return Ok(()),
+        Err(failure) if addresses::is_unresolved(&failure.to_string()) => return Ok(()),
         settings => settings?,
     };
     if let Some(path) = &settings.dynamic_file {
-        DynamicFile::read(path)?;
+        DynamicFile::read(path).map_err(ConfigError::serve)?;
     }
-    Ports::load(&settings.tls)?;
+    Ports::load(&settings.tls).map_err(ConfigError::serve)?;
     named_files::check_callers(settings.callers.clone())?;
     if let Some(path) = settings
         .callers
@@ -42,8 +41,10 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), Failure> {
         .as_deref()
         .filter(|path| path.is_absolute())
     {
-        check_writable(path)
-            .map_err(|error| format!("cannot write the audit log {}: {error}", path.display()))?;
+        check_writable(path).map_err(|source| ConfigError::AuditLogUnwritable {
+            path: path.into(),
+            source,
+        })?;
     }
     check_ports(&settings)?;
     let name = settings
@@ -56,7 +57,7 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), Failure> {
         .map_or(Ok(()), |path| check_data(path, name))
 }
 
-fn check_ports(settings: &Settings) -> Result<(), Failure> {
+fn check_ports(settings: &Settings) -> Result<(), ConfigError> {
     let all = [
         Some(settings.listen),
         settings.cluster.as_ref().map(|cluster| cluster.peer_listen),
@@ -71,13 +72,13 @@ fn check_ports(settings: &Settings) -> Result<(), Failure> {
         .filter(is_privileged)
         .try_for_each(|address| match TcpListener::bind(address) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Err(not_bound(address, &error))
+                Err(ConfigError::serve(not_bound(address, &error)))
             }
             _ => Ok(()),
         })
 }
 
-fn check_data(path: &Path, name: &str) -> Result<(), Failure> {
+fn check_data(path: &Path, name: &str) -> Result<(), ConfigError> {
     let is_of_disk = |error: io::Error| {
         !matches!(
             error.kind(),
@@ -99,7 +100,7 @@ fn check_data(path: &Path, name: &str) -> Result<(), Failure> {
             },
         )?;
     }
-    check_writable(path).map_err(|error| data_dir::cannot("write to", path, &error))
+    check_writable(path).map_err(|error| data_dir::cannot("write to", path, error).into())
 }
 
 /// Fails if this user, or the service's sandbox, may not write to a path or create it.

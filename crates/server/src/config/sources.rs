@@ -7,16 +7,17 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Command};
 
+use super::ConfigError;
 use super::completed::{Effective, EffectiveConfig, complete, settings};
 use super::definitions::DYNAMIC;
 use super::file;
 use super::text::shown;
+use crate::FAILED;
 use crate::first_words::tip;
 use crate::output::tell;
 use crate::processes::Variables;
 use crate::serve::reload::SettingsSource;
 use crate::serve::settings::Settings;
-use crate::{FAILED, Failure};
 
 /// Settings that a running server takes over.
 const LIVE: [&str; 5] = [
@@ -33,7 +34,7 @@ pub struct Sources {
     variables: Variables,
     completed: EffectiveConfig,
     /// What the file held when it was last looked at, or why that could not be read.
-    seen: Result<Vec<u8>, Failure>,
+    seen: Result<Vec<u8>, String>,
     /// What the server works with.
     in_use: Vec<Effective>,
 }
@@ -42,7 +43,7 @@ pub struct Sources {
 pub enum CommandLineError {
     /// As clap says it, or a text that was asked for as by `--help`; and where flags were set that nobody typed.
     Usage(clap::Error, String),
-    Sentence(Failure),
+    Config(ConfigError),
 }
 
 impl Sources {
@@ -52,7 +53,7 @@ impl Sources {
         typed: Vec<OsString>,
         variables: Variables,
     ) -> Result<(ArgMatches, Self), CommandLineError> {
-        let completed = complete(cli, &typed, &variables).map_err(CommandLineError::Sentence)?;
+        let completed = complete(cli, &typed, &variables).map_err(CommandLineError::Config)?;
         let matches = completed.parse().map_err(|error| {
             let places = if error.use_stderr() {
                 completed.places(&error.to_string())
@@ -76,8 +77,8 @@ impl Sources {
     }
 
     /// Adds to a sentence that names flags where they were set, if nobody typed them.
-    pub fn located(&self, sentence: Failure) -> Failure {
-        self.completed.located(sentence)
+    pub fn located(&self, error: ConfigError) -> ConfigError {
+        self.completed.located(error)
     }
 }
 
@@ -111,7 +112,7 @@ impl SettingsSource for Sources {
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
     }
 
-    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, Failure> {
+    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, String> {
         // A pipe can be read once.
         let Some(path) = self
             .completed
@@ -133,11 +134,11 @@ impl SettingsSource for Sources {
             self.typed.clone(),
             self.variables.clone(),
         );
-        let (matches, new) = read.map_err(CommandLineError::into_sentence)?;
+        let (matches, new) = read.map_err(|error| ConfigError::from(error).to_string())?;
         let Some(settings) = settings(&matches) else {
             return Ok(false);
         };
-        let settings = settings.map_err(|wrong| new.located(wrong))?;
+        let settings = settings.map_err(|wrong| new.located(wrong).to_string())?;
         take_over(&settings);
         new.log();
         let changes = changes(&self.in_use, &new.in_use);
@@ -157,8 +158,8 @@ impl CommandLineError {
     /// Prints it; answers how the command ends.
     pub fn print(self, cli: &Command) -> ExitCode {
         match self {
-            Self::Sentence(sentence) => {
-                tell(format_args!("mainstay: {sentence}"));
+            Self::Config(error) => {
+                tell(format_args!("mainstay: {error}"));
                 ExitCode::from(FAILED)
             }
             Self::Usage(error, places) => {
@@ -177,30 +178,14 @@ impl CommandLineError {
             }
         }
     }
+}
 
-    /// In one line.
-    pub fn into_sentence(self) -> Failure {
-        match self {
-            Self::Sentence(sentence) => sentence,
-            Self::Usage(error, places) => {
-                let text = error.to_string();
-                // Behind an empty line clap shows how the command is used.
-                let said = text
-                    .trim_start_matches("error: ")
-                    .split("\n\n")
-                    .next()
-                    .unwrap_or_default();
-                let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-                let said = said.replace(
-                    "the following required arguments were not provided:",
-                    "a start also needs",
-                );
-                if places.is_empty() {
-                    said
-                } else {
-                    format!("{said} ({places})")
-                }
-            }
+/// For callers that report the error in one line, instead of printing clap's text.
+impl From<CommandLineError> for ConfigError {
+    fn from(error: CommandLineError) -> Self {
+        match error {
+            CommandLineError::Config(error) => error,
+            CommandLineError::Usage(error, places) => Self::Usage { error, places },
         }
     }
 }

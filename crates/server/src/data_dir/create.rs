@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::Failure;
+use super::error::{Cause, DataDirError};
 use crate::data_dir::{self, Founder, Identity, MARK, new_cluster_id, new_node_id};
 
 /// The shape of the new cluster.
@@ -19,14 +19,11 @@ pub struct ClusterShape {
 }
 
 /// Whether data can be put there; changes nothing.
-pub fn examine(path: &Path) -> Result<(), Failure> {
+pub fn examine(path: &Path) -> Result<(), DataDirError> {
     // Before the marks are looked at: somebody may begin to fill it at this moment.
     let examined = data_dir::examine(path);
     if path.join(data_dir::IDENTITY).exists() {
-        return Err(format!(
-            "{} holds the data of a server; choose a new or empty directory",
-            path.display()
-        ));
+        return Err(DataDirError::HoldsData { path: path.into() });
     }
     if path.join(MARK).exists() {
         Ok(())
@@ -36,11 +33,11 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
 }
 
 /// Why the stores were not filled.
-pub enum FillError {
+pub enum FillError<E> {
     /// They are of no use.
-    Failed(Failure),
+    Failed(E),
     /// The next restore may be able to resume.
-    Interrupted(Failure),
+    Interrupted(E),
 }
 
 /// Whether an unfinished restore has left a state there that `can_resume` accepts, given its directory.
@@ -50,15 +47,15 @@ pub fn is_resumable(path: &Path, can_resume: impl Fn(&Path) -> bool) -> bool {
 
 /// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. They
 /// are empty, except for a state that `can_resume` accepts. If it fails, only such a state is kept.
-pub fn make(
+pub fn make<E: From<DataDirError> + Into<Cause>>(
     path: &Path,
     beginning: ClusterShape,
     can_resume: impl Fn(&Path) -> bool,
-    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), FillError>,
-) -> Result<(), Failure> {
+    fill: impl FnOnce(u64, &Path, &Path) -> Result<(), FillError<E>>,
+) -> Result<(), E> {
     examine(path)?;
     let is_new = !path.exists();
-    fs::create_dir_all(path).map_err(|error| data_dir::cannot("create", path, &error))?;
+    fs::create_dir_all(path).map_err(|error| data_dir::cannot("create", path, error))?;
     let _lock = data_dir::lock(path)?;
     // Somebody may have been quicker.
     examine(path)?;
@@ -73,7 +70,7 @@ pub fn make(
     } else {
         new_node_id()
     };
-    let unwritten = |error| FillError::Failed(data_dir::cannot("write to", path, &error));
+    let unwritten = |error| FillError::Failed(E::from(data_dir::cannot("write to", path, error)));
     let made = fs::write(path.join(MARK), "")
         .map_err(unwritten)
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
@@ -83,10 +80,10 @@ pub fn make(
     let made = match made {
         Ok(()) => Ok(()),
         Err(FillError::Interrupted(failure)) if is_resumable(path, &can_resume) => {
-            let path = path.display();
-            return Err(format!(
-                "{failure}; {path} keeps what was restored so far: run the same command again to resume"
-            ));
+            return Err(E::from(DataDirError::RestoreInterrupted {
+                path: path.into(),
+                source: failure.into(),
+            }));
         }
         Err(FillError::Failed(failure) | FillError::Interrupted(failure)) => {
             clear(path);
@@ -150,8 +147,8 @@ mod tests {
     fn make(
         path: &Path,
         beginning: ClusterShape,
-        fill: impl FnOnce(u64, &Path, &Path) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        fill: impl FnOnce(u64, &Path, &Path) -> Result<(), String>,
+    ) -> Result<(), String> {
         super::make(
             path,
             beginning,
@@ -221,7 +218,9 @@ mod tests {
             shards: 1,
             ..Identity::default()
         };
-        let sentence = DataDirectory::open(parent.path(), &wanted).expect_err("it is not complete");
+        let sentence = DataDirectory::open(parent.path(), &wanted)
+            .expect_err("it is not complete")
+            .to_string();
         assert!(sentence.contains("did not end"), "{sentence}");
         make(parent.path(), beginning(""), |_, log, _| {
             fs::create_dir(log).map_err(|error| error.to_string())

@@ -18,6 +18,7 @@
 
 pub mod clock_file;
 pub mod create;
+mod error;
 mod evidence;
 pub mod memory_budget;
 pub mod offline;
@@ -40,7 +41,7 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::Failure;
+pub use error::{DataDirError, cannot};
 use release_record::ReleaseFile;
 
 /// Format of a single-node server's directory, and of a cluster node's, at the first feature level.
@@ -113,10 +114,10 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Opens a directory, or makes one of a path where nothing or an empty directory is.
-    pub fn open(path: &Path, new: &Identity) -> Result<Self, Failure> {
+    pub fn open(path: &Path, new: &Identity) -> Result<Self, DataDirError> {
         examine(path)?;
         if !path.exists() {
-            fs::create_dir_all(path).map_err(|error| cannot("create", path, &error))?;
+            fs::create_dir_all(path).map_err(|error| cannot("create", path, error))?;
             sync_directory(path.parent().unwrap_or(path));
         }
         let (lock, taken) = lock(path)?;
@@ -124,12 +125,12 @@ impl DataDirectory {
             Some(identity) => identity,
             None => write_identity(path, new)
                 .map(|()| new.clone())
-                .map_err(|error| cannot("write to", path, &error))?,
+                .map_err(|error| cannot("write to", path, error))?,
         };
         may_run(path, &identity, new)?;
         for part in ["log", "state"] {
             let part = path.join(part);
-            fs::create_dir_all(&part).map_err(|error| cannot("create", &part, &error))?;
+            fs::create_dir_all(&part).map_err(|error| cannot("create", &part, error))?;
         }
         sync_directory(path);
         let file = Arc::new(IdentityFile {
@@ -148,13 +149,13 @@ impl DataDirectory {
     }
 
     /// Makes a directory that is removed when the server stops. Those of servers that were killed are removed too.
-    pub fn temporary(name: &str, new: &Identity) -> Result<Self, Failure> {
+    pub fn temporary(name: &str, new: &Identity) -> Result<Self, DataDirError> {
         let parent = std::env::temp_dir();
         remove_abandoned(&parent);
         let path = parent.join(format!("{TEMPORARY_PREFIX}{name}"));
         // Other users of the machine can look into its directory for such things.
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        made.map_err(|error| cannot("create", &path, &error))?;
+        made.map_err(|error| cannot("create", &path, error))?;
         Ok(Self {
             temporary: true,
             ..Self::open(&path, new)?
@@ -183,7 +184,7 @@ impl DataDirectory {
     /// A function that writes another identity into this directory, durably.
     pub fn identity_writer(
         &self,
-    ) -> impl Fn(&Identity) -> Result<(), Failure> + Send + Sync + 'static {
+    ) -> impl Fn(&Identity) -> Result<(), DataDirError> + Send + Sync + 'static {
         let file = Arc::clone(&self.file);
         // A level that is locked stays so.
         move |identity| {
@@ -223,43 +224,24 @@ pub struct IdentityFile {
 
 impl IdentityFile {
     /// Changes it, durably.
-    pub fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Failure> {
+    pub fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DataDirError> {
         let mut now = sync::lock(&self.now);
         let mut new = now.clone();
         change(&mut new);
         write_identity(&self.directory, &new)
-            .map_err(|error| cannot("write to", &self.directory, &error))?;
+            .map_err(|error| cannot("write to", &self.directory, error))?;
         *now = new;
         Ok(())
     }
 }
 
-pub fn cannot(act: &str, path: &Path, error: &io::Error) -> Failure {
-    let reason = match error.kind() {
-        io::ErrorKind::PermissionDenied => {
-            "this user may not; change its owner, or choose another directory".to_owned()
-        }
-        io::ErrorKind::ReadOnlyFilesystem => {
-            "its file system is read-only; choose another directory".to_owned()
-        }
-        io::ErrorKind::StorageFull => {
-            "the disk is full; make room, or choose another directory".to_owned()
-        }
-        _ => format!("{error}; choose another directory, or repair this one"),
-    };
-    format!("cannot {act} {}: {reason}", path.display())
-}
-
 /// Whether a path is ours or free, without touching it.
-pub fn examine(path: &Path) -> Result<(), Failure> {
+pub fn examine(path: &Path) -> Result<(), DataDirError> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(cannot("use", path, &error)),
+        Err(error) => return Err(cannot("use", path, error)),
         Ok(found) if !found.is_dir() => {
-            return Err(format!(
-                "{} is a file, and data is kept in a directory; choose the path of a new or empty one",
-                path.display()
-            ));
+            return Err(DataDirError::NotADirectory { path: path.into() });
         }
         Ok(_) => {}
     }
@@ -267,27 +249,20 @@ pub fn examine(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     if path.join(STANDBY).exists() {
-        let path = path.display();
-        return Err(format!(
-            "{path} holds a standby; to make it a cluster: mainstay standby promote --data-dir {path}"
-        ));
+        return Err(DataDirError::HoldsStandby { path: path.into() });
     }
     if path.join(MARK).exists() {
-        return Err(format!(
-            "a restore into {} did not end; run `mainstay backup restore` again",
-            path.display()
-        ));
+        return Err(DataDirError::UnfinishedRestore { path: path.into() });
     }
-    for entry in fs::read_dir(path).map_err(|error| cannot("read", path, &error))? {
+    for entry in fs::read_dir(path).map_err(|error| cannot("read", path, error))? {
         let name = entry
-            .map_err(|error| cannot("read", path, &error))?
+            .map_err(|error| cannot("read", path, error))?
             .file_name();
         if name != LOCK && name.to_str() != Some("identity.new") && !is_of_file_system(&name) {
-            return Err(format!(
-                "{} holds other files ({}) and no data of this server; choose a new or empty directory",
-                path.display(),
-                name.display()
-            ));
+            return Err(DataDirError::ForeignFiles {
+                path: path.into(),
+                example: name,
+            });
         }
     }
     Ok(())
@@ -299,39 +274,40 @@ pub fn is_of_file_system(name: &OsStr) -> bool {
 }
 
 /// Refuses a directory in which this node must not run.
-pub fn may_run(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failure> {
+pub fn may_run(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
     belongs(path, found, wanted)?;
     if let Ok(backup) = fs::read_to_string(path.join(GIVEN_UP)) {
-        return Err(format!(
-            "{path} is not to run any more: its cluster lost a majority, and what was left of it was written as a backup to {}. Start the \
-             cluster that is restored from that; only if there is none: mainstay cluster recover --data-dir {path} --undo",
-            backup.trim(),
-            path = path.display()
-        ));
+        return Err(DataDirError::GivenUp {
+            path: path.into(),
+            backup: backup.trim().to_owned(),
+        });
     }
     Ok(())
 }
 
 /// Refuses a directory that is another node's.
-fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), Failure> {
-    let path = path.display();
+fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
+    let path = path.to_path_buf();
     match (found.name.as_str(), wanted.name.as_str()) {
-        (found, wanted) if found == wanted => Ok(()),
-        ("", wanted) => Err(format!(
-            "{path} holds the data of a single-node server, and {wanted} is to be part of a cluster. If it was restored from a \
-             backup, restore again into an empty directory with --node-name {wanted}; otherwise choose a new or empty directory"
-        )),
-        (found, "") => Err(format!(
-            "{path} holds the data of {found}, a node of a cluster; start it with --node-name {found}, --peer-listen and --join"
-        )),
-        (found, wanted) => Err(format!(
-            "{path} holds the data of {found}, not of {wanted}; start it with --node-name {found}, or choose another directory"
-        )),
+        (owner, wanted) if owner == wanted => Ok(()),
+        ("", wanted) => Err(DataDirError::OwnedBySingleNode {
+            path,
+            wanted: wanted.into(),
+        }),
+        (owner, "") => Err(DataDirError::OwnedByClusterNode {
+            path,
+            owner: owner.into(),
+        }),
+        (owner, wanted) => Err(DataDirError::OwnedByOtherNode {
+            path,
+            owner: owner.into(),
+            wanted: wanted.into(),
+        }),
     }
 }
 
 /// Takes the lock. Returns also when it was taken before, and now, in nanoseconds.
-pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
+pub fn lock(path: &Path) -> Result<(File, (u128, u128)), DataDirError> {
     let mut options = OpenOptions::new();
     let file = options
         .read(true)
@@ -339,19 +315,18 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
         .create(true)
         .truncate(false)
         .open(path.join(LOCK));
-    let mut file = file.map_err(|error| cannot("write to", path, &error))?;
+    let mut file = file.map_err(|error| cannot("write to", path, error))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
             let _ = file.read_to_string(&mut holder);
-            return Err(format!(
-                "{} is in use by another server (process {}); stop that one, or choose another directory",
-                path.display(),
-                holder.trim()
-            ));
+            return Err(DataDirError::InUse {
+                path: path.into(),
+                holder: holder.trim().to_owned(),
+            });
         }
-        Err(TryLockError::Error(error)) => return Err(cannot("lock", path, &error)),
+        Err(TryLockError::Error(error)) => return Err(cannot("lock", path, error)),
     }
     let before = written_at(&file);
     // Only for the message above, so it may fail.
@@ -364,7 +339,7 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), Failure> {
 
 /// Keeps servers away from a directory as long as the file is open, and changes nothing; `alone` keeps others away that
 /// only look, too. None if no server was ever there.
-pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure> {
+pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, DataDirError> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
         Err(error)
@@ -375,7 +350,7 @@ pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure>
         {
             return Ok(None);
         }
-        Err(error) => return Err(cannot("read", &path.join(LOCK), &error)),
+        Err(error) => return Err(cannot("read", &path.join(LOCK), error)),
     };
     match if alone {
         file.try_lock()
@@ -383,12 +358,11 @@ pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, Failure>
         file.try_lock_shared()
     } {
         Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(format!(
-            "{} is in use by a server that runs (process {}); stop it first, or ask it: mainstay cluster check",
-            path.display(),
-            holder(path).map_or_else(|| "unknown".into(), |id| id.to_string())
-        )),
-        Err(TryLockError::Error(error)) => Err(cannot("lock", path, &error)),
+        Err(TryLockError::WouldBlock) => Err(DataDirError::NotOffline {
+            path: path.into(),
+            holder: holder(path),
+        }),
+        Err(TryLockError::Error(error)) => Err(cannot("lock", path, error)),
     }
 }
 
@@ -403,23 +377,23 @@ pub fn holder(path: &Path) -> Option<u32> {
 
 /// Notes, durably, that no server is to start here any more: its cluster goes on in another, which is made of this
 /// backup.
-pub fn give_up(path: &Path, backup: &Path) -> Result<(), Failure> {
+pub fn give_up(path: &Path, backup: &Path) -> Result<(), DataDirError> {
     let text = format!("{}\n", backup.display());
-    write_whole(path, GIVEN_UP, &text).map_err(|error| cannot("write to", path, &error))
+    write_whole(path, GIVEN_UP, &text).map_err(|error| cannot("write to", path, error))
 }
 
 /// Lets servers start again. Returns whether they were kept from it.
-pub fn take_back(path: &Path) -> Result<bool, Failure> {
+pub fn take_back(path: &Path) -> Result<bool, DataDirError> {
     match fs::remove_file(path.join(GIVEN_UP)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         removed => removed
             .map(|()| true)
-            .map_err(|error| cannot("write to", path, &error)),
+            .map_err(|error| cannot("write to", path, error)),
     }
 }
 
 /// Whose a directory is, without touching it; none if it is new.
-pub fn look(path: &Path) -> Result<Option<Identity>, Failure> {
+pub fn look(path: &Path) -> Result<Option<Identity>, DataDirError> {
     examine(path)?;
     read_identity(path)
 }
@@ -440,45 +414,41 @@ pub fn value_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value.trim())
 }
 
-fn read_identity(path: &Path) -> Result<Option<Identity>, Failure> {
+fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
     let file = path.join(IDENTITY);
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(cannot("read", &file, &error)),
+        Err(error) => return Err(cannot("read", &file, error)),
     };
     // Earlier releases write no checksum.
     let (text, written) = text
         .rsplit_once(CHECKSUM)
         .map_or((text.as_str(), None), |(text, sum)| (text, Some(sum)));
     let value = |wanted: &str| value_of(text, wanted);
-    let advice = if value("name").is_some() {
-        stores::REJOIN
-    } else {
-        "restore it from a backup of this directory"
+    let damaged = || DataDirError::DamagedIdentity {
+        file: file.clone(),
+        is_cluster_node: value("name").is_some(),
     };
-    let damaged = || format!("{} is damaged; {advice}", file.display());
     let format: u32 = value("format")
         .and_then(|value| value.parse().ok())
         .ok_or_else(damaged)?;
     if format > FORMAT {
-        return Err(format!(
-            "{} was written by a newer version of mainstay (data format {format}, this one knows up to {FORMAT}); \
-             run that version or a newer one",
-            path.display()
-        ));
+        return Err(DataDirError::NewerFormat {
+            path: path.into(),
+            format,
+        });
     }
     let level = match value("level") {
         Some(level) => level.parse().map_err(|_| damaged())?,
         None => features::FIRST,
     };
     if level > features::NEWEST {
-        let release = value("release").unwrap_or("that of the other nodes");
-        return Err(format!(
-            "{} is at feature level {level}, and this release ({RELEASE}) knows up to {}; start release {release} or a newer one",
-            path.display(),
-            features::NEWEST
-        ));
+        return Err(DataDirError::NewerLevel {
+            path: path.into(),
+            level,
+            release: value("release").map(str::to_owned),
+        });
     }
     if written.is_some_and(|written| written.trim() != checksum(text)) {
         return Err(damaged());

@@ -1,6 +1,5 @@
 //! Offline access: the data directory of a stopped node, locked and open for reading.
 
-use std::fmt::Display;
 use std::fs::File;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use mainstay_shard::{METADATA_GROUP, Placement, Shard};
 use mainstay_storage::{LogStore, Scratch, StateStore, StorageError};
 use mainstay_storage_rocksdb::{RocksLog, open_for_reading};
 
-use crate::Failure;
+use super::error::{Cause, DataDirError};
 use crate::data_dir::stores;
 use crate::data_dir::{self, Identity};
 
@@ -39,9 +38,9 @@ impl OfflineDirectory {
     ///
     /// # Errors
     /// If a server runs on it, or it is no data directory.
-    pub fn take(path: &Path, alone: bool) -> Result<Self, Failure> {
+    pub fn take(path: &Path, alone: bool) -> Result<Self, DataDirError> {
         if !path.exists() {
-            return Err(format!("{} does not exist", path.display()));
+            return Err(DataDirError::Missing { path: path.into() });
         }
         data_dir::resources::size_stores();
         let lock = data_dir::lock_directory(path, alone)?;
@@ -51,10 +50,7 @@ impl OfflineDirectory {
                 identity,
                 _lock: lock,
             }),
-            None => Err(format!(
-                "{} is empty: no node has run on it",
-                path.display()
-            )),
+            None => Err(DataDirError::Empty { path: path.into() }),
         }
     }
 
@@ -91,11 +87,11 @@ impl OfflineDirectory {
     }
 
     /// What to say of something in it that cannot be read.
-    pub fn unreadable(&self, error: impl Display) -> Failure {
-        format!(
-            "{error}; see what else is wrong: mainstay data check {}",
-            self.path.display()
-        )
+    pub fn unreadable(&self, error: impl Into<Cause>) -> DataDirError {
+        DataDirError::Unreadable {
+            path: self.path.clone(),
+            source: error.into(),
+        }
     }
 
     pub fn log(&self) -> Result<RocksLog, StorageError> {
@@ -192,7 +188,7 @@ impl Rows {
     }
 
     /// The namespace of this name.
-    pub fn namespace(&self, name: &str) -> Result<NamespaceRecord, Failure> {
+    pub fn namespace(&self, name: &str) -> Result<NamespaceRecord, DataDirError> {
         let (mut found, mut names) = (None, Vec::new());
         let read = self.shard(METADATA_GROUP).namespaces(&mut |record| {
             if record.name == name {
@@ -202,12 +198,10 @@ impl Rows {
             }
             found.is_none()
         });
-        read.map_err(|error| format!("the namespaces cannot be read: {error}"))?;
-        found.ok_or_else(|| {
-            format!(
-                "there is no namespace {name}; there are: {}",
-                names.join(", ")
-            )
+        read.map_err(DataDirError::NamespacesUnreadable)?;
+        found.ok_or_else(|| DataDirError::UnknownNamespace {
+            name: name.to_owned(),
+            known: names,
         })
     }
 }

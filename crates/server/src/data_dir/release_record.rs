@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 use mainstay_base::features;
 use mainstay_node::ReleaseRecord;
 
-use crate::Failure;
 use crate::data_dir::{IdentityFile, cannot, value_of, write_whole};
 
 const FILE: &str = "release";
@@ -88,9 +87,10 @@ impl ReleaseFile {
 }
 
 impl ReleaseRecord for ReleaseFile {
-    fn lock(&self, level: u32) -> Result<(), Failure> {
+    fn lock(&self, level: u32) -> Result<(), String> {
         self.identity
             .change(|identity| identity.level = identity.level.max(level))
+            .map_err(|error| error.to_string())
     }
 
     fn ran(&self) -> Duration {
@@ -116,9 +116,9 @@ impl ReleaseRecord for ReleaseFile {
         self.held.load(Ordering::Acquire)
     }
 
-    fn postpone_upgrade(&self, held: bool) -> Result<(), Failure> {
+    fn postpone_upgrade(&self, held: bool) -> Result<(), String> {
         self.write(held)
-            .map_err(|error| cannot("write to", &self.directory, &error))?;
+            .map_err(|error| cannot("write to", &self.directory, error).to_string())?;
         self.held.store(held, Ordering::Release);
         Ok(())
     }

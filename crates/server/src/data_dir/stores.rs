@@ -8,12 +8,10 @@ use mainstay_base::features;
 use mainstay_node::{EvidenceStore, FeatureLevel, Stores};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
-use mainstay_storage::StorageError;
 use mainstay_storage_rocksdb::{Pair, Place, RocksLog, RocksState};
 
 use super::evidence::EvidenceFiles;
-use super::{DataDirectory, resources, salvage};
-use crate::Failure;
+use super::{DataDirError, DataDirectory, resources, salvage};
 
 /// What helps a node of a cluster. A backup of its directory would be an old copy.
 pub const REJOIN: &str = "if the other nodes serve, start this one with an empty directory, and it is rebuilt from them. Keep \
@@ -38,7 +36,7 @@ pub fn place(data: &Path) -> Place {
 }
 
 /// Opens or creates the stores, with caches for so many bytes of memory.
-pub fn open(data: &DataDirectory, memory: u64) -> Result<OpenStores, Failure> {
+pub fn open(data: &DataDirectory, memory: u64) -> Result<OpenStores, DataDirError> {
     let limits = resources::size_stores();
     mainstay_storage_rocksdb::limit_memory(memory);
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
@@ -47,7 +45,11 @@ pub fn open(data: &DataDirectory, memory: u64) -> Result<OpenStores, Failure> {
         tracing::warn!(component = "process", "{problem}");
     }
     let is_member = !data.identity().name.is_empty();
-    let failed = |error| explained(data.path(), is_member, error);
+    let failed = |source| DataDirError::Stores {
+        path: data.path().into(),
+        is_cluster_node: is_member,
+        source,
+    };
     if data.is_temporary() {
         // It is not kept after a crash, so its log need not wait for the disk.
         let log = RocksLog::open_unsynced(&data.log()).map_err(failed)?;
@@ -110,31 +112,5 @@ async fn allow_zstd(state: Weak<RocksState>, level: Arc<FeatureLevel>) {
         tokio::task::spawn_blocking(move || state.upgrade().map(|it| it.allow_zstd())).await
     {
         tracing::warn!(component = "storage", %error, "old rows may take more disk space until the next start");
-    }
-}
-
-/// Why stores cannot be opened, and what to do.
-fn explained(data: &Path, is_member: bool, error: StorageError) -> Failure {
-    let data = data.display();
-    match error {
-        StorageError::Corrupt(what) if is_member => {
-            format!(
-                "the stored data is damaged ({what}); {REJOIN}. To see what can be saved: mainstay data check {data}"
-            )
-        }
-        StorageError::Lost(what) if is_member => {
-            format!("{what}; {REJOIN}. To see what can be saved: mainstay data check {data}")
-        }
-        StorageError::Corrupt(what) => {
-            format!(
-                "the stored data is damaged ({what}); restore it from a backup, or see what can be saved: mainstay data check {data}"
-            )
-        }
-        StorageError::Lost(what) => {
-            format!(
-                "{what}. Put the files back if there is a copy of them; how to go on without them: mainstay data check {data}"
-            )
-        }
-        other => format!("the data cannot be opened: {other}"),
     }
 }

@@ -74,8 +74,11 @@ fn another_nodes_directory_is_refused() {
         .expect("opens")
         .close();
     DataDirectory::open(&single, &new()).expect("opens").close();
-    let refused =
-        |path: &Path, new: &Identity| DataDirectory::open(path, new).expect_err("is refused");
+    let refused = |path: &Path, new: &Identity| {
+        DataDirectory::open(path, new)
+            .expect_err("is refused")
+            .to_string()
+    };
     assert!(refused(&cluster, &named("b")).contains("data of a, not of b"));
     assert!(refused(&cluster, &new()).contains("--node-name a"));
     assert!(refused(&single, &named("a")).contains("single-node server"));
@@ -90,9 +93,13 @@ fn what_is_not_ours_is_refused_and_left_alone() {
     let parent = tempfile::tempdir().expect("a directory");
     let file = parent.path().join("temporal.db");
     fs::write(&file, "sqlite").expect("writes");
-    let sentence = DataDirectory::open(&file, &new()).expect_err("a file");
+    let sentence = DataDirectory::open(&file, &new())
+        .expect_err("a file")
+        .to_string();
     assert!(sentence.contains("is a file"), "{sentence}");
-    let sentence = DataDirectory::open(parent.path(), &new()).expect_err("foreign");
+    let sentence = DataDirectory::open(parent.path(), &new())
+        .expect_err("foreign")
+        .to_string();
     assert!(sentence.contains("temporal.db"), "{sentence}");
     assert_eq!(fs::read_dir(parent.path()).expect("lists").count(), 1);
 }
@@ -101,7 +108,9 @@ fn what_is_not_ours_is_refused_and_left_alone() {
 fn a_second_server_is_refused_and_told_of_the_first() {
     let parent = tempfile::tempdir().expect("a directory");
     let first = DataDirectory::open(parent.path(), &new()).expect("opens");
-    let sentence = DataDirectory::open(parent.path(), &new()).expect_err("locked");
+    let sentence = DataDirectory::open(parent.path(), &new())
+        .expect_err("locked")
+        .to_string();
     assert!(
         sentence.contains(&format!("process {}", std::process::id())),
         "{sentence}"
@@ -118,10 +127,14 @@ fn newer_and_damaged_directories_are_refused() {
         .close();
     let identity = parent.path().join(IDENTITY);
     fs::write(&identity, "format = 4\nsomething = else\n").expect("writes");
-    let sentence = DataDirectory::open(parent.path(), &new()).expect_err("newer");
+    let sentence = DataDirectory::open(parent.path(), &new())
+        .expect_err("newer")
+        .to_string();
     assert!(sentence.contains("newer version"), "{sentence}");
     fs::write(&identity, "format = 1\n").expect("writes");
-    let sentence = DataDirectory::open(parent.path(), &new()).expect_err("damaged");
+    let sentence = DataDirectory::open(parent.path(), &new())
+        .expect_err("damaged")
+        .to_string();
     assert!(sentence.contains("damaged"), "{sentence}");
 }
 
@@ -140,7 +153,7 @@ fn no_flipped_bit_gives_another_identity() {
         let mut damaged = bytes.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         fs::write(&file, &damaged).expect("writes");
-        let found = look(parent.path());
+        let found = look(parent.path()).map_err(|error| error.to_string());
         assert!(
             found.is_err() || found == Ok(sound.clone()),
             "{}",
@@ -152,7 +165,9 @@ fn no_flipped_bit_gives_another_identity() {
         String::from_utf8_lossy(&bytes).replace("shards = ", "shards = 1"),
     )
     .expect("writes");
-    assert!(look(parent.path()).is_err_and(|text| text.contains("with an empty directory")));
+    assert!(
+        look(parent.path()).is_err_and(|text| text.to_string().contains("with an empty directory"))
+    );
 }
 
 #[test]
@@ -185,7 +200,9 @@ fn a_level_locks_out_older_releases_for_good() {
         .replace("level = 2", "level = 7")
         .replace("0.1.1", "0.1.9");
     fs::write(parent.path().join(IDENTITY), newer).expect("writes");
-    let sentence = DataDirectory::open(parent.path(), &named("a")).expect_err("unknown level");
+    let sentence = DataDirectory::open(parent.path(), &named("a"))
+        .expect_err("unknown level")
+        .to_string();
     assert!(
         sentence.contains("feature level 7") && sentence.contains("start release 0.1.9"),
         "{sentence}"

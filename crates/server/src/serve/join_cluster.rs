@@ -58,7 +58,9 @@ pub async fn start(
         join: settings.join.clone(),
         expect: settings.expect,
         agreed: (!identity.cluster_id.is_empty()).then(|| founding_of(&identity)),
-        keep: Box::new(move |founding| write(&founded(&identity, founding))),
+        keep: Box::new(move |founding| {
+            write(&founded(&identity, founding)).map_err(|error| error.to_string())
+        }),
     };
     let joined = mainstay_node_tokio::join(joining, listener.expecting(port), config).await;
     let (config, clustering) = joined.map_err(|error| error.to_string())?;

@@ -409,6 +409,7 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
         Some(path) => DataDirectory::open(path, &new),
         None => DataDirectory::temporary(&new.cluster_id, &new),
     }
+    .map_err(|error| error.to_string())
 }
 
 /// How other servers reach the HTTP API. None if there is none, or if it listens on all addresses and none is advertised.

@@ -1,6 +1,7 @@
 //! Logging to stderr, since stdout is for the banner: one line for each event, and never a payload. `repeats` limits
 //! how often the same line comes. `otlp` sends traces to a collector, if there is one.
 
+mod error;
 pub mod line;
 mod otlp;
 mod repeats;
@@ -18,7 +19,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::reload;
 
-use crate::Failure;
+pub use error::TelemetryError;
 use line::{Fields, Style};
 use otlp::{Otlp, OtlpSettings};
 use repeats::{Repeats, Verdict};
@@ -96,7 +97,7 @@ pub struct LogSettings {
 
 impl LogFlags {
     /// What the flags say, with the level that a command has by itself.
-    pub fn settings(&self, level: LogLevel) -> Result<LogSettings, Failure> {
+    pub fn settings(&self, level: LogLevel) -> Result<LogSettings, TelemetryError> {
         self.settings_in(level, |name| std::env::var(name).ok())
     }
 
@@ -105,16 +106,20 @@ impl LogFlags {
         &self,
         level: LogLevel,
         value: impl Fn(&str) -> Option<String>,
-    ) -> Result<LogSettings, Failure> {
+    ) -> Result<LogSettings, TelemetryError> {
         let mut warnings = Vec::new();
-        let parse = |name: &str, text: &str| {
+        let parse = |setting: &'static str, text: &str| {
             text.parse::<Targets>()
-                .map_err(|error| format!("{name} {text} is not MODULE=LEVEL,...: {error}"))
+                .map_err(|source| TelemetryError::InvalidFilter {
+                    setting,
+                    text: text.to_owned(),
+                    source,
+                })
         };
         let targets = match (&self.log_filter, value("MAINSTAY_LOG_FILTER")) {
             (Some(flag), _) => parse("--log-filter", flag)?,
             (None, Some(text)) => parse("MAINSTAY_LOG_FILTER", &text).unwrap_or_else(|wrong| {
-                warnings.push(wrong);
+                warnings.push(wrong.to_string());
                 Targets::new()
             }),
             (None, None) => Targets::new(),

@@ -20,11 +20,11 @@ use tracing::span::{Attributes, Id, Record};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
+use super::TelemetryError;
 use super::spans::{
     self, AnyValue, Export, KeyValue, Parent, Resource, ResourceSpans, Sampler, Scope, ScopeSpans,
     Span,
 };
-use crate::Failure;
 
 /// How many spans may wait for the next request; more are dropped.
 const WAITING: usize = 8_192;
@@ -53,7 +53,7 @@ impl OtlpSettings {
         flag: Option<&str>,
         env: impl Fn(&str) -> Option<String>,
         warnings: &mut Vec<String>,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, TelemetryError> {
         let env = |name: &str| env(name).filter(|value| !value.trim().is_empty());
         if env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(None);
@@ -65,9 +65,7 @@ impl OtlpSettings {
             return Ok(None);
         };
         let Some((host, path)) = parts(&url) else {
-            let wrong = format!(
-                "the OTLP endpoint {url} is not http://HOST:PORT; a collector beside the server needs no TLS"
-            );
+            let wrong = TelemetryError::InvalidEndpoint { url };
             if flag.is_some() {
                 return Err(wrong);
             }

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use crate::Failure;
+use super::TelemetryError;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Export {
@@ -199,7 +199,7 @@ impl Default for Sampler {
 
 impl Sampler {
     /// By OpenTelemetry's names.
-    pub fn of(name: Option<&str>, argument: Option<&str>) -> Result<Self, Failure> {
+    pub fn of(name: Option<&str>, argument: Option<&str>) -> Result<Self, TelemetryError> {
         let name = name.unwrap_or("parentbased_always_on");
         let follows_parent = name.starts_with("parentbased_");
         let ratio = match name.trim_start_matches("parentbased_") {
@@ -211,9 +211,13 @@ impl Sampler {
                     .parse()
                     .ok()
                     .filter(|ratio| (0.0..=1.0).contains(ratio));
-                ratio.ok_or("OTEL_TRACES_SAMPLER_ARG must be a number between 0 and 1")?
+                ratio.ok_or(TelemetryError::InvalidSamplerRatio)?
             }
-            _ => return Err(format!("OTEL_TRACES_SAMPLER={name} is not known here")),
+            _ => {
+                return Err(TelemetryError::UnknownSampler {
+                    name: name.to_owned(),
+                });
+            }
         };
         Ok(Self {
             ratio,

@@ -131,7 +131,7 @@ fn check(path: &Path, repair_file: Option<&Path>) -> Result<Findings, Failure> {
             );
             return Ok(found);
         }
-        Err(sentence) => return Err(sentence),
+        Err(sentence) => return Err(sentence.into()),
     };
     found.title = held.title();
     let advice = Advice {

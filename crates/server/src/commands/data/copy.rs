@@ -27,7 +27,7 @@ pub fn make(data: &Path) -> Result<PathBuf, Failure> {
             .try_for_each(|part| copy(&data.join(part), &folder.join(part)))?;
         fs::File::open(&folder)?.sync_all()
     });
-    copied.map_err(|error| cannot("copy the data to", &folder, &error))?;
+    copied.map_err(|error| cannot("copy the data to", &folder, error))?;
     Ok(folder)
 }
 

@@ -22,7 +22,7 @@ pub fn check(data: &Path, found: &mut Findings) {
                 format!("{shown} does not exist yet; the first start makes it"),
             );
         }
-        Err(error) => return found.remark(ABOUT, data_dir::cannot("use", data, &error)),
+        Err(error) => return found.remark(ABOUT, data_dir::cannot("use", data, error)),
         Ok(metadata) => metadata,
     };
     let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());

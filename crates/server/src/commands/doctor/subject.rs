@@ -114,7 +114,7 @@ impl Subject {
             .map(whole);
         Self {
             process: None,
-            start: Some(start),
+            start: Some(start.map_err(|error| error.to_string())),
             data,
         }
     }
@@ -138,7 +138,8 @@ impl Subject {
                     ..ConnectFlags::default()
                 },
                 None,
-            ),
+            )
+            .map_err(|error| error.to_string()),
             None => Ok(target),
         }
     }

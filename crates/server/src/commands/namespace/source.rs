@@ -35,7 +35,7 @@ impl Source {
             .rows(Some(&log as &dyn LogStore))
             .map_err(|error| held.unreadable(error))?;
         if let Some((_, error)) = rows.behind.first() {
-            return Err(held.unreadable(error));
+            return Err(held.unreadable(error.clone()).into());
         }
         // A node of a cluster may lack shards, or have them at different times. Workflows would be missing silently.
         let members = rows
@@ -106,6 +106,7 @@ impl Source {
         let read = shard.read(|store| schedule::describe(store, &entity, then));
         read.map_err(|fault| self.held.unreadable(fault))?
             .map_err(|error| self.held.unreadable(error))
+            .map_err(|error| error.to_string())
     }
 
     /// The ids of the open standalone runs of a kind, from its list.
@@ -122,6 +123,7 @@ impl Source {
         let read = shard.read(|store| standalone_activity::read(store, &entity, ""));
         read.map_err(|fault| self.held.unreadable(fault))?
             .map_err(|error| self.held.unreadable(error))
+            .map_err(|error| error.to_string())
     }
 
     /// The pending Nexus operations of a workflow whose handlers were given a callback to it.
@@ -167,6 +169,7 @@ impl Source {
                 })
         });
         read.map_err(|error| self.held.unreadable(error))
+            .map_err(|error| error.to_string())
     }
 
     fn home(&self, id: &str) -> (Shard, EntityKey) {

@@ -23,7 +23,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::{Code, Status};
 
-use crate::client::{ConnectFlags, Problem, Target};
+use crate::client::{ClientError, ConnectFlags, Target};
 use crate::global_flags::Global;
 use crate::output::tell;
 use rows::Writer;
@@ -153,16 +153,17 @@ async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), Trouble> {
             )));
         }
     };
-    let target = Target::new(&flags.connect, flags.namespace.as_deref()).map_err(Trouble::Wrong)?;
+    let target = Target::new(&flags.connect, flags.namespace.as_deref())
+        .map_err(|error| Trouble::Wrong(error.to_string()))?;
     let (namespace, query) = (target.namespace().to_owned(), query_of(flags));
     let connection = target
         .connect(Some(Duration::from_secs(flags.timeout)))
         .await
         .map_err(|problem| match problem {
-            Problem::Unreachable(sentence) => Trouble::Unreachable(sentence),
-            Problem::Late(sentence) => {
-                Trouble::Refused(Status::deadline_exceeded(sentence), String::new())
+            ClientError::GreetingTimedOut(error) => {
+                Trouble::Refused(Status::deadline_exceeded(error.to_string()), String::new())
             }
+            error => Trouble::Unreachable(error.to_string()),
         })?;
     let client =
         WorkflowServiceClient::new(connection.clone()).max_decoding_message_size(usize::MAX);

@@ -65,7 +65,8 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
         .await?;
         let mut command = child::command(&flags.command, server.address);
         command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
-        let mut worker = Child::spawn(&mut command, unnamed_file()?)?;
+        let mut worker =
+            Child::spawn(&mut command, unnamed_file()?).map_err(|error| error.to_string())?;
         let check = Check {
             flags,
             source,

@@ -57,7 +57,7 @@ pub fn create(path: &Path) -> Result<(), Failure> {
         data_dir::create::examine(path).and_then(|()| data_dir::examine(path))?;
     }
     fs::create_dir_all(path.join(STANDBY).join(SPOOL))
-        .map_err(|error| data_dir::cannot("create", path, &error))?;
+        .map_err(|error| data_dir::cannot("create", path, error))?;
     data_dir::sync_directory(path);
     Ok(())
 }
@@ -73,7 +73,7 @@ pub fn read<T: DeserializeOwned>(path: &Path, name: &str) -> Result<Option<T>, F
             )
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(data_dir::cannot("read", &file, &error)),
+        Err(error) => Err(data_dir::cannot("read", &file, error).into()),
     }
 }
 
@@ -87,13 +87,13 @@ impl StandbyDirectory {
     pub fn lock(path: &Path) -> Result<Self, Failure> {
         examine(path)?;
         let (lock, _) = data_dir::lock(path).map_err(|failure| match data_dir::holder(path) {
-            Some(id) if failure.contains("in use") => {
+            Some(id) if matches!(failure, data_dir::DataDirError::InUse { .. }) => {
                 format!(
                     "{} is in use by process {id}; stop mainstay standby follow first",
                     path.display()
                 )
             }
-            _ => failure,
+            _ => failure.to_string(),
         })?;
         // A promotion may have ended meanwhile.
         examine(path).map(|()| Self {
@@ -104,7 +104,8 @@ impl StandbyDirectory {
 
     pub fn write(&self, name: &str, value: &impl Serialize) -> Result<(), Failure> {
         data_dir::write_whole(&self.path.join(STANDBY), name, &to_json(value))
-            .map_err(|error| data_dir::cannot("write to", &self.path, &error))
+            .map_err(|error| data_dir::cannot("write to", &self.path, error))
+            .map_err(|error| error.to_string())
     }
 
     pub async fn open(&self, source: &Source, store: Arc<dyn Store>) -> Result<Standby, Failure> {

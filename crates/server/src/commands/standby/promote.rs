@@ -108,7 +108,7 @@ pub fn run(flags: &Promote) -> Result<(), Failure> {
             ..identity
         },
     )
-    .map_err(|error| data_dir::cannot("write to", path, &error))?;
+    .map_err(|error| data_dir::cannot("write to", path, error))?;
     // It means nothing beside an identity, so it may stay.
     let _removed = fs::remove_dir_all(path.join(STANDBY));
     report(flags, &source, &promotion);
