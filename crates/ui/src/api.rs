@@ -1,4 +1,4 @@
-//! The way to the server: generated clients over an in-process channel.
+//! The pages' access to the server: generated gRPC clients over an in-process channel.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,20 +20,20 @@ use crate::auth::AuthBackend;
 use crate::problem::Problem;
 use crate::user;
 
-/// A page that waits longer than this says so. Queries and updates depend on workers.
-const WITHIN: Duration = Duration::from_secs(12);
-/// The server leaves out what is not written yet for clients of this name.
+/// How long a page waits for an API call. Queries and updates can take that long, since they depend on workers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
+/// For clients of this name, the server leaves events that are not persisted yet out of a history.
 const CLIENT_NAME: HeaderValue = HeaderValue::from_static("temporal-ui");
-/// As `WITHIN`, but such that the server's own answer about it comes first.
+/// A little shorter than [`CALL_TIMEOUT`], so that the server's more specific error arrives first.
 const GRPC_TIMEOUT: HeaderValue = HeaderValue::from_static("11S");
 
-/// A gRPC call as HTTP has it.
+/// A gRPC call as an HTTP request.
 pub type Call = Request<Body>;
 
-/// A call's answer on its way.
+/// The future of a call's response.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Whoever answers gRPC calls.
+/// The server as the web interface sees it.
 pub trait Server: Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels it.
     fn call(&self, request: Call) -> ResponseFuture;
@@ -49,7 +49,7 @@ pub trait Server: Send + Sync + 'static {
         false
     }
 
-    /// Why the cluster is fenced, if it is. Every page says that, too.
+    /// Why the cluster is fenced, if it is. Every page shows this too.
     fn fence(&self) -> Option<String> {
         None
     }
@@ -85,6 +85,7 @@ impl Api {
         let Some(auth) = self.channel.0.auth() else {
             return;
         };
+
         let denial = Denial {
             method,
             subject,
@@ -100,6 +101,7 @@ impl Api {
         self.channel.0.is_held()
     }
 
+    /// Why the cluster is fenced, if it is.
     pub fn fence(&self) -> Option<String> {
         self.channel.0.fence()
     }
@@ -108,6 +110,7 @@ impl Api {
         WorkflowServiceClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
 
+    /// The channel for the functions of `mainstay_histories`, such as forking a run.
     pub fn histories(&self) -> mainstay_histories::Channel {
         mainstay_histories::Channel::new(self.channel.clone())
     }
@@ -121,17 +124,17 @@ impl Api {
     }
 }
 
-/// Waits for an answer, but not for ever.
-pub(crate) async fn ask<T>(
+/// Awaits an API call for at most [`CALL_TIMEOUT`], and converts its error to a [`Problem`].
+pub(crate) async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Problem> {
-    match tokio::time::timeout(WITHIN, call).await {
-        Ok(answer) => Ok(answer?.into_inner()),
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("the server did not respond in time").into()),
     }
 }
 
-/// A transport that is a function call.
+/// The in-process transport. It attaches the current user and the browser's address to each call.
 #[derive(Clone)]
 pub(crate) struct Channel(Arc<dyn Server>);
 
@@ -148,6 +151,7 @@ impl tower_service::Service<Request<Body>> for Channel {
         let headers = request.headers_mut();
         headers.insert("client-name", CLIENT_NAME);
         headers.entry("grpc-timeout").or_insert(GRPC_TIMEOUT);
+
         // Clients cannot set extensions, so the frontend trusts this caller.
         if let Some(caller) = user::caller() {
             request.extensions_mut().insert::<Arc<Caller>>(caller);
@@ -155,7 +159,8 @@ impl tower_service::Service<Request<Body>> for Channel {
         if let Some(address) = user::address() {
             request.extensions_mut().insert(address);
         }
-        let answer = self.0.call(request);
-        Box::pin(async move { Ok(answer.await) })
+
+        let response = self.0.call(request);
+        Box::pin(async move { Ok(response.await) })
     }
 }

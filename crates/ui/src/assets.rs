@@ -1,4 +1,5 @@
-//! Files that are part of the binary. Their address has the version of all of them, so browsers may keep them for ever.
+//! Static files that are embedded in the binary. Their URLs contain a hash of all of them, so browsers may cache them
+//! for ever.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
@@ -9,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::problem::Problem;
 
+/// Defines `FILES`: the name and the content of each listed file of `assets/`.
 macro_rules! embedded {
     ($($name:literal),* $(,)?) => {
         const FILES: &[(&str, &str)] = &[$(($name, include_str!(concat!("../assets/", $name)))),*];
@@ -30,29 +32,31 @@ embedded!(
     "times.js"
 );
 
+/// A hash of all files, which changes their URLs whenever one of them changes.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     FILES.hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 });
 
-/// The address of a file.
+/// The URL of a file, below the public path `base`.
 pub fn href(base: &str, name: &str) -> String {
     format!("{base}/assets/{}/{name}", *VERSION)
 }
 
-/// Serves a file; of whatever version was asked, since there is one only.
+/// Serves a file. The version in the path is ignored, since the binary contains only one.
 pub async fn asset(Path((_, name)): Path<(String, String)>) -> Result<Response, Problem> {
-    let found = FILES.iter().find(|(known, _)| *known == name);
-    let (_, text) = found.ok_or_else(|| Problem::not_found("There is no such file."))?;
-    let kind = match name.rsplit('.').next() {
+    let file = FILES.iter().find(|(file_name, _)| *file_name == name);
+    let (_, text) = file.ok_or_else(|| Problem::not_found("There is no such file."))?;
+    let content_type = match name.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
+
     Ok((
         [
-            (CONTENT_TYPE, kind),
+            (CONTENT_TYPE, content_type),
             (CACHE_CONTROL, "public, max-age=31536000, immutable"),
         ],
         *text,

@@ -13,7 +13,7 @@ use mainstay_api::record::{AccessRecord, KeyRecord};
 use mainstay_base::Certificate;
 use mainstay_login::open_id::OpenId;
 
-/// What logins are called in the audit log.
+/// The method name under which logins appear in the audit log.
 pub const LOG_IN: &str = "LogIn";
 
 /// A pending write of the access settings.

@@ -12,15 +12,17 @@ use mainstay_access::Caller;
 use crate::Ui;
 use crate::user::User;
 
+/// The double-submit cookie that holds the CSRF token of a browser without a session.
 pub const CSRF_COOKIE: &str = "mainstay-csrf";
 const THEME_COOKIE: &str = "mainstay-theme";
 const CODEC_COOKIE: &str = "mainstay-codec";
+/// The number of hexadecimal digits in a CSRF token.
 const CSRF_LENGTH: usize = 32;
 
 /// What every page needs to know about a request.
 #[derive(Clone, Debug, Default)]
 pub struct RequestContext {
-    /// `light`, `dark`, or empty for what the system says.
+    /// `light`, `dark`, or empty to follow the operating system.
     pub theme: &'static str,
     /// Set by `guard` before any handler runs.
     pub csrf_token: CsrfToken,
@@ -45,6 +47,7 @@ impl RequestContext {
             _ => "",
         };
         let user = extensions.get::<Arc<User>>();
+
         Self {
             theme,
             csrf_token: extensions.get::<CsrfToken>().cloned().unwrap_or_default(),
@@ -72,8 +75,9 @@ impl CsrfToken {
     /// The token in the browser's cookie, if it is well-formed.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
         let text = cookie(headers, CSRF_COOKIE)?;
-        let sound = text.len() == CSRF_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        sound.then(|| Self(text.to_owned()))
+        let is_well_formed =
+            text.len() == CSRF_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_well_formed.then(|| Self(text.to_owned()))
     }
 }
 
@@ -92,7 +96,7 @@ impl FromRequestParts<Arc<Ui>> for RequestContext {
     }
 }
 
-/// The endpoint that a browser chose, or the server's.
+/// The codec server's endpoint: the one in the browser's cookie if that is valid, or else `default`.
 pub fn codec(headers: &HeaderMap, default: &str) -> String {
     let chosen = cookie(headers, CODEC_COOKIE).map(|text| {
         percent_encoding::percent_decode_str(text)
@@ -104,7 +108,7 @@ pub fn codec(headers: &HeaderMap, default: &str) -> String {
         .unwrap_or_else(|| default.to_owned())
 }
 
-/// [`is_endpoint`] for a form field, so that a browser refuses what the server would not use.
+/// [`is_endpoint`] as the pattern of a form field, so that the browser rejects a URL that the server would ignore.
 pub const ENDPOINT_PATTERN: &str = r"https?://(?!/)[A-Za-z0-9\-._~:\/\[\]%]+";
 
 /// Whether a URL is safe to put into the Content Security Policy and to fetch from a script.
@@ -112,8 +116,8 @@ pub fn is_endpoint(text: &str) -> bool {
     let rest = text
         .strip_prefix("https://")
         .or_else(|| text.strip_prefix("http://"));
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/[]%".contains(c);
-    rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && rest.chars().all(plain))
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-._~:/[]%".contains(c);
+    rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && rest.chars().all(is_safe))
 }
 
 /// The value of a cookie.
@@ -125,7 +129,7 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     lines
         .flat_map(|line| line.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
-        .find_map(|(found, value)| (found == name).then_some(value))
+        .find_map(|(cookie_name, value)| (cookie_name == name).then_some(value))
 }
 
 #[cfg(test)]

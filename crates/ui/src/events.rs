@@ -1,7 +1,7 @@
-//! A page of a history, ready to be drawn: events by number, and what belongs together.
+//! A page of a history, decoded for rendering, and the grouping of its events.
 //!
-//! What an event closes is told by the numbers in it: an activity's by `scheduledEventId`, a timer's by `startedEventId`, a child's
-//! by `initiatedEventId`. So grouping needs no list of kinds.
+//! An event refers to the one that began its group by id: an activity's events by `scheduledEventId`, a timer's by
+//! `startedEventId`, a child's by `initiatedEventId`. So grouping needs no list of event types.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +15,31 @@ use mainstay_api::temporal::workflowservice::v1::{
 use prost::Message;
 use serde_json::Value;
 
-use crate::api::{Api, ask};
-use crate::format::{duration, nanos, words};
+use crate::api::{Api, with_timeout};
+use crate::format::{duration, nanos, sentence_case};
 use crate::json::{self, integer, text};
 use crate::link::LinkedRun;
 use crate::payload::PayloadView;
 use crate::problem::Problem;
 
-/// Events on one page: enough for most histories, and drawn in no time.
-pub const PAGE: i32 = 500;
+/// How many events a page has: enough for most histories, and still quick to render.
+pub const PAGE_SIZE: i32 = 500;
 
-/// One event.
+/// A decoded history event.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub id: i64,
     /// Nanoseconds since 1970.
     pub at: i64,
     pub kind: EventType,
-    /// Its attributes.
+    /// The attributes that are specific to its type, as proto JSON.
     pub attributes: Value,
-    /// All of it, as proto JSON.
+    /// The whole event, as proto JSON.
     pub json: Value,
 }
 
 impl Event {
+    /// Decodes an encoded `HistoryEvent`; `None` if it is malformed.
     pub fn read(encoded: &[u8]) -> Option<Self> {
         let event = HistoryEvent::decode(Bytes::copy_from_slice(encoded)).ok()?;
         let json = json::of("temporal.api.history.v1.HistoryEvent", encoded);
@@ -46,6 +47,7 @@ impl Event {
             .as_object()?
             .iter()
             .find(|(name, _)| name.ends_with("EventAttributes"));
+
         Some(Self {
             id: event.event_id,
             at: event.event_time.as_ref().map_or(0, nanos).max(0),
@@ -57,30 +59,30 @@ impl Event {
         })
     }
 
-    /// Its kind in words.
+    /// The event's type as a label, such as `Activity task completed`.
     pub fn name(&self) -> String {
-        words(&format!("{:?}", self.kind))
+        sentence_case(&format!("{:?}", self.kind))
     }
 
-    /// The number of the event that began what this one carries on; its own if it begins something.
+    /// The id of the event that began this event's group; its own id if it refers to none.
     pub fn group(&self) -> i64 {
-        let begun = [
+        let reference_fields = [
             "scheduledEventId",
             "initiatedEventId",
             "startedEventId",
             "acceptedEventId",
         ];
-        begun
+        reference_fields
             .iter()
             .map(|name| integer(&self.attributes, &[*name]))
             .find(|id| *id > 0)
             .unwrap_or(self.id)
     }
 
-    /// What it is about: an activity's type, a timer's id, a signal's name.
+    /// What the event is about, such as an activity's type, a timer's id or a signal's name; empty if nothing fits.
     pub fn subject(&self) -> String {
-        let a = &self.attributes;
-        let named: [&[&str]; 9] = [
+        let attributes = &self.attributes;
+        let candidate_paths: [&[&str]; 9] = [
             &["activityType", "name"],
             &["signalName"],
             &["markerName"],
@@ -91,36 +93,39 @@ impl Event {
             &["failure", "message"],
             &["reason"],
         ];
-        let found = named
+
+        let subject = candidate_paths
             .iter()
-            .map(|path| text(a, path))
+            .map(|path| text(attributes, path))
             .find(|text| !text.is_empty());
-        match found {
-            Some(found) => found.to_owned(),
+        match subject {
+            Some(subject) => subject.to_owned(),
             None if self.kind == EventType::TimerStarted => {
                 format!(
                     "timer {}, {}",
-                    text(a, &["timerId"]),
-                    duration(text(a, &["startToFireTimeout"]))
+                    text(attributes, &["timerId"]),
+                    duration(text(attributes, &["startToFireTimeout"]))
                 )
             }
             None => String::new(),
         }
     }
 
+    /// The summary in the event's user metadata, unless it is blank.
     pub fn summary(&self) -> Option<PayloadView> {
         let summary =
             json::payload_of(json::at(&self.json, &["userMetadata", "summary"]).as_object()?)?;
         (!summary.line().trim().is_empty()).then_some(summary)
     }
 
-    /// The child whose start this is.
+    /// The child workflow, if this event reports its start.
     pub fn child(&self) -> Option<LinkedRun> {
         let run = linked_run(&self.attributes, &self.attributes["workflowExecution"]);
         run.filter(|_| self.kind == EventType::ChildWorkflowExecutionStarted)
     }
 
-    /// The callers or handlers of Nexus operations. A caller's link may come with its callback.
+    /// The runs that this event links to: callers or handlers of Nexus operations. A caller's link may be part of its
+    /// callback.
     pub fn links(&self) -> impl Iterator<Item = LinkedRun> {
         let callbacks = ["completionCallbacks", "attachedCompletionCallbacks"]
             .map(|name| self.attributes[name].as_array());
@@ -142,15 +147,15 @@ impl Event {
         )
     }
 
-    /// Whether it tells of something that went wrong.
-    pub fn is_bad(&self) -> bool {
+    /// Whether the event reports a failure, timeout, rejection or termination.
+    pub fn is_failure(&self) -> bool {
         let name = self.kind.as_str_name();
         ["_FAILED", "_TIMED_OUT", "_REJECTED", "_TERMINATED"]
             .iter()
-            .any(|ending| name.ends_with(ending))
+            .any(|suffix| name.ends_with(suffix))
     }
 
-    /// Whether a run can be reset to it.
+    /// Whether a run can be reset to this event.
     pub fn is_reset_point(&self) -> bool {
         matches!(
             self.kind,
@@ -162,6 +167,7 @@ impl Event {
     }
 }
 
+/// Reads a run from two JSON objects, since some events keep the namespace apart from the ids.
 fn linked_run(with_namespace: &Value, with_ids: &Value) -> Option<LinkedRun> {
     Some(LinkedRun {
         namespace: with_namespace["namespace"].as_str()?.into(),
@@ -170,7 +176,7 @@ fn linked_run(with_namespace: &Value, with_ids: &Value) -> Option<LinkedRun> {
     })
 }
 
-/// A page of events in the order that was asked for.
+/// A page of events, in the order in which they were requested.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
     pub events: Vec<Event>,
@@ -179,7 +185,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// Reads a page.
+    /// Fetches a page; the first one if `token` is empty. Events that do not decode are left out.
     pub async fn read(
         api: &Api,
         namespace: &str,
@@ -193,25 +199,28 @@ impl Page {
             let request = GetWorkflowExecutionHistoryReverseRequest {
                 namespace,
                 execution,
-                maximum_page_size: PAGE,
+                maximum_page_size: PAGE_SIZE,
                 next_page_token: token,
             };
-            let page = ask(api
-                .workflows()
-                .get_workflow_execution_history_reverse(request))
+            let page = with_timeout(
+                api.workflows()
+                    .get_workflow_execution_history_reverse(request),
+            )
             .await?;
             (page.history, page.next_page_token)
         } else {
             let request = GetWorkflowExecutionHistoryRequest {
                 namespace,
                 execution,
-                maximum_page_size: PAGE,
+                maximum_page_size: PAGE_SIZE,
                 next_page_token: token,
                 ..Default::default()
             };
-            let page = ask(api.workflows().get_workflow_execution_history(request)).await?;
+            let page =
+                with_timeout(api.workflows().get_workflow_execution_history(request)).await?;
             (page.history, page.next_page_token)
         };
+
         let events = history.unwrap_or_default().events;
         Ok(Self {
             events: events
@@ -222,7 +231,7 @@ impl Page {
         })
     }
 
-    /// Events by the one that began them, in the order of the page.
+    /// The events grouped by [`Event::group`]. Both the groups and their events are in the order of the page.
     pub fn groups(&self) -> Vec<Vec<&Event>> {
         let mut order = Vec::new();
         let mut groups: BTreeMap<i64, Vec<&Event>> = BTreeMap::new();
@@ -233,6 +242,7 @@ impl Page {
             }
             groups.entry(group).or_default().push(event);
         }
+
         order
             .iter()
             .filter_map(|group| groups.remove(group))

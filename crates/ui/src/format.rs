@@ -1,22 +1,23 @@
-//! Times, spans, sizes and names as people read them.
+//! Formatting of times, durations, sizes and names for display.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use maud::{Markup, html};
 
+// In seconds.
 const MINUTE: i64 = 60;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
-/// Nanoseconds since 1970.
+/// Converts a timestamp to nanoseconds since 1970, saturating.
 pub fn nanos(time: &prost_types::Timestamp) -> i64 {
     time.seconds
         .saturating_mul(1_000_000_000)
         .saturating_add(i64::from(time.nanos))
 }
 
-/// The time of this machine, which is the server's.
+/// The server's wall-clock time in nanoseconds since 1970.
 pub fn now() -> i64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -30,7 +31,8 @@ pub fn rfc3339(nanos: i64) -> String {
     format!("{time:.3}")
 }
 
-/// A time as the page's script finds it: relative at first, exact on demand.
+/// A `<time>` element with the relative time, which the page's script can switch to the exact one. A missing or zero
+/// time is shown as a dash.
 pub fn time(nanos: Option<i64>) -> Markup {
     let Some(nanos) = nanos.filter(|nanos| *nanos != 0) else {
         return html! { span.muted { "–" } };
@@ -38,26 +40,29 @@ pub fn time(nanos: Option<i64>) -> Markup {
     html! { time datetime=(rfc3339(nanos)) { (ago(nanos, now())) } }
 }
 
+/// [`time`] for a protobuf timestamp.
 pub fn time_of(time: Option<&prost_types::Timestamp>) -> Markup {
     self::time(time.map(nanos))
 }
 
-/// `3m ago`, `in 2h`.
+/// A time relative to `now`: `3m ago`, `in 2h`.
 pub fn ago(nanos: i64, now: i64) -> String {
     let distance = now.saturating_sub(nanos);
     let seconds = distance.unsigned_abs() / 1_000_000_000;
     if seconds == 0 {
         return "now".into();
     }
-    let words = coarse(i64::try_from(seconds).unwrap_or(i64::MAX));
+
+    let amount = in_largest_unit(i64::try_from(seconds).unwrap_or(i64::MAX));
     if distance < 0 {
-        format!("in {words}")
+        format!("in {amount}")
     } else {
-        format!("{words} ago")
+        format!("{amount} ago")
     }
 }
 
-fn coarse(seconds: i64) -> String {
+/// A duration rounded down to its largest unit: `3m`.
+fn in_largest_unit(seconds: i64) -> String {
     match seconds {
         ..MINUTE => format!("{seconds}s"),
         MINUTE..HOUR => format!("{}m", seconds / MINUTE),
@@ -66,7 +71,7 @@ fn coarse(seconds: i64) -> String {
     }
 }
 
-/// A span in its two largest units; below a minute with a fraction.
+/// A duration in its two largest units, such as `3m 05s`; below a minute in one unit, such as `1.25 s`.
 pub fn span(nanos: i64) -> String {
     let nanos = nanos.max(0);
     let seconds = nanos / 1_000_000_000;
@@ -83,9 +88,13 @@ pub fn span(nanos: i64) -> String {
 
 /// A duration of proto JSON, such as `2592000s`, in the largest unit that it is a multiple of. Other text stays.
 pub fn duration(text: &str) -> String {
-    let Some(seconds) = text.strip_suffix('s').and_then(|it| it.parse::<i64>().ok()) else {
+    let Some(seconds) = text
+        .strip_suffix('s')
+        .and_then(|digits| digits.parse::<i64>().ok())
+    else {
         return text.into();
     };
+
     let unit = [(DAY, "d"), (HOUR, "h"), (MINUTE, "min")]
         .into_iter()
         .find(|(size, _)| seconds > 0 && seconds % size == 0);
@@ -93,6 +102,7 @@ pub fn duration(text: &str) -> String {
     format!("{} {name}", seconds / size)
 }
 
+/// [`span`] for a protobuf duration; `None` if it is missing or zero.
 pub fn span_of(duration: Option<&prost_types::Duration>) -> Option<String> {
     let duration = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)?;
     Some(span(
@@ -103,12 +113,12 @@ pub fn span_of(duration: Option<&prost_types::Duration>) -> Option<String> {
     ))
 }
 
-/// `12,345`.
+/// A number with thousands separators: `12,345`.
 pub fn count(number: i64) -> String {
     let digits = number.unsigned_abs().to_string();
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -116,6 +126,7 @@ pub fn count(number: i64) -> String {
     if number < 0 { format!("-{text}") } else { text }
 }
 
+/// A size in B, KiB or MiB.
 pub fn bytes(number: i64) -> String {
     match number {
         ..1024 => format!("{number} B"),
@@ -124,8 +135,9 @@ pub fn bytes(number: i64) -> String {
     }
 }
 
-/// `WORKFLOW_EXECUTION_STATUS_TIMED_OUT` without its prefix as `Timed out`.
-pub fn enum_words(name: &str, prefix: &str) -> String {
+/// Turns the name of an enum value into a label: `WORKFLOW_EXECUTION_STATUS_TIMED_OUT` without its prefix becomes
+/// `Timed out`.
+pub fn enum_label(name: &str, prefix: &str) -> String {
     let lower = name
         .trim_start_matches(prefix)
         .replace('_', " ")
@@ -137,13 +149,13 @@ pub fn enum_words(name: &str, prefix: &str) -> String {
         .unwrap_or_default()
 }
 
-/// `workflowTaskCompletedEventId` or `WorkflowTaskCompleted` as `Workflow task completed event id`.
-pub fn words(name: &str) -> String {
+/// Turns an identifier into a label: `workflowTaskCompletedEventId` becomes `Workflow task completed event id`.
+pub fn sentence_case(name: &str) -> String {
     let mut text = String::new();
-    for (at, letter) in name.chars().enumerate() {
+    for (index, letter) in name.chars().enumerate() {
         match letter {
             '_' => text.push(' '),
-            _ if at == 0 => text.extend(letter.to_uppercase()),
+            _ if index == 0 => text.extend(letter.to_uppercase()),
             _ if letter.is_ascii_uppercase() => text.extend([' ', letter.to_ascii_lowercase()]),
             _ => text.push(letter),
         }
@@ -170,8 +182,8 @@ mod tests {
             (3_661 * SECOND, "1h 01m"),
             (90_000 * SECOND, "1d 01h"),
         ];
-        for (nanos, words) in spans.into_iter().chain(longer) {
-            assert_eq!(span(nanos), words);
+        for (nanos, sentence_case) in spans.into_iter().chain(longer) {
+            assert_eq!(span(nanos), sentence_case);
         }
     }
 
@@ -191,9 +203,12 @@ mod tests {
 
     #[test]
     fn names_become_words() {
-        assert_eq!(enum_words("A_B_TIMED_OUT", "A_B_"), "Timed out");
-        assert_eq!(words("ActivityTaskScheduled"), "Activity task scheduled");
-        assert_eq!(words("startedEventId"), "Started event id");
+        assert_eq!(enum_label("A_B_TIMED_OUT", "A_B_"), "Timed out");
+        assert_eq!(
+            sentence_case("ActivityTaskScheduled"),
+            "Activity task scheduled"
+        );
+        assert_eq!(sentence_case("startedEventId"), "Started event id");
         assert_eq!(rfc3339(1_500_000_000), "1970-01-01T00:00:01.500Z");
     }
 }

@@ -24,7 +24,7 @@ use crate::problem::{self, Problem};
 use crate::user::{self, User};
 use crate::{Ui, sessions};
 
-/// Largest form: a signal's input and a little more.
+/// The size limit of a form, which leaves room for a signal's input and the other fields.
 const FORM_MAX_BYTES: usize = 4 << 20;
 /// The form field with the CSRF token.
 pub const CSRF_FIELD: &str = "csrf";
@@ -39,25 +39,28 @@ pub async fn check(State(ui): State<Arc<Ui>>, request: Request, next: Next) -> R
     user::from_address(address, check_request(ui, request, next)).await
 }
 
+/// Checks the host, runs the rest of the request, and adds the security headers to whatever response results.
 async fn check_request(ui: Arc<Ui>, request: Request, next: Next) -> Response {
     let codec = context::codec(request.headers(), &ui.config.codec_endpoint);
     let host = host(&request).unwrap_or_default();
-    // The response to an unknown host reveals no names or links.
-    let mut response = match is_allowed(&host, &ui.config.hosts) {
-        true => authenticate(&ui, request, host, next)
+
+    let mut response = if is_allowed(&host, &ui.config.hosts) {
+        authenticate(&ui, request, host, next)
             .await
-            .unwrap_or_else(Problem::bare),
-        false => {
-            let problem = Problem::host(&host);
-            audit_denial(&ui, &request.into_parts().0, None, &problem.message);
-            problem.bare()
-        }
+            .unwrap_or_else(Problem::bare)
+    } else {
+        // The response to an unknown host reveals no names or links.
+        let problem = Problem::host(&host);
+        audit_denial(&ui, &request.into_parts().0, None, &problem.message);
+        problem.bare()
     };
+
     set_security_headers(response.headers_mut(), &codec);
     response
 }
 
-/// Authenticates the user and checks forms. Anonymous users are redirected to the login page if one is required.
+/// Authenticates the user, checks forms against CSRF, and runs the handler on the user's behalf. Anonymous users are
+/// redirected to the login page if a login is required.
 async fn authenticate(
     ui: &Arc<Ui>,
     request: Request,
@@ -65,6 +68,7 @@ async fn authenticate(
     next: Next,
 ) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
+
     let user = match User::authenticate(ui, &parts, &host).await {
         Ok(user) => user.map(Arc::new),
         Err(problem) => {
@@ -79,18 +83,22 @@ async fn authenticate(
             ));
         }
     };
-    if user.is_none() && ui.api.auth().is_some() && !login::is_public(ui, parts.uri.path()) {
+
+    let needs_login = user.is_none() && ui.api.auth().is_some();
+    if needs_login && !login::is_public(ui, parts.uri.path()) {
         audit_denial(ui, &parts, None, "not logged in, or the session has ended");
         return Ok(login::redirect_to_login(ui, &parts, &host));
     }
-    let known = user
+
+    // A form must repeat the token of the session, or without a session that of the CSRF cookie.
+    let expected_token = user
         .as_ref()
         .and_then(|user| user.csrf_token())
         .or_else(|| CsrfToken::of(&parts.headers));
     let body = match parts.method {
         Method::GET | Method::HEAD => body,
         Method::POST => {
-            let checked = check_csrf(&parts.headers, body, &host, known.as_ref()).await;
+            let checked = check_csrf(&parts.headers, body, &host, expected_token.as_ref()).await;
             checked.inspect_err(|problem| {
                 if problem.is_denial() {
                     audit_denial(ui, &parts, user.as_deref(), &problem.message);
@@ -99,26 +107,22 @@ async fn authenticate(
         }
         _ => return Err(Problem::method()),
     };
-    let csrf_token = known.clone().or_else(CsrfToken::random).unwrap_or_default();
+
+    // Handlers read the token, the host and the user from the request's extensions.
+    let csrf_token = expected_token
+        .clone()
+        .or_else(CsrfToken::random)
+        .unwrap_or_default();
     parts.extensions.insert(csrf_token.clone());
     parts.extensions.insert(Host(host.clone()));
-    user.iter()
-        .for_each(|user| drop(parts.extensions.insert(user.clone())));
-    let answer = next.run(Request::from_parts(parts, body));
-    let mut response = user::on_behalf_of(user.clone(), answer).await;
-    if known.is_none() {
-        let path = if ui.config.public_path.is_empty() {
-            "/"
-        } else {
-            &ui.config.public_path
-        };
-        let cookie = format!(
-            "{CSRF_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict",
-            csrf_token.0
-        );
-        if let Ok(cookie) = cookie.parse() {
-            response.headers_mut().append(SET_COOKIE, cookie);
-        }
+    if let Some(user) = &user {
+        parts.extensions.insert(user.clone());
+    }
+    let handler = next.run(Request::from_parts(parts, body));
+    let mut response = user::on_behalf_of(user.clone(), handler).await;
+
+    if expected_token.is_none() {
+        set_csrf_cookie(ui, response.headers_mut(), &csrf_token);
     }
     if let (Some(user), Some(auth)) = (user.filter(|user| user.logged_in), ui.api.auth()) {
         sessions::renew(auth, response.headers_mut(), &host, &user.session);
@@ -126,7 +130,23 @@ async fn authenticate(
     Ok(response)
 }
 
-/// The line leaves out the query, which holds the secret of a login link.
+/// Gives a browser that has no CSRF token yet the one that the forms of this response repeat.
+fn set_csrf_cookie(ui: &Ui, headers: &mut HeaderMap, csrf_token: &CsrfToken) {
+    let path = if ui.config.public_path.is_empty() {
+        "/"
+    } else {
+        &ui.config.public_path
+    };
+    let cookie = format!(
+        "{CSRF_COOKIE}={}; Path={path}; HttpOnly; SameSite=Strict",
+        csrf_token.0
+    );
+    if let Ok(cookie) = cookie.parse() {
+        headers.append(SET_COOKIE, cookie);
+    }
+}
+
+/// Writes the audit line of a denied request. It leaves out the query, which may hold the secret of a login link.
 fn audit_denial(ui: &Ui, request: &Parts, user: Option<&User>, reason: &str) {
     let subject = format!("{} {}", request.method, request.uri.path());
     ui.api.audit_denial(
@@ -139,12 +159,12 @@ fn audit_denial(ui: &Ui, request: &Parts, user: Option<&User>, reason: &str) {
 
 /// The host and port that the browser thinks it is talking to.
 fn host(request: &Request) -> Option<String> {
-    let named = request
+    let from_header = request
         .headers()
         .get(HOST)
         .and_then(|host| host.to_str().ok())
         .map(str::to_ascii_lowercase);
-    named.or_else(|| {
+    from_header.or_else(|| {
         request
             .uri()
             .authority()
@@ -152,34 +172,41 @@ fn host(request: &Request) -> Option<String> {
     })
 }
 
-/// Whether a host is this server. IP addresses are, since no other site can claim one; of names only those that were
-/// configured.
+/// Whether `host` is on the allowlist: `localhost`, one of the configured `names`, or an IP address, which DNS
+/// rebinding cannot use.
 fn is_allowed(host: &str, names: &[String]) -> bool {
+    // Strip the port, and the brackets around an IPv6 address.
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
     };
-    let local = name == "localhost" || name.ends_with(".localhost");
-    local
+
+    let is_local = name == "localhost" || name.ends_with(".localhost");
+    is_local
         || name.parse::<IpAddr>().is_ok()
-        || names.iter().any(|known| known.eq_ignore_ascii_case(name))
+        || names
+            .iter()
+            .any(|allowed| allowed.eq_ignore_ascii_case(name))
 }
 
-/// CSRF check of a form, by its origin and its token.
+/// Checks a form's origin and its CSRF token. That consumes the body, so a copy is returned for the handler.
 async fn check_csrf(
     headers: &HeaderMap,
     body: Body,
     host: &str,
-    known: Option<&CsrfToken>,
+    expected_token: Option<&CsrfToken>,
 ) -> Result<Body, Problem> {
     if !is_own_origin(headers, host) {
         return Err(Problem::foreign_form());
     }
+
     let body = to_bytes(body, FORM_MAX_BYTES)
         .await
         .map_err(|_| Problem::form_too_large(FORM_MAX_BYTES))?;
-    match (known, field(&body, CSRF_FIELD)) {
-        (Some(known), Some(repeated)) if constant_time_eq(known.0.as_bytes(), repeated) => {
+    match (expected_token, field(&body, CSRF_FIELD)) {
+        (Some(expected_token), Some(repeated))
+            if constant_time_eq(expected_token.0.as_bytes(), repeated) =>
+        {
             Ok(Body::from(body))
         }
         _ => Err(Problem::stale_form()),
@@ -192,13 +219,13 @@ fn is_own_origin(headers: &HeaderMap, host: &str) -> bool {
         .get(ORIGIN)
         .and_then(|origin| origin.to_str().ok())
         .unwrap_or_default();
-    let own = origin
+    let origin_host = origin
         .strip_prefix("http://")
         .or_else(|| origin.strip_prefix("https://"));
-    own.is_some_and(|own| own.eq_ignore_ascii_case(host))
+    origin_host.is_some_and(|origin_host| origin_host.eq_ignore_ascii_case(host))
 }
 
-/// A field of a form whose value needs no decoding.
+/// The value of a field in a URL-encoded form. It is not percent-decoded.
 fn field<'a>(form: &'a [u8], name: &str) -> Option<&'a [u8]> {
     form.split(|byte| *byte == b'&')
         .find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
@@ -210,7 +237,7 @@ fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
         && one
             .iter()
             .zip(other)
-            .fold(0, |differ, (a, b)| differ | (a ^ b))
+            .fold(0, |difference, (a, b)| difference | (a ^ b))
             == 0
 }
 
@@ -230,7 +257,8 @@ fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
     if let Ok(policy) = policy.parse() {
         headers.insert(CONTENT_SECURITY_POLICY, policy);
     }
-    let fixed: [(HeaderName, &str); 4] = [
+
+    let constant_headers: [(HeaderName, &str); 4] = [
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (X_FRAME_OPTIONS, "DENY"),
         (REFERRER_POLICY, "same-origin"),
@@ -239,9 +267,11 @@ fn set_security_headers(headers: &mut HeaderMap, codec: &str) {
             "same-origin",
         ),
     ];
-    for (name, value) in fixed {
+    for (name, value) in constant_headers {
         headers.insert(name, HeaderValue::from_static(value));
     }
+
+    // Nothing is cached unless its handler has set `Cache-Control`, as that of static files does.
     headers
         .entry(CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-store"));

@@ -14,7 +14,7 @@ use crate::{json, payload};
 const PAYLOADS: &str = "temporal.api.common.v1.Payloads";
 const LABEL: &str = "Input, as JSON; other text is sent as a string";
 
-/// A form's input.
+/// The input that a user entered in a form, as plain text or encoded by a codec server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Input<'a> {
     /// The browser's codec server; empty for none.
@@ -26,7 +26,9 @@ pub struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// The payloads to send. Plain text is refused if there is a codec server: the form may be older than that setting.
+    /// The payloads to send; `None` if there is no input.
+    ///
+    /// Plain text is rejected if there is a codec server: the form may have been opened before that was configured.
     pub fn payloads(self) -> Result<Option<Payloads>, Problem> {
         if !self.codec.is_empty() && !self.text.trim().is_empty() {
             return Err(Problem::invalid(format!(
@@ -37,15 +39,16 @@ impl Input<'_> {
         if self.encoded.is_empty() {
             return Ok(payload::typed(self.text));
         }
+
         let payloads: Payloads = json::parse(PAYLOADS, self.encoded).map_err(|error| {
             Problem::invalid(format!(
                 "Input: the codec server's answer is not a list of payloads: {error}"
             ))
         })?;
-        Ok(Some(payloads).filter(|all| !all.payloads.is_empty()))
+        Ok(Some(payloads).filter(|payloads| !payloads.payloads.is_empty()))
     }
 
-    /// The field, filled in with this input.
+    /// Renders the form field, filled in with this input.
     pub fn field(self, rows: u8) -> Markup {
         // Browsers drop the first line end of a text area.
         html! {
@@ -63,7 +66,7 @@ impl Input<'_> {
     }
 }
 
-/// Payloads as the form field `encoded` holds them.
+/// Converts payloads to the proto JSON that the form field `encoded` holds.
 pub fn encoded(payloads: &Payloads) -> String {
     json::of(PAYLOADS, &payloads.encode_to_vec()).to_string()
 }

@@ -1,7 +1,7 @@
-//! Messages as canonical proto3 JSON, by their descriptors; and JSON of that kind as markup.
+//! Conversion of messages to canonical proto3 JSON by their descriptors, and rendering of such JSON.
 //!
-//! So an event that is new in the API is shown without a line of code here: what is known about fields is only what a payload and a
-//! failure look like.
+//! So an event that is new in the API is shown without new code here. Only payloads, durations and a few wrapper
+//! messages are treated specially.
 
 use std::sync::LazyLock;
 
@@ -11,13 +11,13 @@ use maud::{Markup, html};
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Map, Value};
 
-use crate::format::{duration, words};
+use crate::format::{duration, sentence_case};
 use crate::payload::{self, PayloadView};
 
-/// Levels of a message that are drawn; a chain of causes may be long.
+/// How many levels of a message are rendered. A failure's chain of causes may be long.
 const DEPTH_MAX: usize = 24;
-/// How the names of durations end.
-const DURATIONS: [&str; 4] = ["Timeout", "Interval", "Backoff", "Delay"];
+/// The suffixes by which a field's name shows that it is a duration.
+const DURATION_SUFFIXES: [&str; 4] = ["Timeout", "Interval", "Backoff", "Delay"];
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(mainstay_api::DESCRIPTOR_SET).unwrap_or_default());
@@ -26,7 +26,7 @@ static POOL: LazyLock<DescriptorPool> =
 pub fn of(type_name: &str, encoded: &[u8]) -> Value {
     let message = POOL
         .get_message_by_name(type_name)
-        .and_then(|kind| DynamicMessage::decode(kind, encoded).ok());
+        .and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok());
     let options = SerializeOptions::new().stringify_64_bit_integers(true);
     message
         .and_then(|message| {
@@ -37,37 +37,39 @@ pub fn of(type_name: &str, encoded: &[u8]) -> Value {
         .unwrap_or_default()
 }
 
-/// A message from its JSON.
+/// Parses proto JSON as the message `M`, whose full protobuf name is `type_name`.
 pub fn parse<M: prost::Message + Default>(
     type_name: &str,
     text: &str,
 ) -> Result<M, serde_json::Error> {
     use serde::de::Error;
-    let kind = POOL
+
+    let descriptor = POOL
         .get_message_by_name(type_name)
         .ok_or_else(|| serde_json::Error::custom("unknown message type"))?;
-    let message = DynamicMessage::deserialize(kind, serde_json::from_str::<Value>(text)?)?;
+    let message = DynamicMessage::deserialize(descriptor, serde_json::from_str::<Value>(text)?)?;
     message.transcode_to().map_err(serde_json::Error::custom)
 }
 
-/// Whatever a value is.
+/// Renders any JSON value.
 pub fn any(value: &Value) -> Markup {
-    drawn(value, 0)
+    render(value, 0)
 }
 
-/// The fields of an object as a list of definitions.
+/// Renders the fields of an object as a definition list, and any other value as nothing.
 pub fn fields(value: &Value) -> Markup {
     html! { @if let Some(object) = value.as_object() { (definitions(object, 0)) } }
 }
 
+/// Renders the fields of an object that are not empty.
 fn definitions(object: &Map<String, Value>, depth: usize) -> Markup {
     html! {
         dl.fields {
             @for (name, value) in object.iter().filter(|(_, value)| !is_empty(value)) {
-                dt { (words(name)) }
-                @match value.as_str().filter(|_| DURATIONS.iter().any(|ending| name.ends_with(ending))) {
+                dt { (sentence_case(name)) }
+                @match value.as_str().filter(|_| DURATION_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))) {
                     Some(text) => dd { span.value { (duration(text)) } },
-                    None => dd { (drawn(value, depth)) },
+                    None => dd { (render(value, depth)) },
                 }
             }
         }
@@ -78,40 +80,49 @@ fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::String(text) => text.is_empty(),
-        Value::Array(all) => all.is_empty(),
+        Value::Array(items) => items.is_empty(),
         Value::Object(object) => object.is_empty(),
         _ => false,
     }
 }
 
-fn drawn(value: &Value, depth: usize) -> Markup {
+/// Renders a value that is nested `depth` levels deep.
+fn render(value: &Value, depth: usize) -> Markup {
     if depth > DEPTH_MAX {
         return html! { span.muted { "… see JSON" } };
     }
+
     match value {
         Value::Object(object) => match payload_of(object) {
-            Some(shown) => shown.markup(),
+            Some(payload) => payload.markup(),
+            // Wrappers such as `Payloads` and `WorkflowType` are shown as their only field.
             None if object.contains_key("payloads") && object.len() == 1 => {
-                drawn(&object["payloads"], depth)
+                render(&object["payloads"], depth)
             }
             None if object.contains_key("name") && object.len() == 1 => {
-                drawn(&object["name"], depth)
+                render(&object["name"], depth)
             }
             None => definitions(object, depth + 1),
         },
-        Value::Array(all) => html! { @for one in all { div.item { (drawn(one, depth + 1)) } } },
+        Value::Array(items) => {
+            html! { @for element in items { div.item { (render(element, depth + 1)) } } }
+        }
         Value::String(text) if text.contains('\n') => html! { pre.trace { (text) } },
         Value::String(text) => html! { span.value { (text) } },
         other => html! { span.value { (other.to_string()) } },
     }
 }
 
-/// A payload, if that is what an object is.
+/// Decodes an object as a payload; `None` if it has no `metadata.encoding`.
 pub fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
     let metadata = object.get("metadata")?.as_object()?;
-    let bytes = |value: &Value| value.as_str().and_then(|text| STANDARD.decode(text).ok());
-    let encoding = bytes(metadata.get("encoding")?)?;
-    let data = object.get("data").and_then(bytes).unwrap_or_default();
+    let decode_base64 = |value: &Value| value.as_str().and_then(|text| STANDARD.decode(text).ok());
+    let encoding = decode_base64(metadata.get("encoding")?)?;
+    let data = object
+        .get("data")
+        .and_then(decode_base64)
+        .unwrap_or_default();
+
     let json = || Value::Object(object.clone()).to_string();
     Some(payload::read(
         &String::from_utf8_lossy(&encoding),
@@ -120,7 +131,7 @@ pub fn payload_of(object: &Map<String, Value>) -> Option<PayloadView> {
     ))
 }
 
-/// The value at a path of names.
+/// The value at a path of field names; null if there is none.
 pub fn at<'a>(value: &'a Value, path: &[&str]) -> &'a Value {
     path.iter().fold(value, |value, name| {
         value.get(*name).unwrap_or(&Value::Null)
@@ -132,7 +143,7 @@ pub fn text<'a>(value: &'a Value, path: &[&str]) -> &'a str {
     at(value, path).as_str().unwrap_or_default()
 }
 
-/// The integer at a path, which proto JSON writes as a text if it has 64 bits.
+/// The integer at a path; 0 if there is none. Proto JSON writes 64-bit integers as strings.
 pub fn integer(value: &Value, path: &[&str]) -> i64 {
     match at(value, path) {
         Value::String(text) => text.parse().unwrap_or_default(),

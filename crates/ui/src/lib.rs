@@ -1,13 +1,13 @@
-//! The web interface in the binary: pages for people, made on the server.
+//! The built-in web interface, whose pages are rendered on the server.
 //!
-//! It knows HTML, what a browser may be trusted with, and how to draw a history. It knows no state and no rule of the
-//! server: it is a client of Temporal's gRPC services, like any SDK, only that its calls do not leave the process
+//! This crate knows HTML, browser security, and how to draw a history. It knows neither the server's state nor its
+//! rules: it is a client of Temporal's gRPC services like any SDK, except that its calls do not leave the process
 //! ([`Server`]). So validation, limits and error texts are those of the API.
 //!
-//! A request passes `guard` (host allowlist, authentication, CSRF checks), a page in `pages` (asks `api`, answers
-//! markup), and `shell` (what every page has around it). A failure is a `problem::Problem` and becomes a page, too.
-//! Lists, forms and links work without scripts; the modules in `assets/` add live updates, keys, relative times and
-//! codec servers.
+//! A request passes `guard` (host allowlist, authentication, CSRF checks), a handler in `pages` (which calls `api` and
+//! renders markup), and `shell` (the layout around every page). A failure is a `problem::Problem`, which is rendered as
+//! a page too. Lists, forms and links work without scripts; the modules in `assets/` add live updates, keyboard
+//! shortcuts, relative times and codec servers.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -49,10 +49,10 @@ pub use pages::workflow::document::{Document, DocumentRun};
 
 use api::Api;
 
-/// What can be set.
+/// The settings of the web interface.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// Where the pages are below the root, as `/ui`; empty for the root itself.
+    /// The path prefix of all pages, such as `/ui`; empty to serve them at the root.
     pub public_path: String,
     /// Names of hosts at which browsers may reach the pages, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
@@ -62,20 +62,20 @@ pub struct Config {
     pub codec_includes_credentials: bool,
     /// The product's version, as shown.
     pub version: String,
-    /// What is shown instead of the server's pages.
+    /// If set, this document is shown instead of the cluster's pages.
     pub document: Option<Arc<Document>>,
 }
 
-/// What every handler shares.
+/// The state that all handlers share.
 pub(crate) struct Ui {
     pub(crate) api: Api,
     pub(crate) config: Config,
 }
 
-/// A page on its way.
+/// The future of a response to a browser.
 pub type Page = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// What answers requests with pages, for whoever has the connections.
+/// The [`router`] as a plain request handler, for a caller that accepts connections itself.
 pub fn answers<B>(
     server: Arc<dyn Server>,
     config: Config,
@@ -86,18 +86,18 @@ where
 {
     let router = router(server, config);
     move |request| {
-        let answered = router.clone().call(request);
-        Box::pin(async { answered.await.unwrap_or_else(|never| match never {}) })
+        let response = router.clone().call(request);
+        Box::pin(async { response.await.unwrap_or_else(|never| match never {}) })
     }
 }
 
-/// The paths of all pages, below the public one.
+/// The route patterns of all pages, without the public path.
 #[must_use]
 pub fn paths() -> Vec<&'static str> {
     pages::routes().into_iter().map(|(path, _)| path).collect()
 }
 
-/// All routes, behind the guard.
+/// Builds the router of all pages, with the security middleware around it.
 pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
     let base = link::public_path(&config.public_path);
     let ui = Arc::new(Ui {
@@ -107,6 +107,7 @@ pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
             ..config
         },
     });
+
     let routes = if ui.config.document.is_some() {
         pages::document_routes()
     } else {
@@ -114,10 +115,10 @@ pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
     };
     let routes = routes
         .into_iter()
-        .fold(Router::new(), |router, (path, page)| {
-            router.route(path, page)
-        });
-    let routes = routes.fallback(problem::no_such_page);
+        .fold(Router::new(), |router, (path, handler)| {
+            router.route(path, handler)
+        })
+        .fallback(problem::no_such_page);
     let routes = if base.is_empty() {
         routes
     } else {
@@ -125,6 +126,8 @@ pub fn router(server: Arc<dyn Server>, config: Config) -> Router {
             .nest(&base, routes)
             .fallback(problem::no_such_page)
     };
+
+    // The last layer runs first: an error page needs the user and the CSRF token that the guard provides.
     routes
         .layer(from_fn_with_state(ui.clone(), problem::as_page))
         .layer(from_fn_with_state(ui.clone(), guard::check))

@@ -1,15 +1,16 @@
-//! Addresses of pages. Ids are written by users and may hold any character, so nobody else puts an address together.
+//! The URLs of pages. Users choose ids, which may hold any character, so every URL with an id is built here.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-/// What stays as it is in a segment of a path and in a value of a query.
+/// The characters that are percent-encoded in path segments and query values: all but the unreserved ones.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
 
-/// One segment of a path. Browsers resolve `.` and `..` even when they are encoded once, so these are encoded twice.
+/// Encodes one segment of a path. Browsers resolve `.` and `..` even when they are encoded once, so these are encoded
+/// twice.
 pub fn segment(text: &str) -> String {
     match text {
         "." => "%252E".into(),
@@ -18,7 +19,7 @@ pub fn segment(text: &str) -> String {
     }
 }
 
-/// A segment as the router decoded it, back to what it was.
+/// Undoes the second encoding of [`segment`], after the router has undone the first.
 pub fn unsegment(text: String) -> String {
     match text.as_str() {
         "%2E" => ".".into(),
@@ -27,42 +28,46 @@ pub fn unsegment(text: String) -> String {
     }
 }
 
-/// A name in the path of a request, as [`unsegment`] reads it.
+/// A path parameter of a handler, decoded with [`unsegment`].
 pub struct Segment(pub String);
 
 impl<'de> serde::Deserialize<'de> for Segment {
-    fn deserialize<D: serde::Deserializer<'de>>(text: D) -> Result<Self, D::Error> {
-        String::deserialize(text).map(unsegment).map(Self)
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(unsegment).map(Self)
     }
 }
 
-/// `?a=b&c=d` of those parameters that are not empty.
+/// A query string such as `?a=b&c=d`. Parameters with empty values are left out; without any, the string is empty.
 pub fn parameters(pairs: &[(&str, &str)]) -> String {
-    let given = pairs.iter().filter(|(_, value)| !value.is_empty());
-    let written: Vec<String> = given
-        .map(|(name, value)| format!("{name}={}", value_of(value)))
+    let non_empty = pairs.iter().filter(|(_, value)| !value.is_empty());
+    let encoded: Vec<String> = non_empty
+        .map(|(name, value)| format!("{name}={}", encode_value(value)))
         .collect();
-    if written.is_empty() {
+
+    if encoded.is_empty() {
         String::new()
     } else {
-        format!("?{}", written.join("&"))
+        format!("?{}", encoded.join("&"))
     }
 }
 
-fn value_of(text: &str) -> String {
+fn encode_value(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
-/// A flag's path as `/ui`, or empty.
-pub fn public_path(given: &str) -> String {
-    let trimmed = given.trim_matches('/');
-    let plain = percent_decode_str(trimmed).decode_utf8_lossy();
-    let words: Vec<String> = plain
+/// Normalizes the configured public path to the form `/ui`, or to the empty string for the root.
+pub fn public_path(configured: &str) -> String {
+    let trimmed = configured.trim_matches('/');
+    let decoded = percent_decode_str(trimmed).decode_utf8_lossy();
+    let segments: Vec<String> = decoded
         .split('/')
-        .filter(|word| !word.is_empty())
+        .filter(|part| !part.is_empty())
         .map(segment)
         .collect();
-    words.iter().map(|word| format!("/{word}")).collect()
+    segments
+        .iter()
+        .map(|segment| format!("/{segment}"))
+        .collect()
 }
 
 /// A run that an event names.
@@ -74,6 +79,7 @@ pub struct LinkedRun {
 }
 
 impl LinkedRun {
+    /// The URL of the run's page, below the public path `base`.
     pub fn address(&self, base: &str) -> String {
         Links {
             base,
@@ -83,9 +89,10 @@ impl LinkedRun {
     }
 }
 
-/// The pages of one namespace.
+/// Builds the URLs of the pages of one namespace.
 #[derive(Clone, Debug)]
 pub struct Links<'a> {
+    /// The public path.
     pub base: &'a str,
     pub namespace: &'a str,
 }
@@ -95,15 +102,17 @@ impl Links<'_> {
         format!("{}/namespaces/{}", self.base, segment(self.namespace))
     }
 
+    /// A page directly below the namespace. `name` is not encoded, so it must not come from a user.
     pub fn page(&self, name: &str) -> String {
         format!("{}/{name}", self.namespace())
     }
 
+    /// The list of workflows, with a filter unless `query` is empty.
     pub fn workflows(&self, query: &str) -> String {
         self.page("workflows") + &parameters(&[("query", query)])
     }
 
-    /// One run; the latest without a run id.
+    /// The page of one run, or of the latest run if `run_id` is empty.
     pub fn run(&self, workflow_id: &str, run_id: &str) -> String {
         let workflow = format!("{}/{}", self.page("workflows"), segment(workflow_id));
         if run_id.is_empty() {
@@ -113,6 +122,7 @@ impl Links<'_> {
         }
     }
 
+    /// The list of standalone activities, with a filter unless `query` is empty.
     pub fn activities(&self, query: &str) -> String {
         self.page("activities") + &parameters(&[("query", query)])
     }

@@ -1,6 +1,8 @@
-//! Telling browsers that a page would look different now. A stream sends no content, only that something changed; the browser then
-//! asks for the page again, so there is one way to draw it. The stream's address says what the page was drawn from, so that
-//! nothing is missed between the two.
+//! Live updates of open pages, by server-sent events.
+//!
+//! A stream sends no content, only that something changed. The browser then fetches the page again, so there is only
+//! one way to render it. The stream's URL holds a fingerprint of the data that the page was rendered from, so a change
+//! between rendering the page and opening the stream is not missed.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,59 +20,63 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::user;
 
 /// How often the server checks a page that is open in a browser for changes.
-const LOOK_EVERY: Duration = Duration::from_millis(700);
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
 /// A stream ends after this time, and the browser opens another. So no abandoned stream stays open for ever.
-const STREAM_MAX: Duration = Duration::from_secs(600);
+const STREAM_LIFETIME: Duration = Duration::from_secs(600);
 
-/// A hash of what a page shows; none if it cannot be read now.
-pub type Print = Option<u64>;
+/// A hash of the data that a page shows; `None` if the data cannot be read now.
+pub type Fingerprint = Option<u64>;
 
-/// A hash of a message.
-pub fn print(message: &impl Message) -> Print {
+/// The fingerprint of a message. It is never `None`.
+pub fn fingerprint(message: &impl Message) -> Fingerprint {
     let mut hasher = DefaultHasher::new();
     message.encode_to_vec().hash(&mut hasher);
     Some(hasher.finish())
 }
 
-/// The query parameters of a stream's address.
+/// The query parameters of a stream's URL.
 #[derive(Debug, Default, Deserialize)]
 pub struct StreamQuery {
-    /// The hash of what the page was drawn from.
+    /// The fingerprint of the data that the page was rendered from, in hexadecimal.
     #[serde(default)]
     seen: String,
 }
 
-/// The address of a page's stream.
-pub fn address(path: &str, seen: Print) -> String {
+/// The URL of the stream at `path`, for a page that was rendered from data with the fingerprint `seen`.
+pub fn stream_url(path: &str, seen: Fingerprint) -> String {
     let separator = if path.contains('?') { '&' } else { '?' };
     format!("{path}{separator}seen={:016x}", seen.unwrap_or_default())
 }
 
-/// A stream that sends `change` whenever the hash differs from the one before; the first is that of the page.
-pub fn changes<F>(seen: &StreamQuery, mut look: impl FnMut() -> F + Send + 'static) -> Response
+/// Responds with a stream that polls the page's fingerprint and sends `change` whenever it differs from the last one.
+/// The stream ends when the browser disconnects, the user's session ends, or [`STREAM_LIFETIME`] has passed.
+pub fn changes<F>(seen: &StreamQuery, mut poll: impl FnMut() -> F + Send + 'static) -> Response
 where
-    F: Future<Output = Print> + Send,
+    F: Future<Output = Fingerprint> + Send,
 {
-    let (tell, told) = mpsc::channel::<()>(1);
+    let (sender, receiver) = mpsc::channel::<()>(1);
     let mut last = u64::from_str_radix(&seen.seen, 16).ok();
+
     tokio::spawn(user::inherit(async move {
-        let until = tokio::time::Instant::now() + STREAM_MAX;
-        while tokio::time::Instant::now() < until && !user::is_session_over() {
-            let now = look().await;
-            if now.is_some() && now != last {
-                last = now;
-                if tell.send(()).await.is_err() {
+        let deadline = tokio::time::Instant::now() + STREAM_LIFETIME;
+        while tokio::time::Instant::now() < deadline && !user::is_session_over() {
+            let current = poll().await;
+            if current.is_some() && current != last {
+                last = current;
+                if sender.send(()).await.is_err() {
                     return;
                 }
             }
+
             tokio::select! {
                 biased;
-                () = tell.closed() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = sender.closed() => return,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }));
-    let events = ReceiverStream::new(told)
+
+    let events = ReceiverStream::new(receiver)
         .map(|()| Ok::<_, Infallible>(Event::default().event("change").data("1")));
     Sse::new(events)
         .keep_alive(KeepAlive::default())

@@ -1,15 +1,16 @@
-//! Payloads as people read them. What only a codec server can read is marked for the page's script, which asks it.
+//! Rendering of payloads. One that only a codec server can decode is marked for the page's script, which calls it.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use maud::{Markup, html};
 
-/// More of one payload is cut off; the JSON view has it whole.
-const SHOWN_MAX: usize = 16 << 10;
+/// How many bytes of a payload are shown. The JSON view has all of it.
+const SHOWN_MAX_BYTES: usize = 16 << 10;
+/// The length limit of [`PayloadView::short_line`].
 const LABEL_CHARS_MAX: usize = 400;
 
-/// A payload by what can be said about it.
+/// A payload, decoded as far as its encoding allows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PayloadView {
     Null,
@@ -18,11 +19,11 @@ pub enum PayloadView {
     Text(String),
     /// Bytes in base64, and how many there are.
     Bytes(String, usize),
-    /// Of an encoding that is not ours to read: its name, and the payload in proto JSON.
+    /// A payload in an encoding that only a codec server knows: the encoding's name, and the payload in proto JSON.
     Encoded(String, String),
 }
 
-/// Reads a payload by its encoding.
+/// Decodes a payload by its encoding. `proto_json` is called only if that needs a codec server.
 pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) -> PayloadView {
     match encoding {
         "binary/null" => PayloadView::Null,
@@ -30,23 +31,25 @@ pub fn read(encoding: &str, data: &[u8], proto_json: impl FnOnce() -> String) ->
             Ok(value) => {
                 PayloadView::Json(serde_json::to_string_pretty(&value).unwrap_or_default())
             }
-            Err(_) => plain(data),
+            Err(_) => text_or_bytes(data),
         },
-        "binary/plain" | "" => plain(data),
+        "binary/plain" | "" => text_or_bytes(data),
         _ => PayloadView::Encoded(encoding.to_owned(), proto_json()),
     }
 }
 
-fn plain(data: &[u8]) -> PayloadView {
-    let readable = |text: &&str| {
+/// The data as text if it is printable UTF-8, or else as bytes.
+fn text_or_bytes(data: &[u8]) -> PayloadView {
+    let is_printable = |text: &&str| {
         !text.is_empty() && text.chars().all(|c| !c.is_control() || c.is_whitespace())
     };
-    match std::str::from_utf8(data).ok().filter(readable) {
+    match std::str::from_utf8(data).ok().filter(is_printable) {
         Some(text) => PayloadView::Text(text.to_owned()),
         None => PayloadView::Bytes(STANDARD.encode(data), data.len()),
     }
 }
 
+/// Decodes a payload by the encoding in its metadata.
 pub fn of(payload: &Payload) -> PayloadView {
     let encoding = payload
         .metadata
@@ -57,7 +60,7 @@ pub fn of(payload: &Payload) -> PayloadView {
     })
 }
 
-/// As a codec server takes it.
+/// The payload in proto JSON, which is the form that a codec server accepts.
 fn proto_json(payload: &Payload) -> String {
     let metadata: serde_json::Map<String, serde_json::Value> = payload
         .metadata
@@ -68,12 +71,12 @@ fn proto_json(payload: &Payload) -> String {
 }
 
 impl PayloadView {
-    /// On one line, for tables.
+    /// The payload as compact text for tables. A JSON string loses its quotes.
     pub fn line(&self) -> String {
         match self {
             Self::Null => "null".into(),
             Self::Json(text) => match serde_json::from_str::<serde_json::Value>(text) {
-                Ok(serde_json::Value::String(word)) => word,
+                Ok(serde_json::Value::String(string)) => string,
                 Ok(value) => value.to_string(),
                 Err(_) => text.clone(),
             },
@@ -83,29 +86,31 @@ impl PayloadView {
         }
     }
 
+    /// [`Self::line`], limited to [`LABEL_CHARS_MAX`] characters.
     pub fn short_line(&self) -> String {
         self.line().chars().take(LABEL_CHARS_MAX).collect()
     }
 
-    /// A text that a developer wrote for people. It is never read as Markdown.
+    /// Renders a summary or details that a developer wrote. It is shown as plain text, never as Markdown.
     pub fn label(&self) -> Markup {
         let encoded = if let Self::Encoded(_, json) = self {
             Some(json)
         } else {
             None
         };
-        html! { span.written data-payload=[encoded.filter(|json| json.len() <= SHOWN_MAX)] { (cut(&self.line())) } }
+        html! { span.written data-payload=[encoded.filter(|json| json.len() <= SHOWN_MAX_BYTES)] { (truncated(&self.line())) } }
     }
 
+    /// Renders the payload as a block.
     pub fn markup(&self) -> Markup {
         match self {
             Self::Null => html! { pre.payload { span.muted { "null" } } },
-            Self::Json(text) | Self::Text(text) => html! { pre.payload { (cut(text)) } },
+            Self::Json(text) | Self::Text(text) => html! { pre.payload { (truncated(text)) } },
             Self::Bytes(text, size) => html! {
-                pre.payload { span.muted { (size) " bytes, base64 " } (cut(text)) }
+                pre.payload { span.muted { (size) " bytes, base64 " } (truncated(text)) }
             },
             Self::Encoded(encoding, json) => html! {
-                pre.payload.encoded data-payload=[(json.len() <= SHOWN_MAX).then_some(json)] {
+                pre.payload.encoded data-payload=[(json.len() <= SHOWN_MAX_BYTES).then_some(json)] {
                     span.muted { "encoded as " (encoding) ", " (json.len()) " bytes" }
                 }
             },
@@ -113,15 +118,16 @@ impl PayloadView {
     }
 }
 
-fn cut(text: &str) -> Markup {
-    let end = text.floor_char_boundary(SHOWN_MAX);
+/// The first [`SHOWN_MAX_BYTES`] of a text, with a note on how much is left out.
+fn truncated(text: &str) -> Markup {
+    let end = text.floor_char_boundary(SHOWN_MAX_BYTES);
     html! {
         (&text[..end])
         @if end < text.len() { span.muted { " … " (text.len() - end) " more bytes, see JSON" } }
     }
 }
 
-/// Each payload of a list, one below the other.
+/// Renders the payloads of a list, one below the other.
 pub fn all(payloads: Option<&Payloads>) -> Markup {
     let payloads = payloads
         .map(|all| all.payloads.as_slice())
@@ -132,12 +138,13 @@ pub fn all(payloads: Option<&Payloads>) -> Markup {
     }
 }
 
-/// What a person typed, as the input of a signal, update or query: nothing, JSON, or else a string.
+/// Converts the text of an input field to one JSON payload. Text that is no JSON becomes a string; blank text, `None`.
 pub fn typed(text: &str) -> Option<Payloads> {
     let text = text.trim();
     if text.is_empty() {
         return None;
     }
+
     let value =
         serde_json::from_str(text).unwrap_or_else(|_| serde_json::Value::String(text.to_owned()));
     let payload = Payload {
@@ -154,7 +161,7 @@ pub fn typed(text: &str) -> Option<Payloads> {
 mod tests {
     use super::*;
 
-    fn shown(encoding: &str, data: &[u8]) -> PayloadView {
+    fn run_ref(encoding: &str, data: &[u8]) -> PayloadView {
         let metadata = [("encoding".to_owned(), encoding.to_owned().into())].into();
         of(&Payload {
             metadata,
@@ -165,20 +172,20 @@ mod tests {
 
     #[test]
     fn each_encoding_is_read() {
-        assert_eq!(shown("binary/null", b""), PayloadView::Null);
+        assert_eq!(run_ref("binary/null", b""), PayloadView::Null);
         assert_eq!(
-            shown("json/plain", b"{\"a\":[1]}"),
+            run_ref("json/plain", b"{\"a\":[1]}"),
             PayloadView::Json("{\n  \"a\": [\n    1\n  ]\n}".into())
         );
         assert_eq!(
-            shown("json/plain", b"{broken"),
+            run_ref("json/plain", b"{broken"),
             PayloadView::Text("{broken".into())
         );
         assert_eq!(
-            shown("binary/plain", &[0, 255]),
+            run_ref("binary/plain", &[0, 255]),
             PayloadView::Bytes("AP8=".into(), 2)
         );
-        let PayloadView::Encoded(name, json) = shown("binary/encrypted", b"x") else {
+        let PayloadView::Encoded(name, json) = run_ref("binary/encrypted", b"x") else {
             panic!("encoded")
         };
         assert_eq!(
@@ -192,21 +199,21 @@ mod tests {
 
     #[test]
     fn hostile_payloads_are_escaped_and_cut() {
-        let page = shown("json/plain", br#""<script>alert(1)</script>""#)
+        let page = run_ref("json/plain", br#""<script>alert(1)</script>""#)
             .markup()
             .into_string();
         assert!(
             !page.contains("<script>") && page.contains("&lt;script&gt;"),
             "{page}"
         );
-        let quoted = shown("x\" onmouseover=\"alert(1)", b"x")
+        let quoted = run_ref("x\" onmouseover=\"alert(1)", b"x")
             .markup()
             .into_string();
         assert!(!quoted.contains("\" onmouseover"), "{quoted}");
-        let long = shown("binary/plain", "ü".repeat(SHOWN_MAX).as_bytes())
+        let long = run_ref("binary/plain", "ü".repeat(SHOWN_MAX_BYTES).as_bytes())
             .markup()
             .into_string();
-        assert!(long.len() < 2 * SHOWN_MAX && long.contains("more bytes"));
+        assert!(long.len() < 2 * SHOWN_MAX_BYTES && long.contains("more bytes"));
     }
 
     #[test]

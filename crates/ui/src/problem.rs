@@ -1,4 +1,4 @@
-//! What went wrong, as a page that says what it is and what to do.
+//! Errors of the web interface, and the pages that tell the user what went wrong and what to do.
 
 use std::sync::Arc;
 
@@ -17,17 +17,17 @@ use crate::link::parameters;
 use crate::pages::login;
 use crate::shell::{Section, Shell};
 
-/// A failure, as people read it.
+/// An error in the form in which it is shown to the user.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     pub status: StatusCode,
-    /// What it is, in a few words.
+    /// The heading of the error page.
     pub title: &'static str,
-    /// What exactly: the server's own words where there are some.
+    /// The details. If an API call failed, this is the server's message.
     pub message: String,
     /// What to do about it.
     pub advice: &'static str,
-    /// The server's code, if it was the server that failed.
+    /// The gRPC code, if an API call failed.
     pub code: Option<Code>,
 }
 
@@ -81,16 +81,19 @@ impl Problem {
         )
     }
 
+    /// A token or secret could not be generated.
     pub fn no_randomness() -> Self {
         Self::unavailable("The system's random number generator failed.")
     }
 
+    /// The request's host is not on the allowlist.
     pub fn host(host: &str) -> Self {
         let message = format!("The host name {host:?} is not allowed on this server.");
         let advice = "Open it as localhost or by its IP address, or start the server with --ui-allowed-host and this name.";
         Self::new(StatusCode::FORBIDDEN, "Unknown host", message, advice)
     }
 
+    /// A form came from another origin.
     pub fn foreign_form() -> Self {
         let message = "The form was not sent by a page of this server.";
         Self::new(
@@ -101,12 +104,14 @@ impl Problem {
         )
     }
 
+    /// A form did not repeat the expected CSRF token.
     pub fn stale_form() -> Self {
         let message = "The form's CSRF token is missing or out of date.";
         let advice = "Nothing was done. Reload the page and try again; cookies of this server must be allowed.";
         Self::new(StatusCode::FORBIDDEN, "Request rejected", message, advice)
     }
 
+    /// A form was larger than `limit` bytes.
     pub fn form_too_large(limit: usize) -> Self {
         let message = format!("A form is limited to {} MiB.", limit >> 20);
         Self::new(
@@ -117,6 +122,7 @@ impl Problem {
         )
     }
 
+    /// The request used an HTTP method other than GET, HEAD and POST.
     pub fn method() -> Self {
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -126,6 +132,7 @@ impl Problem {
         )
     }
 
+    /// The user's input is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
@@ -135,6 +142,7 @@ impl Problem {
         )
     }
 
+    /// Another user changed the object after its form was opened.
     pub fn changed() -> Self {
         let message = "Somebody changed it since this form was opened. Open it again, so that nobody's change is lost.";
         Self::new(
@@ -154,7 +162,7 @@ impl Problem {
         )
     }
 
-    /// A page that needs neither the server nor any other file.
+    /// Renders a minimal error page, without the layout, links or static files.
     pub fn bare(self) -> Response {
         let page = html! {
             (DOCTYPE)
@@ -163,6 +171,7 @@ impl Problem {
                 body { h1 { (self.title) } p { (self.message) } p { (self.advice) } }
             }
         };
+
         (
             self.status,
             [(
@@ -177,7 +186,7 @@ impl Problem {
 
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
-        let (code, title, advice) = match status.code() {
+        let (http_status, title, advice) = match status.code() {
             Code::NotFound => (
                 StatusCode::NOT_FOUND,
                 "Not found",
@@ -227,19 +236,20 @@ impl From<Status> for Problem {
                 "See the server's log for details.",
             ),
         };
-        // Programs know the first sentence; people need the rest.
+
+        // Programs match on this first sentence. A user needs only the explanation after it.
         let message = status
             .message()
             .strip_prefix("Request unauthorized. ")
             .unwrap_or(status.message());
         Self {
             code: Some(status.code()),
-            ..Self::new(code, title, message, advice)
+            ..Self::new(http_status, title, message, advice)
         }
     }
 }
 
-/// [`as_page`] renders the page, since it has the request context.
+/// The problem travels in the response's extensions. [`as_page`] renders it, since that has the request context.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = self.status.into_response();
@@ -248,8 +258,8 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Gives a failure the looks of a page. What the router itself refuses (a path that does not decode) becomes one as
-/// well.
+/// Middleware that renders a handler's [`Problem`] as a page. A request that the router or an extractor rejects, such
+/// as a path that does not decode, gets an error page as well.
 pub async fn as_page(
     State(ui): State<Arc<Ui>>,
     context: RequestContext,
@@ -261,40 +271,43 @@ pub async fn as_page(
         .get::<Host>()
         .map(|host| host.0.clone())
         .unwrap_or_default();
-    let at = login::place(request.method(), request.uri(), request.headers(), &host);
+    let return_to = login::return_path(request.method(), request.uri(), request.headers(), &host);
+
     let response = next.run(request).await;
-    let problem = response.extensions().get::<Problem>().cloned();
-    let refused = || {
-        response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page")
-    };
-    match problem
-        .or_else(|| refused().then(|| Problem::invalid("The address or the form is not complete.")))
-    {
-        Some(problem) => page(&ui, &context, &problem, &at),
+
+    let is_bare_rejection =
+        response.status().is_client_error() && !response.headers().contains_key("x-mainstay-page");
+    let problem = response.extensions().get::<Problem>().cloned().or_else(|| {
+        is_bare_rejection.then(|| Problem::invalid("The address or the form is not complete."))
+    });
+    match problem {
+        Some(problem) => page(&ui, &context, &problem, &return_to),
         None => response,
     }
 }
 
-/// The page of a failure. `at` is what was asked for.
-pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> Response {
+/// Renders the error page of a problem. Its login link leads back to `return_to` afterwards.
+pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, return_to: &str) -> Response {
     let home = &ui.config.public_path;
-    let is_refusal = matches!(
+    let is_denied = matches!(
         problem.code,
         Some(Code::PermissionDenied | Code::Unauthenticated)
     );
-    let log_in = format!("{home}/login{}", parameters(&[("to", at)]));
+    let login_url = format!("{home}/login{}", parameters(&[("to", return_to)]));
+
     let body = html! {
         section.problem {
             h1 { (problem.title) }
             p.mono { (problem.message) }
             @if !problem.advice.is_empty() { p.muted { (problem.advice) } }
-            @if let Some(caller) = context.caller.as_ref().filter(|_| is_refusal) { (who(&context.name, caller)) }
+            @if let Some(caller) = context.caller.as_ref().filter(|_| is_denied) { (user_and_roles(&context.name, caller)) }
             p.links {
-                @if context.needs_login { a.button href=(log_in) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
-                @if is_refusal && context.caller.is_some() { a href=(log_in) { "Log in as another user" } }
+                @if context.needs_login { a.button href=(login_url) { "Log in" } } @else { a href={ (home) "/" } { "Recent workflows" } }
+                @if is_denied && context.caller.is_some() { a href=(login_url) { "Log in as another user" } }
             }
         }
     };
+
     let shell = Shell {
         section: Section::None,
         namespace: None,
@@ -307,19 +320,19 @@ pub fn page(ui: &Ui, context: &RequestContext, problem: &Problem, at: &str) -> R
 }
 
 /// The denied user's name and roles.
-fn who(name: &str, caller: &Caller) -> Markup {
+fn user_and_roles(name: &str, caller: &Caller) -> Markup {
     html! {
         p.muted {
             "You are " b { (name) } ", "
             @if caller.grants.is_empty() { "without any role." } @else {
-                "with these roles: " @for (at, grant) in caller.grants.iter().enumerate() { @if at > 0 { ", " } code { (grant) } } "."
+                "with these roles: " @for (index, grant) in caller.grants.iter().enumerate() { @if index > 0 { ", " } code { (grant) } } "."
             }
             " An admin can grant you more."
         }
     }
 }
 
-/// What is behind no route.
+/// The handler of paths that match no route.
 pub async fn no_such_page() -> Problem {
     Problem::not_found("There is no page at this address.")
 }

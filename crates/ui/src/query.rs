@@ -1,9 +1,9 @@
-//! Filters that people click together: terms of the query language, taken apart only as far as a click needs.
+//! Editing of list filters, for the buttons that add or remove a condition.
 //!
-//! A filter that is a plain conjunction can have one of its terms replaced or removed. Anything else is put in parentheses and
-//! left alone.
+//! This is no full parser of the query language. A filter that is a plain conjunction can have one of its terms
+//! replaced or removed. Any other filter is put in parentheses and left alone.
 
-/// The names of an attribute's own value, as `WorkflowType = 'x'`.
+/// The term `field = 'value'`, with the value escaped.
 pub fn equals(field: &str, value: &str) -> String {
     format!(
         "{field} = '{}'",
@@ -11,61 +11,71 @@ pub fn equals(field: &str, value: &str) -> String {
     )
 }
 
-/// A filter with a term for this attribute: instead of the one it has, or besides.
+/// Adds the term `field = 'value'` to a filter, replacing such terms that it already has for the field.
 pub fn with(filter: &str, field: &str, value: &str) -> String {
     let rest = without(filter, field);
     let term = equals(field, value);
-    match terms(&rest) {
-        _ if rest.is_empty() => term,
-        Some(_) => format!("{rest} AND {term}"),
-        None => format!("({rest}) AND {term}"),
+
+    if rest.is_empty() {
+        term
+    } else if terms(&rest).is_some() {
+        format!("{rest} AND {term}")
+    } else {
+        format!("({rest}) AND {term}")
     }
 }
 
-/// A filter without its `field = 'value'` terms.
+/// Removes the terms `field = '…'` from a filter, if it is a plain conjunction.
 pub fn without(filter: &str, field: &str) -> String {
     let filter = filter.trim();
     let Some(terms) = terms(filter) else {
         return filter.to_owned();
     };
-    let kept: Vec<&str> = terms
+
+    let other_terms: Vec<&str> = terms
         .into_iter()
         .filter(|term| value_in(term, field).is_none())
         .collect();
-    kept.join(" AND ")
+    other_terms.join(" AND ")
 }
 
-/// The value that a filter demands of an attribute by a term of its own.
+/// The value of the filter's first term `field = 'value'`, if the filter is a plain conjunction.
 pub fn value(filter: &str, field: &str) -> Option<String> {
     terms(filter.trim())?
         .into_iter()
         .find_map(|term| value_in(term, field))
 }
 
-/// The terms of a plain conjunction; none if it has `OR`, or clauses behind the condition.
+/// Splits a plain conjunction into its terms. `None` if the filter has a top-level `OR`, a clause such as `ORDER BY`,
+/// or unbalanced quotes or parentheses.
 fn terms(filter: &str) -> Option<Vec<&str>> {
     let mut terms = Vec::new();
-    let (mut begin, mut depth, mut between, mut quote) = (0, 0_i32, false, None);
+    let mut term_start = 0;
+    let mut depth = 0_i32;
+    let mut is_in_between = false;
+    let mut open_quote = None;
+
     let mut at = 0;
     let bytes = filter.as_bytes();
     while at < bytes.len() {
         let byte = bytes[at];
-        match (quote, byte) {
+        match (open_quote, byte) {
+            // A backslash in a quoted text escapes the next byte.
             (Some(_), b'\\') => at += 1,
-            (Some(open), _) if open == byte => quote = None,
+            (Some(open), _) if open == byte => open_quote = None,
             (Some(_), _) => {}
-            (None, b'\'' | b'"' | b'`') => quote = Some(byte),
+            (None, b'\'' | b'"' | b'`') => open_quote = Some(byte),
             (None, b'(') => depth += 1,
             (None, b')') => depth -= 1,
             (None, _) if depth == 0 && word_starts(bytes, at) => {
                 match word(filter, at).to_ascii_uppercase().as_str() {
                     "OR" | "GROUP" | "ORDER" | "LIMIT" => return None,
-                    "BETWEEN" => between = true,
+                    "BETWEEN" => is_in_between = true,
                     // The AND of a BETWEEN does not separate terms.
-                    "AND" if between => between = false,
+                    "AND" if is_in_between => is_in_between = false,
                     "AND" => {
-                        terms.push(filter[begin..at].trim());
-                        begin = at + "AND".len();
+                        terms.push(filter[term_start..at].trim());
+                        term_start = at + "AND".len();
                     }
                     _ => {}
                 }
@@ -74,51 +84,61 @@ fn terms(filter: &str) -> Option<Vec<&str>> {
         }
         at += 1;
     }
-    terms.push(filter.get(begin..)?.trim());
-    (quote.is_none() && depth == 0)
-        .then(|| terms.into_iter().filter(|term| !term.is_empty()).collect())
+    terms.push(filter.get(term_start..)?.trim());
+
+    let is_balanced = open_quote.is_none() && depth == 0;
+    if !is_balanced {
+        return None;
+    }
+    Some(terms.into_iter().filter(|term| !term.is_empty()).collect())
 }
 
+/// Whether the byte at `at` is a letter that begins a word.
 fn word_starts(bytes: &[u8], at: usize) -> bool {
     bytes[at].is_ascii_alphabetic()
         && at
             .checked_sub(1)
-            .is_none_or(|before| !is_word(bytes[before]))
+            .is_none_or(|before| !is_word_byte(bytes[before]))
 }
 
-fn is_word(byte: u8) -> bool {
+/// Whether a byte can be part of an identifier. All bytes of non-ASCII characters can.
+fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
 }
 
+/// The word that begins at `at`.
 fn word(filter: &str, at: usize) -> &str {
     let rest = &filter[at..];
-    &rest[..rest
+    let end = rest
         .bytes()
-        .position(|byte| !is_word(byte))
-        .unwrap_or(rest.len())]
+        .position(|byte| !is_word_byte(byte))
+        .unwrap_or(rest.len());
+    &rest[..end]
 }
 
-/// The value of `field = 'value'`, if a term is that.
+/// The unescaped value of a term, if the term has the form `field = 'value'`.
 fn value_in(term: &str, field: &str) -> Option<String> {
     let (name, quoted) = term.split_once('=')?;
     let name = name.trim().trim_matches('`');
+
     let quoted = quoted.trim();
     let quote = quoted.chars().next().filter(|c| matches!(c, '\'' | '"'))?;
     let inner = quoted.strip_prefix(quote)?.strip_suffix(quote)?;
     name.eq_ignore_ascii_case(field).then(|| unescape(inner))
 }
 
+/// Replaces each backslash and the character after it by that character.
 fn unescape(text: &str) -> String {
-    let mut letters = text.chars();
-    let mut plain = String::new();
-    while let Some(letter) = letters.next() {
-        plain.extend(if letter == '\\' {
-            letters.next()
+    let mut characters = text.chars();
+    let mut unescaped = String::new();
+    while let Some(character) = characters.next() {
+        unescaped.extend(if character == '\\' {
+            characters.next()
         } else {
-            Some(letter)
+            Some(character)
         });
     }
-    plain
+    unescaped
 }
 
 #[cfg(test)]

@@ -17,29 +17,30 @@ use crate::context::cookie;
 use crate::problem::Problem;
 use crate::user::now;
 
-/// The current secret and the previous one.
-const SECRETS: usize = 2;
+/// How many secrets are stored: the current one and the previous one.
+const SECRETS_MAX: usize = 2;
 /// Another node may rotate the secret at the same time; a retry then uses that one.
-const TRIES: usize = 4;
-const PAUSE: Duration = Duration::from_millis(100);
+const ATTEMPTS_MAX: usize = 4;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Browsers limit a cookie to 4,096 bytes, including its name and attributes.
 const COOKIE_MAX_BYTES: usize = 3_900;
 
-/// The session cookie.
-const SESSION: &str = "session";
+/// The part of the session cookie's name that tells it from other cookies; see [`name`].
+const SESSION_COOKIE: &str = "session";
 
-/// The name of a cookie. It includes the port, because browsers share cookies among all ports of a host, where other
-/// nodes may run.
-pub fn name(auth: &dyn AuthBackend, host: &str, what: &str) -> String {
+/// The full name of the cookie for `purpose`. It includes the port, because browsers share cookies among all ports of a
+/// host, where other nodes may run.
+pub fn name(auth: &dyn AuthBackend, host: &str, purpose: &str) -> String {
     let prefix = if auth.is_encrypted() { "__Host-" } else { "" };
     let port = host
         .rsplit(':')
         .next()
         .filter(|port| host.len() > port.len() && port.parse::<u16>().is_ok());
-    port.map_or_else(
-        || format!("{prefix}mainstay-{what}"),
-        |port| format!("{prefix}mainstay-{what}-{port}"),
-    )
+
+    match port {
+        Some(port) => format!("{prefix}mainstay-{purpose}-{port}"),
+        None => format!("{prefix}mainstay-{purpose}"),
+    }
 }
 
 /// Sets a cookie until the browser closes, or for `seconds`; 0 deletes it.
@@ -54,13 +55,12 @@ pub fn set(
     let age = seconds
         .map(|seconds| format!("; Max-Age={seconds}"))
         .unwrap_or_default();
+
     // A `Strict` cookie would not be sent on the redirect back from the identity provider.
     let cookie = format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax{secure}{age}");
-    headers.extend(
-        HeaderValue::try_from(cookie)
-            .ok()
-            .map(|cookie| (SET_COOKIE, cookie)),
-    );
+    if let Ok(cookie) = HeaderValue::try_from(cookie) {
+        headers.append(SET_COOKIE, cookie);
+    }
 }
 
 /// Decrypts a cookie that any node of the cluster sealed.
@@ -69,22 +69,23 @@ pub fn unseal<T: DeserializeOwned>(
     purpose: Purpose,
     text: &str,
 ) -> Option<T> {
-    let (now, secrets) = (now(), auth.settings().session_secrets);
-    let secrets = secrets
-        .iter()
-        .filter(|secret| may_open(Timestamp::from_nanos(secret.since_ns), now));
+    let now = now();
+    let secrets = auth.settings().session_secrets;
+
     secrets
-        .into_iter()
+        .iter()
+        .filter(|secret| may_open(Timestamp::from_nanos(secret.since_ns), now))
         .find_map(|secret| open(&secret.secret, purpose, text))
 }
 
-/// Encrypts a cookie's value.
+/// Encrypts a cookie's value. This may have to rotate the secret, and fails if the value is too large for a cookie.
 pub async fn sealed(
     auth: &dyn AuthBackend,
     purpose: Purpose,
     content: &impl Serialize,
 ) -> Result<String, Problem> {
-    let text = seal(&secret(auth).await?, purpose, content).ok_or_else(Problem::no_randomness)?;
+    let secret = current_secret(auth).await?;
+    let text = seal(&secret, purpose, content).ok_or_else(Problem::no_randomness)?;
     if text.len() > COOKIE_MAX_BYTES {
         return Err(Problem::invalid(
             "Your roles do not fit into a session cookie. Combine them into wildcard grants with *.",
@@ -93,16 +94,20 @@ pub async fn sealed(
     Ok(text)
 }
 
-async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
-    let mut failure = String::new();
-    for _ in 0..TRIES {
-        let (now, mut settings) = (now(), auth.settings());
+/// The secret that encrypts new cookies. If the newest one is too old, a new one is created and persisted first.
+async fn current_secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
+    let mut last_error = String::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let now = now();
+        let mut settings = auth.settings();
         let newest = settings.session_secrets.first();
         if let Some(newest) =
             newest.filter(|newest| may_seal(Timestamp::from_nanos(newest.since_ns), now))
         {
             return Ok(newest.secret.to_vec());
         }
+
+        // The new secret is used only once the next attempt has read it back from the settings.
         let secret = new_secret()
             .ok_or_else(Problem::no_randomness)?
             .to_vec()
@@ -114,56 +119,70 @@ async fn secret(auth: &dyn AuthBackend) -> Result<Vec<u8>, Problem> {
                 since_ns: now.as_nanos(),
             },
         );
-        settings.session_secrets.truncate(SECRETS);
+        settings.session_secrets.truncate(SECRETS_MAX);
         if let Err(problem) = auth.store(settings).await {
-            failure = problem;
-            sleep(PAUSE).await;
+            last_error = problem;
+            sleep(RETRY_DELAY).await;
         }
     }
+
     Err(Problem::unavailable(format!(
-        "Login is unavailable because the cluster could not store a session secret: {failure}"
+        "Login is unavailable because the cluster could not store a session secret: {last_error}"
     )))
 }
 
 /// The session in the request's cookie. The caller checks expiry and revocation.
 pub fn of(auth: &dyn AuthBackend, headers: &HeaderMap, host: &str) -> Option<Session> {
-    unseal(
-        auth,
-        Purpose::Session,
-        cookie(headers, &name(auth, host, SESSION))?,
-    )
+    let sealed_session = cookie(headers, &name(auth, host, SESSION_COOKIE))?;
+    unseal(auth, Purpose::Session, sealed_session)
 }
 
 /// Sets the session cookie.
-pub async fn keep(
+pub async fn set_session(
     auth: &dyn AuthBackend,
     headers: &mut HeaderMap,
     host: &str,
     session: &Session,
 ) -> Result<(), Problem> {
     let text = sealed(auth, Purpose::Session, session).await?;
-    set(auth, headers, &name(auth, host, SESSION), &text, None);
+    set(
+        auth,
+        headers,
+        &name(auth, host, SESSION_COOKIE),
+        &text,
+        None,
+    );
     Ok(())
 }
 
 /// Deletes the session cookie.
-pub fn forget(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str) {
-    set(auth, headers, &name(auth, host, SESSION), "", Some(0));
+pub fn delete_session(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str) {
+    set(
+        auth,
+        headers,
+        &name(auth, host, SESSION_COOKIE),
+        "",
+        Some(0),
+    );
 }
 
 /// Extends the idle timeout after a request, unless the response itself starts or ends a session. It never waits for a
 /// rotation: a secret too old for new sessions still decrypts for as long as its sessions can last.
 pub fn renew(auth: &dyn AuthBackend, headers: &mut HeaderMap, host: &str, session: &Session) {
-    let name = name(auth, host, SESSION);
-    let is_set = headers
+    let name = name(auth, host, SESSION_COOKIE);
+    let is_set_by_response = headers
         .get_all(SET_COOKIE)
         .iter()
         .any(|cookie| cookie.as_bytes().starts_with(name.as_bytes()));
-    let Some(seen) = session.seen(now()).filter(|_| !is_set) else {
+    if is_set_by_response {
+        return;
+    }
+    let Some(renewed) = session.seen(now()) else {
         return;
     };
+
     let newest = auth.settings().session_secrets.into_iter().next();
-    if let Some(text) = newest.and_then(|newest| seal(&newest.secret, Purpose::Session, &seen)) {
+    if let Some(text) = newest.and_then(|newest| seal(&newest.secret, Purpose::Session, &renewed)) {
         set(auth, headers, &name, &text, None);
     }
 }

@@ -1,4 +1,4 @@
-//! What every page has around it: head, navigation, namespace picker, switches.
+//! The layout around every page: head, navigation, namespace picker, banners and switches.
 
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -6,15 +6,15 @@ use mainstay_api::temporal::workflowservice::v1::ListNamespacesRequest;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::assets;
 use crate::context::{ENDPOINT_PATTERN, RequestContext};
 use crate::link::Links;
 use crate::pages::csrf_field;
 use crate::rights::roles;
 
-/// Namespaces that the picker offers; the page of namespaces has them all.
-const PICKED_MAX: i32 = 100;
+/// How many namespaces the picker offers. The page of namespaces lists more.
+const PICKER_NAMESPACES_MAX: i32 = 100;
 
 /// The navigation's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub enum Section {
     None,
 }
 
-/// The sections of a namespace: name in the address, and in words.
-const IN_NAMESPACE: [(Section, &str, &str); 6] = [
+/// The sections that belong to a namespace, each with its path segment and its label.
+const NAMESPACE_SECTIONS: [(Section, &str, &str); 6] = [
     (Section::Workflows, "workflows", "Workflows"),
     (Section::Activities, "activities", "Activities"),
     (Section::Schedules, "schedules", "Schedules"),
@@ -41,35 +41,38 @@ const IN_NAMESPACE: [(Section, &str, &str); 6] = [
     (Section::Deployments, "deployments", "Deployments"),
 ];
 
-/// One page's frame.
+/// What the layout needs to know about one page.
 #[derive(Clone, Debug)]
 pub struct Shell<'a> {
+    /// The navigation entry that is highlighted.
     pub section: Section,
     pub namespace: Option<&'a str>,
     pub title: &'a str,
-    /// Where a browser hears that the page would look different now.
+    /// The URL of the page's event stream (see [`crate::live`]); `None` if the page does not update live.
     pub events: Option<String>,
 }
 
 impl Shell<'_> {
-    /// The whole page, with the namespaces that exist.
-    pub async fn answer(self, ui: &Ui, context: &RequestContext, body: Markup) -> Response {
+    /// Renders the page around `body`, after fetching the namespaces for the picker. If that fails, the picker is
+    /// empty.
+    pub async fn respond(self, ui: &Ui, context: &RequestContext, body: Markup) -> Response {
         let request = ListNamespacesRequest {
-            page_size: PICKED_MAX,
+            page_size: PICKER_NAMESPACES_MAX,
             ..Default::default()
         };
-        let listed = ask(ui.api.workflows().list_namespaces(request))
+        let listed = with_timeout(ui.api.workflows().list_namespaces(request))
             .await
             .unwrap_or_default();
         let names: Vec<String> = listed
             .namespaces
             .into_iter()
-            .filter_map(|found| Some(found.namespace_info?.name))
+            .filter_map(|namespace| Some(namespace.namespace_info?.name))
             .collect();
+
         self.page(ui, context, &names, &body)
     }
 
-    /// The whole page.
+    /// Renders the page around `body` without calling the API. `namespaces` are the picker's entries.
     pub fn page(
         &self,
         ui: &Ui,
@@ -79,8 +82,10 @@ impl Shell<'_> {
     ) -> Response {
         let base = &ui.config.public_path;
         let asset = |name| assets::href(base, name);
+        // Credentials go only to the codec server that the operator configured, never to one that a user chose.
         let has_credentials =
             ui.config.codec_includes_credentials && context.codec == ui.config.codec_endpoint;
+
         let page = html! {
             (DOCTYPE)
             html lang="en" data-theme=[Some(context.theme).filter(|theme| !theme.is_empty())] data-base=(base)
@@ -102,7 +107,7 @@ impl Shell<'_> {
                         p.open role="note" { "Other machines can reach this server and authentication is off: anyone who connects has full access." }
                     }
                     div #held data-region {
-                        @if !context.needs_login && ui.api.is_held() { (held()) }
+                        @if !context.needs_login && ui.api.is_held() { (held_banner()) }
                         @if let Some(fence) = ui.api.fence().filter(|_| !context.needs_login) { p.held role="note" { "Note: " (fence) "." } }
                     }
                     main #main tabindex="-1" data-events=[self.events.as_deref()] { (body) }
@@ -111,28 +116,34 @@ impl Shell<'_> {
                 }
             }
         };
+
         let mut response = page.into_string().into_response();
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/html; charset=utf-8"),
         );
+        // This marks the response as a finished page, which `problem::as_page` must not replace.
         headers.insert("x-mainstay-page", HeaderValue::from_static("1"));
         response
     }
 
+    /// The top bar: logo, namespace picker, navigation, switches and user.
     fn header(&self, ui: &Ui, context: &RequestContext, namespaces: &[String]) -> Markup {
         let base = &ui.config.public_path;
-        let known = || namespaces.iter().map(String::as_str);
+
+        // On a page outside any namespace, the navigation leads to `default`, or else to the first namespace.
+        let names = || namespaces.iter().map(String::as_str);
         let namespace = self
             .namespace
-            .or_else(|| known().find(|name| *name == "default"))
-            .or_else(|| known().next());
+            .or_else(|| names().find(|name| *name == "default"))
+            .or_else(|| names().next());
         let links = Links {
             base,
             namespace: namespace.unwrap_or("default"),
         };
         let current = |section| (section == self.section).then_some("page");
+
         html! {
             header.top {
                 a.brand href={ (base) "/" } aria-label="Mainstay" { (mark()) span { "Mainstay" } }
@@ -150,13 +161,13 @@ impl Shell<'_> {
                 }
                 @if !context.needs_login && ui.config.document.is_none() {
                     nav aria-label="Main" {
-                        @for (section, path, words) in IN_NAMESPACE {
-                            a href=(links.page(path)) aria-current=[current(section)] { (words) }
+                        @for (section, path, label) in NAMESPACE_SECTIONS {
+                            a href=(links.page(path)) aria-current=[current(section)] { (label) }
                         }
                         a href={ (base) "/namespaces" } aria-current=[current(Section::Namespaces)] { "Namespaces" }
                         a href={ (base) "/nexus" } aria-current=[current(Section::Nexus)] { "Nexus" }
-                        // Most people have roles in namespaces only; they need not hear of what they cannot open.
-                        @if context.lacks("GetClusterStatus", "").is_none() {
+                        // The link is hidden from users who have roles in namespaces only, since they cannot open it.
+                        @if context.missing_role("GetClusterStatus", "").is_none() {
                             a href={ (base) "/cluster" } aria-current=[current(Section::Cluster)] { "Cluster" }
                         }
                     }
@@ -167,13 +178,14 @@ impl Shell<'_> {
                     button #theme type="button" hidden aria-label="Light or dark" title="Light or dark" { "◐" }
                     button type="button" popovertarget="help" aria-label="Keyboard shortcuts and settings" title="Keyboard shortcuts and settings (?)" { "?" }
                 }
-                (who(ui, context))
+                (user_menu(ui, context))
             }
         }
     }
 }
 
-fn held() -> Markup {
+/// The banner of a cluster that was restored from a backup and is not released yet.
+fn held_banner() -> Markup {
     html! {
         p.held role="note" {
             b { "This cluster was restored from a backup and is held." }
@@ -182,8 +194,8 @@ fn held() -> Markup {
     }
 }
 
-/// Who is logged in, and the way out.
-fn who(ui: &Ui, context: &RequestContext) -> Markup {
+/// The current user's name, and the logout button if there is a cookie session.
+fn user_menu(ui: &Ui, context: &RequestContext) -> Markup {
     html! {
         @if let Some(caller) = &context.caller {
             form.who method="post" action={ (ui.config.public_path) "/logout" } {
@@ -211,6 +223,7 @@ fn mark() -> Markup {
     }
 }
 
+/// The dialog with the keyboard shortcuts and the codec server setting.
 fn help() -> Markup {
     let keys = [
         ("/", "focus the filter"),
@@ -224,10 +237,11 @@ fn help() -> Markup {
         ("?", "this"),
         ("Esc", "close, or leave the field"),
     ];
+
     html! {
         dialog #help popover aria-label="Keyboard shortcuts and settings" {
             h2 { "Keyboard shortcuts" }
-            dl.keys { @for (key, what) in keys { dt { kbd { (key) } } dd { (what) } } }
+            dl.keys { @for (key, effect) in keys { dt { kbd { (key) } } dd { (effect) } } }
             h2 { "Codec server" }
             form #codec-form {
                 label { "Endpoint that this browser calls to decode payloads and to encode input"

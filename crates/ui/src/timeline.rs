@@ -1,7 +1,8 @@
-//! A history as a picture: one row for each activity, timer, child and Nexus operation, and one for all workflow tasks; time runs to the right.
+//! A history as a timeline: one row for each activity, timer, child and Nexus operation, and one for all workflow
+//! tasks.
 //!
-//! It tells apart who is waited for: the queue (nobody has taken the task), the worker, and the pause before a retry. What history
-//! does not say is not drawn: of an activity that was retried it has only the last attempt, so all before that is one span.
+//! A span's colour tells what was waited for: a poller, the worker, or the backoff before a retry. The history has only
+//! the last attempt of a retried activity, so all earlier attempts are drawn as one span.
 
 mod drawing;
 mod scale;
@@ -9,7 +10,7 @@ mod scale;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mainstay_api::temporal::enums::v1::EventType as Kind;
+use mainstay_api::temporal::enums::v1::{EventType as Kind, PendingActivityState};
 use mainstay_api::temporal::workflow::v1::PendingActivityInfo;
 
 use crate::api::Api;
@@ -43,7 +44,7 @@ impl Phase {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Queue => "in the queue",
             Self::Worker => "on a worker",
@@ -54,14 +55,15 @@ impl Phase {
     }
 }
 
-/// A part of a row.
+/// A period on a row. All times of a timeline are nanoseconds since 1970.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span {
     pub phase: Phase,
     pub from: i64,
-    /// None while it lasts.
+    /// `None` while the span is open.
     pub to: Option<i64>,
-    pub bad: bool,
+    /// Whether it ended in a failure, timeout or cancellation.
+    pub is_failure: bool,
 }
 
 /// A moment on a row.
@@ -69,30 +71,33 @@ pub struct Span {
 pub struct Mark {
     pub at: i64,
     pub title: String,
-    pub bad: bool,
+    pub is_failure: bool,
 }
 
-/// A row of the picture.
+/// A row of the timeline.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Row {
-    /// The event that began it; 0 if it is about several.
+    /// The id of the event that began the row; 0 for a shared row, such as that of the workflow tasks.
     pub event: i64,
+    /// The row's CSS class, such as `activity` or `timer`.
     pub kind: &'static str,
     pub label: String,
-    /// What the developer wrote. It takes the place of the label.
+    /// The summary from the user metadata, which is shown instead of the label.
     pub summary: Option<PayloadView>,
+    /// Small text after the label, such as the attempt.
     pub note: String,
     pub activity_id: String,
     /// The child, or the workflow that handles the Nexus operation.
     pub linked: Option<LinkedRun>,
-    /// In how many unfolded children it lies.
+    /// How many unfolded children the row is nested in.
     pub depth: usize,
+    /// The faults that a test injected here.
     pub faults: Vec<Mark>,
     pub spans: Vec<Span>,
     pub marks: Vec<Mark>,
 }
 
-/// The picture of a page of events.
+/// The timeline of a page of events.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     rows: Vec<Row>,
@@ -101,7 +106,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Of events in ascending order. `until` is when the run closed, or now.
+    /// Builds the timeline of events in ascending order. `until` is when the run closed, or now.
     pub fn of(events: &[Event], pending: &[PendingActivityInfo], until: i64) -> Self {
         let mut tasks = Row {
             kind: "task",
@@ -119,76 +124,88 @@ impl Timeline {
             ..Row::default()
         };
         let mut rows: BTreeMap<i64, Row> = BTreeMap::new();
+
         for event in events {
             match event.kind {
-                _ if event.is_workflow_task() => workflow_task(&mut tasks, event),
+                _ if event.is_workflow_task() => apply_workflow_task_event(&mut tasks, event),
                 Kind::WorkflowExecutionSignaled
                 | Kind::WorkflowExecutionUpdateAccepted
-                | Kind::WorkflowExecutionCancelRequested => mark(&mut signals, event),
-                Kind::MarkerRecorded => mark(&mut markers, event),
-                _ => item(&mut rows, event),
+                | Kind::WorkflowExecutionCancelRequested => add_mark(&mut signals, event),
+                Kind::MarkerRecorded => add_mark(&mut markers, event),
+                _ => apply_event(&mut rows, event),
             }
         }
-        pending
-            .iter()
-            .for_each(|activity| apply_pending(&mut rows, activity));
+        for activity in pending {
+            apply_pending(&mut rows, activity);
+        }
+
         let from = events.first().map_or(until, |event| event.at);
         let to = events
             .last()
             .map_or(until, |event| event.at)
             .max(until)
             .max(from.saturating_add(1));
-        let fixed = [tasks, signals, markers]
+
+        let shared_rows = [tasks, signals, markers]
             .into_iter()
             .filter(|row| !row.spans.is_empty() || !row.marks.is_empty());
         Self {
-            rows: fixed.chain(rows.into_values()).collect(),
+            rows: shared_rows.chain(rows.into_values()).collect(),
             from,
             to,
         }
     }
 
-    /// Marks a fault on the row that its event began, or else among the workflow tasks.
+    /// Marks an injected fault on the row that `event` began, or else on the first row, that of the workflow tasks.
     pub fn mark_fault(&mut self, event: &Event, title: &str) {
-        let own = self.rows.iter().position(|row| row.event == event.id);
-        if let Some(row) = self.rows.get_mut(own.unwrap_or(0)) {
-            let at = row
-                .spans
-                .last()
-                .filter(|_| own.is_some())
-                .map_or(event.at, |last| last.from);
-            row.faults.push(Mark {
-                at,
-                title: title.into(),
-                bad: true,
-            });
-        }
+        let event_row = self.rows.iter().position(|row| row.event == event.id);
+        let Some(row) = self.rows.get_mut(event_row.unwrap_or(0)) else {
+            return;
+        };
+
+        let at = match row.spans.last() {
+            Some(last_span) if event_row.is_some() => last_span.from,
+            _ => event.at,
+        };
+        row.faults.push(Mark {
+            at,
+            title: title.into(),
+            is_failure: true,
+        });
     }
 
-    /// Puts the rows of the children that the reader has unfolded below their own.
-    pub async fn unfold(&mut self, api: &Api, asked: &PageQuery) {
-        let mut wanted: BTreeSet<&str> = asked.unfolded().collect();
+    /// Fetches the first page of each child that the user has unfolded, and inserts its rows below the child's row.
+    pub async fn unfold(&mut self, api: &Api, params: &PageQuery) {
+        let mut run_ids: BTreeSet<&str> = params.unfolded().collect();
+
+        // Inserted rows are visited too, so that a child's children can be unfolded.
         let mut next = 0;
         while let Some(row) = self.rows.get_mut(next) {
             next += 1;
             let Some(child) = row
                 .linked
                 .as_ref()
-                .filter(|it| wanted.remove(it.run_id.as_str()))
+                .filter(|child| run_ids.remove(child.run_id.as_str()))
             else {
                 continue;
             };
+
             let run = execution(&child.workflow_id, &child.run_id);
             match Page::read(api, &child.namespace, run, Bytes::new(), false).await {
                 Ok(page) => {
-                    let (depth, inner) = (row.depth + 1, Self::of(&page.events, &[], self.to));
+                    let depth = row.depth + 1;
+                    let child_timeline = Self::of(&page.events, &[], self.to);
                     if !page.next.is_empty() {
                         row.note = format!("first {} events", page.events.len());
                     }
-                    self.to = inner.to;
+
+                    self.to = child_timeline.to;
                     self.rows.splice(
                         next..next,
-                        inner.rows.into_iter().map(|row| Row { depth, ..row }),
+                        child_timeline
+                            .rows
+                            .into_iter()
+                            .map(|row| Row { depth, ..row }),
                     );
                 }
                 Err(problem) => row.note = problem.message,
@@ -197,51 +214,55 @@ impl Timeline {
     }
 }
 
-/// Ends the last span of a row, and begins another if something follows.
-fn turn(row: &mut Row, at: i64, bad: bool, next: Option<Phase>) {
+/// Ends the row's open span at `at`, and begins a span of the phase `next` if there is one.
+fn next_phase(row: &mut Row, at: i64, is_failure: bool, next: Option<Phase>) {
     if let Some(last) = row.spans.last_mut().filter(|last| last.to.is_none()) {
         last.to = Some(at);
-        last.bad = bad;
+        last.is_failure = is_failure;
     }
-    row.spans.extend(next.map(|phase| Span {
-        phase,
-        from: at,
-        to: None,
-        bad: false,
-    }));
+
+    if let Some(phase) = next {
+        row.spans.push(Span {
+            phase,
+            from: at,
+            to: None,
+            is_failure: false,
+        });
+    }
 }
 
-fn workflow_task(row: &mut Row, event: &Event) {
+fn apply_workflow_task_event(row: &mut Row, event: &Event) {
     match event.kind {
-        Kind::WorkflowTaskScheduled => turn(row, event.at, false, Some(Phase::Queue)),
-        Kind::WorkflowTaskStarted => turn(row, event.at, false, Some(Phase::Worker)),
-        _ => turn(row, event.at, event.is_bad(), None),
+        Kind::WorkflowTaskScheduled => next_phase(row, event.at, false, Some(Phase::Queue)),
+        Kind::WorkflowTaskStarted => next_phase(row, event.at, false, Some(Phase::Worker)),
+        _ => next_phase(row, event.at, event.is_failure(), None),
     }
 }
 
-fn mark(row: &mut Row, event: &Event) {
+/// Adds an event to a row as a single moment.
+fn add_mark(row: &mut Row, event: &Event) {
     let title = format!(
         "{} {}",
         event.name(),
         event
             .summary()
-            .map_or_else(|| event.subject(), |it| it.short_line())
+            .map_or_else(|| event.subject(), |summary| summary.short_line())
     );
     row.marks.push(Mark {
         at: event.at,
         title,
-        bad: event.is_bad(),
+        is_failure: event.is_failure(),
     });
 }
 
-/// Events of activities, timers, children and Nexus operations, which have rows of their own.
-fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
-    let begins = |kind, label, phase| {
+/// Applies an event to the row of its activity, timer, child or Nexus operation. `rows` is keyed by [`Event::group`].
+fn apply_event(rows: &mut BTreeMap<i64, Row>, event: &Event) {
+    let new_row = |kind, label, phase| {
         let spans = vec![Span {
             phase,
             from: event.at,
             to: None,
-            bad: false,
+            is_failure: false,
         }];
         let activity_id = text(&event.attributes, &["activityId"]).to_owned();
         Row {
@@ -254,92 +275,102 @@ fn item(rows: &mut BTreeMap<i64, Row>, event: &Event) {
             ..Row::default()
         }
     };
+
+    // The first event of the group that names another run provides the row's link.
     if let Some(row) = rows
         .get_mut(&event.group())
         .filter(|row| row.linked.is_none())
     {
         row.linked = event.child().or_else(|| event.links().next());
     }
-    let a = &event.attributes;
+
+    let attributes = &event.attributes;
     match event.kind {
         Kind::ActivityTaskScheduled => {
-            rows.insert(event.id, begins("activity", event.subject(), Phase::Queue));
+            rows.insert(event.id, new_row("activity", event.subject(), Phase::Queue));
         }
         Kind::NexusOperationScheduled => {
-            let mut row = begins(
+            let mut row = new_row(
                 "operation",
-                format!("{}/{}", text(a, &["service"]), text(a, &["operation"])),
+                format!(
+                    "{}/{}",
+                    text(attributes, &["service"]),
+                    text(attributes, &["operation"])
+                ),
                 Phase::Queue,
             );
-            row.note = format!("Nexus: {}", text(a, &["endpoint"]));
+            row.note = format!("Nexus: {}", text(attributes, &["endpoint"]));
             rows.insert(event.id, row);
         }
         // The operation goes on until its handler ends it.
         Kind::NexusOperationCancelRequestCompleted | Kind::NexusOperationCancelRequestFailed => {
-            rows.entry(event.group()).and_modify(|row| mark(row, event));
+            rows.entry(event.group())
+                .and_modify(|row| add_mark(row, event));
         }
         Kind::TimerStarted => {
-            let label = format!("Timer {}", text(a, &["timerId"]));
-            let mut row = begins("timer", label, Phase::Timer);
-            row.note = duration(text(a, &["startToFireTimeout"]));
+            let label = format!("Timer {}", text(attributes, &["timerId"]));
+            let mut row = new_row("timer", label, Phase::Timer);
+            row.note = duration(text(attributes, &["startToFireTimeout"]));
             rows.insert(event.id, row);
         }
         Kind::StartChildWorkflowExecutionInitiated => {
-            rows.insert(event.id, begins("child", event.subject(), Phase::Queue));
+            rows.insert(event.id, new_row("child", event.subject(), Phase::Queue));
         }
         Kind::ActivityTaskStarted => {
             let Some(row) = rows.get_mut(&event.group()) else {
                 return;
             };
-            let attempt = integer(a, &["attempt"]);
+            let attempt = integer(attributes, &["attempt"]);
             if attempt > 1 {
                 row.note = format!("attempt {attempt}");
-                // How long it waited in the queue is not known.
-                row.spans
-                    .iter_mut()
-                    .for_each(|part| part.phase = Phase::Backoff);
+                // The history does not tell how long the last attempt waited in the queue.
+                for span in &mut row.spans {
+                    span.phase = Phase::Backoff;
+                }
             }
-            turn(row, event.at, false, Some(Phase::Worker));
+            next_phase(row, event.at, false, Some(Phase::Worker));
         }
         Kind::ChildWorkflowExecutionStarted => {
             rows.entry(event.group())
-                .and_modify(|row| turn(row, event.at, false, Some(Phase::Child)));
+                .and_modify(|row| next_phase(row, event.at, false, Some(Phase::Child)));
         }
         Kind::NexusOperationStarted => {
             rows.entry(event.group())
-                .and_modify(|row| turn(row, event.at, false, Some(Phase::Worker)));
+                .and_modify(|row| next_phase(row, event.at, false, Some(Phase::Worker)));
         }
         Kind::ActivityTaskCancelRequested | Kind::NexusOperationCancelRequested => {
             let title = "Cancellation requested".to_owned();
             let mark = Mark {
                 at: event.at,
                 title,
-                bad: false,
+                is_failure: false,
             };
             rows.entry(event.group())
                 .and_modify(|row| row.marks.push(mark));
         }
         _ => {
-            let bad = event.is_bad()
-                || event.kind.as_str_name().ends_with("_CANCELED")
-                    && event.kind != Kind::TimerCanceled;
+            // Any other event of a group ends its row. Canceling a timer is routine, so that is no failure.
+            let is_canceled = event.kind.as_str_name().ends_with("_CANCELED")
+                && event.kind != Kind::TimerCanceled;
+            let is_failure = event.is_failure() || is_canceled;
             rows.entry(event.group())
-                .and_modify(|row| turn(row, event.at, bad, None));
+                .and_modify(|row| next_phase(row, event.at, is_failure, None));
         }
     }
 }
 
-/// What the server knows of an activity's present attempt, which has no events yet.
+/// Adds the current attempt of a pending activity to its row. The history has no events of that attempt yet.
 fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) {
-    let open = |row: &&mut Row| {
+    let is_its_open_row = |row: &&mut Row| {
         row.kind == "activity"
             && row.activity_id == activity.activity_id
             && row.spans.len() == 1
             && row.spans[0].to.is_none()
     };
-    let Some(row) = rows.values_mut().find(open) else {
+    let Some(row) = rows.values_mut().find(is_its_open_row) else {
         return;
     };
+
     let time = |time: &Option<prost_types::Timestamp>| time.as_ref().map(nanos);
     if activity.attempt > 1 {
         row.note = format!("attempt {}", activity.attempt);
@@ -348,19 +379,22 @@ fn apply_pending(rows: &mut BTreeMap<i64, Row>, activity: &PendingActivityInfo) 
             row.marks.push(Mark {
                 at,
                 title: format!("Attempt {} failed", activity.attempt - 1),
-                bad: true,
+                is_failure: true,
             });
         }
     }
-    let started = time(&activity.last_started_time).filter(|_| {
-        use mainstay_api::temporal::enums::v1::PendingActivityState as State;
-        matches!(
-            activity.state(),
-            State::Started | State::CancelRequested | State::PauseRequested
-        )
-    });
-    if let Some(at) = started.filter(|at| *at >= row.spans[0].from) {
-        turn(row, at, false, Some(Phase::Worker));
+
+    let is_on_worker = matches!(
+        activity.state(),
+        PendingActivityState::Started
+            | PendingActivityState::CancelRequested
+            | PendingActivityState::PauseRequested
+    );
+    if is_on_worker
+        && let Some(at) = time(&activity.last_started_time)
+        && at >= row.spans[0].from
+    {
+        next_phase(row, at, false, Some(Phase::Worker));
     }
 }
 
@@ -416,11 +450,11 @@ mod tests {
     #[test]
     fn queue_and_worker_are_told_apart() {
         let timeline = Timeline::of(&activity(1), &[], 5 * SECOND);
-        let part = |phase, from: i64, to: i64, bad| Span {
+        let part = |phase, from: i64, to: i64, is_failure| Span {
             phase,
             from: from * SECOND,
             to: Some(to * SECOND),
-            bad,
+            is_failure,
         };
         assert_eq!(
             timeline.rows[0].spans,

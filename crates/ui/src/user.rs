@@ -14,7 +14,7 @@ use mainstay_login::session::{Session, kind_of};
 use tonic::{Code, Request};
 
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::auth::AuthBackend;
 use crate::context::CsrfToken;
 use crate::format;
@@ -28,7 +28,7 @@ tokio::task_local! {
 
 /// An authenticated user of the web interface.
 pub struct User {
-    /// With the user's current roles.
+    /// The user's identity and current roles.
     pub caller: Arc<Caller>,
     /// Decides when access ends. Users who send a bearer token or a certificate with each request get one too.
     pub session: Session,
@@ -48,33 +48,37 @@ impl User {
         let Some(auth) = ui.api.auth() else {
             return Ok(None);
         };
-        let user = |caller, session, logged_in| Self {
+        let new_user = |caller, session, logged_in| Self {
             caller: Arc::new(caller),
             session,
             logged_in,
             ui: ui.clone(),
         };
+
         if let Some(token) = bearer(&parts.headers) {
             let (caller, session) = by_token(ui, token).await?;
-            return Ok(Some(user(caller, session, false)));
+            return Ok(Some(new_user(caller, session, false)));
         }
+
         if let Some(session) = sessions::of(auth, &parts.headers, host) {
+            // A session from an API key ends when the key is revoked, which a node with stale keys would not notice.
             if !session.key_id().is_empty() && !auth.has_fresh_keys() {
                 return Err(Problem::unavailable(
                     "This node has lost contact with the cluster, so it cannot verify API keys.",
                 ));
             }
             if let Some(caller) = current_caller(auth, &session) {
-                return Ok(Some(user(caller, session, true)));
+                return Ok(Some(new_user(caller, session, true)));
             }
         }
+
         let by_certificate = parts
             .extensions
             .get::<Arc<Certificate>>()
             .and_then(|certificate| auth.certificate(certificate));
         Ok(by_certificate.map(|caller| {
             let session = Session::begin(&caller, String::new(), now());
-            user(caller, session, false)
+            new_user(caller, session, false)
         }))
     }
 
@@ -109,7 +113,7 @@ pub fn inherit<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
     from_address(address(), USER.scope(user, work))
 }
 
-/// The current user's caller.
+/// The identity on whose behalf the current task calls the API.
 pub fn caller() -> Option<Arc<Caller>> {
     USER.try_with(|user| Some(user.as_ref()?.caller.clone()))
         .ok()
@@ -127,32 +131,38 @@ pub fn is_session_over() -> bool {
     })
 }
 
+/// The server's wall-clock time.
 pub fn now() -> Timestamp {
     Timestamp::from_nanos(format::now())
 }
 
 /// A session's caller with its current roles; `None` if the session has expired or was revoked.
 fn current_caller(auth: &dyn AuthBackend, session: &Session) -> Option<Caller> {
-    let (now, caller) = (now(), session.caller());
-    let ended = auth.settings().ended_sessions;
-    let ended = ended
+    let now = now();
+    let caller = session.caller();
+
+    let revocations = auth.settings().ended_sessions;
+    let revoked_before = revocations
         .iter()
-        .filter(|ended| ended.name == caller.name)
-        .map(|ended| ended.before_ns)
+        .filter(|revocation| revocation.name == caller.name)
+        .map(|revocation| revocation.before_ns)
         .max();
-    if session.is_expired_or_revoked(now, ended.map(Timestamp::from_nanos)) {
+    if session.is_expired_or_revoked(now, revoked_before.map(Timestamp::from_nanos)) {
         return None;
     }
     if session.key_id().is_empty() {
         return Some(caller);
     }
+
+    // A session from an API key lasts only as long as the key and the secret that was used to log in. It has the key's
+    // current roles.
     let key = auth.key(session.key_id())?;
-    let is_on = |until: i64| until == 0 || now < Timestamp::from_nanos(until);
-    let secret = key
+    let is_unexpired = |until: i64| until == 0 || now < Timestamp::from_nanos(until);
+    let has_valid_secret = key
         .secrets
         .iter()
-        .any(|secret| is_on(secret.until_ns) && session.came_from(&secret.hash));
-    let is_valid = key.revoked_ns == 0 && is_on(key.expires_ns) && secret;
+        .any(|secret| is_unexpired(secret.until_ns) && session.came_from(&secret.hash));
+    let is_valid = key.revoked_ns == 0 && is_unexpired(key.expires_ns) && has_valid_secret;
     is_valid.then(|| Caller {
         grants: key
             .grants
@@ -174,31 +184,33 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 /// Authenticates an API key or JWT by calling WhoAmI with it, as any client would.
 pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem> {
     let key = ApiKey::parse(text);
-    let may_be_token = text.is_ascii() && text.split('.').count() == 3;
-    if let (Err(problem), false) = (&key, may_be_token) {
+    let may_be_jwt = text.is_ascii() && text.split('.').count() == 3;
+    if let (Err(problem), false) = (&key, may_be_jwt) {
         return Err(Problem::unauthenticated(format!(
             "This is not an API key: {problem}."
         )));
     }
+
     let mut request = Request::new(WhoAmIRequest {});
     let value = format!("Bearer {text}")
         .parse()
         .map_err(|_| Problem::unauthenticated("This is not an API key."))?;
     request.metadata_mut().insert("authorization", value);
-    let identity = ask(ui.api.admin().who_am_i(request)).await.map_err(|problem| match problem.code {
+    let identity = with_timeout(ui.api.admin().who_am_i(request)).await.map_err(|problem| match problem.code {
         Some(Code::PermissionDenied | Code::Unauthenticated) => Problem::unauthenticated(
             "The server does not know this key. It may be revoked or expired, or belong to another cluster.",
         ),
         _ => problem,
     })?;
-    let id = key
+
+    let key_id = key
         .as_ref()
         .map(|key| key.id().to_owned())
         .unwrap_or_default();
     let caller = Caller {
         kind: kind_of(&identity.kind),
         name: identity.name,
-        key_id: id,
+        key_id,
         grants: identity
             .grants
             .iter()
@@ -208,18 +220,18 @@ pub async fn by_token(ui: &Ui, text: &str) -> Result<(Caller, Session), Problem>
             .filter(|until| *until != 0)
             .map(Timestamp::from_nanos),
     };
+
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session = Session::begin(&caller, csrf_token.0, now());
+
+    // Bootstrap admin keys have no row in the cluster, so their sessions end only by timeout.
+    let is_stored = |key: &ApiKey| {
+        ui.api
+            .auth()
+            .is_some_and(|auth| auth.key(key.id()).is_some())
+    };
     let session = match key {
-        // Bootstrap admin keys have no row in the cluster, so their sessions end only by timeout.
-        Ok(key)
-            if ui
-                .api
-                .auth()
-                .is_some_and(|auth| auth.key(key.id()).is_some()) =>
-        {
-            session.of_key(key.id(), &key.hash())
-        }
+        Ok(key) if is_stored(&key) => session.of_key(key.id(), &key.hash()),
         _ => session,
     };
     Ok((caller, session))

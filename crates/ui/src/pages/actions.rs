@@ -1,4 +1,4 @@
-//! What can be done with a run. Each action is one call of the API, and then the run's page again, which says that it was done.
+//! The actions on a run. Most make one API call and redirect to the run's page, which confirms the action.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use prost::Message;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::workflow::{Head, Run, RunAddress};
+use super::workflow::{Head, Run, RunRef};
 use super::{IDENTITY, execution, request_id};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::input::Input as FormInput;
 use crate::link::parameters;
@@ -26,7 +26,7 @@ use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
-/// What was done, by the name in the address.
+/// The confirmation of each action, by its name in the query parameter `done`.
 const DONE: [(&str, &str); 17] = [
     ("start", "The workflow was started."),
     ("signal", "The signal was sent."),
@@ -56,11 +56,11 @@ const DONE: [(&str, &str); 17] = [
     ),
 ];
 
-/// The sentence for a name, if it is one.
+/// The confirmation that a page shows after the action `name`; `None` for an unknown name.
 pub fn done(name: &str) -> Option<&'static str> {
     DONE.iter()
-        .find(|(known, _)| *known == name)
-        .map(|(_, words)| *words)
+        .find(|(candidate, _)| *candidate == name)
+        .map(|(_, label)| *label)
 }
 
 /// The fields of all dialogs.
@@ -92,109 +92,120 @@ impl Fields {
     }
 }
 
-fn back(ui: &Ui, shown: &RunAddress, done: &str) -> Response {
-    Redirect::to(&(shown.address(ui) + &parameters(&[("done", done)]))).into_response()
+/// Redirects to the run's page, which then confirms the action `done`.
+fn redirect_to_run(ui: &Ui, run_ref: &RunRef, done: &str) -> Response {
+    Redirect::to(&(run_ref.address(ui) + &parameters(&[("done", done)]))).into_response()
 }
 
 pub async fn signal(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let request = SignalWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         signal_name: fields.name.trim().to_owned(),
         input: fields.input(&context).payloads()?,
         identity: IDENTITY.into(),
         request_id: request_id(),
         ..Default::default()
     };
-    ask(ui.api.workflows().signal_workflow_execution(request)).await?;
-    Ok(back(&ui, &shown, "signal"))
+    with_timeout(ui.api.workflows().signal_workflow_execution(request)).await?;
+    Ok(redirect_to_run(&ui, &run_ref, "signal"))
 }
 
 pub async fn cancel(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let request = RequestCancelWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         identity: IDENTITY.into(),
         request_id: request_id(),
         reason: fields.reason,
         ..Default::default()
     };
-    ask(ui
-        .api
-        .workflows()
-        .request_cancel_workflow_execution(request))
+    with_timeout(
+        ui.api
+            .workflows()
+            .request_cancel_workflow_execution(request),
+    )
     .await?;
-    Ok(back(&ui, &shown, "cancel"))
+    Ok(redirect_to_run(&ui, &run_ref, "cancel"))
 }
 
 pub async fn terminate(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let request = TerminateWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         reason: fields.reason,
         identity: IDENTITY.into(),
         ..Default::default()
     };
-    ask(ui.api.workflows().terminate_workflow_execution(request)).await?;
-    Ok(back(&ui, &shown, "terminate"))
+    with_timeout(ui.api.workflows().terminate_workflow_execution(request)).await?;
+    Ok(redirect_to_run(&ui, &run_ref, "terminate"))
 }
 
+/// Resets the run to an event, and redirects to the new run.
 pub async fn reset(
     State(ui): State<Arc<Ui>>,
-    Path(mut shown): Path<RunAddress>,
+    Path(mut run_ref): Path<RunRef>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let again = !fields.reapply.is_empty();
-    let left_out = [
+    let reapplies = !fields.reapply.is_empty();
+    let signals_and_updates = [
         ResetReapplyExcludeType::Signal as i32,
         ResetReapplyExcludeType::Update as i32,
     ];
     let request = ResetWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         reason: fields.reason,
         workflow_task_finish_event_id: fields.event,
         request_id: request_id(),
-        reset_reapply_exclude_types: if again { Vec::new() } else { left_out.to_vec() },
+        reset_reapply_exclude_types: if reapplies {
+            Vec::new()
+        } else {
+            signals_and_updates.to_vec()
+        },
         identity: IDENTITY.into(),
         ..Default::default()
     };
-    shown.run_id = ask(ui.api.workflows().reset_workflow_execution(request))
+
+    run_ref.run_id = with_timeout(ui.api.workflows().reset_workflow_execution(request))
         .await?
         .run_id;
-    Ok(back(&ui, &shown, "reset"))
+    Ok(redirect_to_run(&ui, &run_ref, "reset"))
 }
 
-/// Only into another namespace, whose workers are not those of the original.
+/// Forks the run at an event, and redirects to the paused copy. The copy must be in another namespace, so that the
+/// original's workers do not repeat its activities.
 pub async fn fork(
     State(ui): State<Arc<Ui>>,
     Path(run): Path<Run>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (shown, namespace) = (RunAddress::from(run), fields.namespace.trim().to_owned());
-    if namespace == shown.namespace {
+    let run_ref = RunRef::from(run);
+    let namespace = fields.namespace.trim().to_owned();
+    if namespace == run_ref.namespace {
         return Err(Status::invalid_argument(
             "choose another namespace: here the same workers would run its activities once more",
         )
         .into());
     }
+
     let request = fork::Request {
-        execution: execution(&shown.workflow_id, &shown.run_id),
+        execution: execution(&run_ref.workflow_id, &run_ref.run_id),
         event: usize::try_from(fields.event).unwrap_or(0),
-        workflow_id: shown.workflow_id.clone(),
+        workflow_id: run_ref.workflow_id.clone(),
         is_paused: true,
         reapplies_signals: !fields.reapply.is_empty(),
         forks_children: true,
@@ -204,23 +215,24 @@ pub async fn fork(
         server: ui.api.histories(),
         namespace: namespace.into(),
     };
-    let forked = match fork::fork(&place(&shown.namespace), &place(&namespace), &request).await {
+    let forked = match fork::fork(&place(&run_ref.namespace), &place(&namespace), &request).await {
         Ok(forked) => forked,
         Err(fork::Error::Source(status) | fork::Error::Target { status, .. }) => {
             return Err(status.into());
         }
     };
+
     let run_id = forked
         .into_iter()
         .next()
         .map(|first| first.execution.run_id)
         .unwrap_or_default();
-    Ok(back(
+    Ok(redirect_to_run(
         &ui,
-        &RunAddress {
+        &RunRef {
             namespace,
             run_id,
-            ..shown
+            ..run_ref
         },
         "fork",
     ))
@@ -228,42 +240,43 @@ pub async fn fork(
 
 pub async fn unpause(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
 ) -> Result<Response, Problem> {
     let request = UnpauseWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_id: shown.workflow_id.clone(),
-        run_id: shown.run_id.clone(),
+        namespace: run_ref.namespace.clone(),
+        workflow_id: run_ref.workflow_id.clone(),
+        run_id: run_ref.run_id.clone(),
         identity: IDENTITY.into(),
         request_id: request_id(),
         ..Default::default()
     };
-    ask(ui.api.workflows().unpause_workflow_execution(request)).await?;
-    Ok(back(&ui, &shown, "unpause"))
+    with_timeout(ui.api.workflows().unpause_workflow_execution(request)).await?;
+    Ok(redirect_to_run(&ui, &run_ref, "unpause"))
 }
 
+/// Deletes the run, and redirects to the list of workflows.
 pub async fn delete(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
 ) -> Result<Response, Problem> {
     let request = DeleteWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
     };
-    ask(ui.api.workflows().delete_workflow_execution(request)).await?;
-    Ok(Redirect::to(&shown.links(&ui).workflows("")).into_response())
+    with_timeout(ui.api.workflows().delete_workflow_execution(request)).await?;
+    Ok(Redirect::to(&run_ref.links(&ui).workflows("")).into_response())
 }
 
-/// An update has a result, so its answer is a page of its own.
+/// Sends an update and waits for it. Its result is shown on a page of its own instead of after a redirect.
 pub async fn update(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let request = UpdateWorkflowExecutionRequest {
-        namespace: shown.namespace.clone(),
-        workflow_execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        workflow_execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         wait_policy: Some(WaitPolicy {
             lifecycle_stage: Stage::Completed as i32,
         }),
@@ -281,11 +294,12 @@ pub async fn update(
         }),
         ..Default::default()
     };
-    let answer = ask(ui.api.workflows().update_workflow_execution(request)).await?;
-    let described = shown.describe(&ui).await?;
+    let response = with_timeout(ui.api.workflows().update_workflow_execution(request)).await?;
+
+    let described = run_ref.describe(&ui).await?;
     let head = Head {
         ui: &ui,
-        shown: &shown,
+        run_ref: &run_ref,
         described: &described,
         context: &context,
     };
@@ -293,7 +307,7 @@ pub async fn update(
         (head.markup("history", None))
         section.answer {
             h2 { "Update " code { (fields.name) } }
-            @match answer.outcome.and_then(|outcome| outcome.value) {
+            @match response.outcome.and_then(|outcome| outcome.value) {
                 Some(outcome::Value::Success(result)) => { p.good { "It was completed." } (payload::all(Some(&result))) }
                 Some(outcome::Value::Failure(failure)) => {
                     p.bad { (failure.message) }
@@ -301,15 +315,16 @@ pub async fn update(
                 }
                 None => p { "It is still in progress; there was no result within ten seconds." },
             }
-            p { a href=(shown.address(&ui)) { "Back to the run" } }
+            p { a href=(run_ref.address(&ui)) { "Back to the run" } }
         }
         (head.dialogs(&crate::events::Page::default()))
     };
+
     let shell = Shell {
         section: Section::Workflows,
-        namespace: Some(&shown.namespace),
+        namespace: Some(&run_ref.namespace),
         title: "Update",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }

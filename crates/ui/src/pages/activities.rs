@@ -1,5 +1,5 @@
-//! What can be done with one pending activity: pause, unpause, reset. Each has a page that says what it means and asks; then it is
-//! one call of the API, and the run's page again.
+//! The actions on a pending activity: pause, unpause and reset. Each has a confirmation page that explains it, then
+//! makes one API call and redirects to the run's page.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, RunAddress};
+use super::workflow::{Head, RunRef};
 use super::{IDENTITY, csrf_field, request_id};
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
@@ -40,15 +40,16 @@ pub struct Fields {
     heartbeat: String,
 }
 
-/// One thing to do.
+/// An action on a pending activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum Action {
     Pause,
     Unpause,
     Reset,
 }
 
-impl Act {
+impl Action {
+    /// Parses the form field `act`.
     fn of(name: &str) -> Result<Self, Problem> {
         match name {
             "pause" => Ok(Self::Pause),
@@ -60,6 +61,7 @@ impl Act {
         }
     }
 
+    /// The action's name in URLs and forms.
     fn name(self) -> &'static str {
         match self {
             Self::Pause => "pause",
@@ -68,6 +70,7 @@ impl Act {
         }
     }
 
+    /// The gRPC method, which decides the role that the action needs.
     fn method(self) -> &'static str {
         match self {
             Self::Pause => "PauseActivityExecution",
@@ -76,7 +79,7 @@ impl Act {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Pause => "Pause",
             Self::Unpause => "Unpause",
@@ -84,7 +87,8 @@ impl Act {
         }
     }
 
-    fn meaning(self) -> &'static str {
+    /// The explanation on the confirmation page.
+    fn explanation(self) -> &'static str {
         match self {
             Self::Pause => {
                 "No further attempt is made until it is unpaused. A running attempt is notified at its next \
@@ -99,30 +103,33 @@ impl Act {
     }
 }
 
-/// The links of one activity's row.
+/// The action buttons in the row of a pending activity.
 pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
     let name = activity
         .activity_type
         .as_ref()
         .map(|kind| kind.name.as_str())
         .unwrap_or_default();
-    let link = |act: Act| {
-        let query = parameters(&[("act", act.name()), ("id", &activity.activity_id)]);
-        let words =
-            html! { (act.words()) span.sr { " activity " (name) " " (activity.activity_id) } };
-        let lack = head.context.lacks(act.method(), &head.shown.namespace);
+    let link = |action: Action| {
+        let query = parameters(&[("act", action.name()), ("id", &activity.activity_id)]);
+        let label =
+            html! { (action.label()) span.sr { " activity " (name) " " (activity.activity_id) } };
+        let missing_role = head
+            .context
+            .missing_role(action.method(), &head.run_ref.namespace);
         button(
-            &lack,
-            &format!("{}/activity{query}", head.shown.address(head.ui)),
+            &missing_role,
+            &format!("{}/activity{query}", head.run_ref.address(head.ui)),
             "small",
-            &words,
+            &label,
         )
     };
-    let asked_to_pause = activity.state() == PendingActivityState::PauseRequested;
+
+    let is_pause_requested = activity.state() == PendingActivityState::PauseRequested;
     html! {
         div.acts {
-            (link(if activity.paused || asked_to_pause { Act::Unpause } else { Act::Pause }))
-            (link(Act::Reset))
+            (link(if activity.paused || is_pause_requested { Action::Unpause } else { Action::Pause }))
+            (link(Action::Reset))
         }
     }
 }
@@ -130,52 +137,55 @@ pub fn links(head: &Head<'_>, activity: &PendingActivityInfo) -> Markup {
 /// A page that explains the action and asks for confirmation.
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let act = Act::of(&fields.act)?;
-    let described = shown.describe(&ui).await?;
-    let found = described
+    let action = Action::of(&fields.act)?;
+    let described = run_ref.describe(&ui).await?;
+    let activity = described
         .pending_activities
         .iter()
         .find(|activity| activity.activity_id == fields.id);
     let activity =
-        found.ok_or_else(|| Problem::not_found("This activity is no longer pending."))?;
+        activity.ok_or_else(|| Problem::not_found("This activity is no longer pending."))?;
     let kind = activity
         .activity_type
         .as_ref()
         .map(|kind| kind.name.as_str())
         .unwrap_or_default();
-    let lack = context.lacks(act.method(), &shown.namespace);
+    let missing_role = context.missing_role(action.method(), &run_ref.namespace);
+
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Breadcrumb" { a.mono href=(shown.address(&ui)) { (shown.workflow_id) } }
-            h1 { (act.words()) " " (kind) "?" }
+            nav.crumbs aria-label="Breadcrumb" { a.mono href=(run_ref.address(&ui)) { (run_ref.workflow_id) } }
+            h1 { (action.label()) " " (kind) "?" }
             p.muted { "Activity " span.mono { (activity.activity_id) } ", attempt " (activity.attempt) }
-            p { (act.meaning()) }
-            form method="post" action={ (shown.address(&ui)) "/activity" } {
+            p { (action.explanation()) }
+            form method="post" action={ (run_ref.address(&ui)) "/activity" } {
                 (csrf_field(&context))
                 input type="hidden" name="id" value=(activity.activity_id);
-                input type="hidden" name="act" value=(act.name());
-                (options(act, activity))
-                div.buttons { a.button href=(shown.address(&ui)) { "Go back" } button.primary disabled[lack.is_some()] { (act.words()) } }
-                (note(&[lack]))
+                input type="hidden" name="act" value=(action.name());
+                (options(action, activity))
+                div.buttons { a.button href=(run_ref.address(&ui)) { "Go back" } button.primary disabled[missing_role.is_some()] { (action.label()) } }
+                (note(&[missing_role]))
             }
         }
     };
+
     let shell = Shell {
         section: Section::Workflows,
-        namespace: Some(&shown.namespace),
-        title: act.words(),
+        namespace: Some(&run_ref.namespace),
+        title: action.label(),
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-fn options(act: Act, activity: &PendingActivityInfo) -> Markup {
+/// The fields of the confirmation form that depend on the action.
+fn options(action: Action, activity: &PendingActivityInfo) -> Markup {
     html! {
-        @if act == Act::Reset {
+        @if action == Action::Reset {
             label.check { input type="checkbox" name="heartbeat" value="1"; "Clear its heartbeat details" }
             @if activity.paused { label.check { input type="checkbox" name="keep_paused" value="1" checked; "Keep it paused" } }
         } @else {
@@ -187,19 +197,20 @@ fn options(act: Act, activity: &PendingActivityInfo) -> Markup {
 /// Carries out the confirmed action.
 pub async fn act(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let act = Act::of(&fields.act)?;
-    let (namespace, workflow_id, run_id) = (
-        shown.namespace.clone(),
-        shown.workflow_id.clone(),
-        shown.run_id.clone(),
-    );
-    let (identity, request_id, activity_id) = (IDENTITY.to_owned(), request_id(), fields.id);
+    let action = Action::of(&fields.act)?;
+    let namespace = run_ref.namespace.clone();
+    let workflow_id = run_ref.workflow_id.clone();
+    let run_id = run_ref.run_id.clone();
+    let identity = IDENTITY.to_owned();
+    let request_id = request_id();
+    let activity_id = fields.id;
+
     let mut api = ui.api.workflows();
-    match act {
-        Act::Pause => {
+    match action {
+        Action::Pause => {
             let reason = fields.reason;
             let request = PauseActivityExecutionRequest {
                 namespace,
@@ -211,9 +222,11 @@ pub async fn act(
                 request_id,
                 ..Default::default()
             };
-            ask(api.pause_activity_execution(request)).await.map(drop)?;
+            with_timeout(api.pause_activity_execution(request))
+                .await
+                .map(drop)?;
         }
-        Act::Unpause => {
+        Action::Unpause => {
             let reason = fields.reason;
             let request = UnpauseActivityExecutionRequest {
                 namespace,
@@ -225,11 +238,11 @@ pub async fn act(
                 request_id,
                 ..Default::default()
             };
-            ask(api.unpause_activity_execution(request))
+            with_timeout(api.unpause_activity_execution(request))
                 .await
                 .map(drop)?;
         }
-        Act::Reset => {
+        Action::Reset => {
             let request = ResetActivityExecutionRequest {
                 namespace,
                 workflow_id,
@@ -241,9 +254,12 @@ pub async fn act(
                 reset_heartbeat: !fields.heartbeat.is_empty(),
                 ..Default::default()
             };
-            ask(api.reset_activity_execution(request)).await.map(drop)?;
+            with_timeout(api.reset_activity_execution(request))
+                .await
+                .map(drop)?;
         }
     }
-    let done = format!("activity-{}", act.name());
-    Ok(Redirect::to(&(shown.address(&ui) + &parameters(&[("done", &done)]))).into_response())
+
+    let done = format!("activity-{}", action.name());
+    Ok(Redirect::to(&(run_ref.address(&ui) + &parameters(&[("done", &done)]))).into_response())
 }

@@ -12,9 +12,9 @@ use mainstay_api::temporal::workflowservice::v1::ListArchivedWorkflowExecutionsR
 use maud::{Markup, html};
 
 use super::status;
-use super::workflows::{PAGE, PageQuery};
+use super::workflows::{PAGE_SIZE, PageQuery};
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::format::time_of;
 use crate::link::{Links, Segment, parameters};
@@ -23,6 +23,7 @@ use crate::shell::{Section, Shell};
 
 const TITLE: &str = "Archived workflows";
 
+/// A page of the archived workflows that match the filter.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
@@ -33,24 +34,28 @@ pub async fn list(
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    let after = URL_SAFE_NO_PAD
+
+    let page_token = URL_SAFE_NO_PAD
         .decode(&token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListArchivedWorkflowExecutionsRequest {
         namespace: namespace.clone(),
-        page_size: PAGE,
-        next_page_token: after.into(),
+        page_size: PAGE_SIZE,
+        next_page_token: page_token.into(),
         query: query.clone(),
     };
-    let listed = match ask(ui
-        .api
-        .workflows()
-        .list_archived_workflow_executions(request))
+    // An invalid filter is reported beside its field instead of on an error page.
+    let listed = match with_timeout(
+        ui.api
+            .workflows()
+            .list_archived_workflow_executions(request),
+    )
     .await
     {
         Err(problem) if problem.status != StatusCode::BAD_REQUEST => return Err(problem),
         listed => listed,
     };
+
     let address =
         |token: &str| links.page("archived") + &parameters(&[("query", &query), ("token", token)]);
     let body = html! {
@@ -77,13 +82,14 @@ pub async fn list(
             }
         }
     };
+
     let shell = Shell {
         section: Section::Workflows,
         namespace: Some(&namespace),
         title: TITLE,
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 fn table(links: &Links<'_>, rows: &[WorkflowExecutionInfo]) -> Markup {

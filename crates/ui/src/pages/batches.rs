@@ -16,16 +16,16 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{IDENTITY, csrf_field};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::{CsrfToken, RequestContext};
-use crate::format::{count, enum_words, time_of};
+use crate::format::{count, enum_label, time_of};
 use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
 use crate::{Ui, live};
 
-const PAGE: i32 = 100;
+const PAGE_SIZE: i32 = 100;
 
 /// The fields of the forms.
 #[derive(Debug, Default, Deserialize)]
@@ -45,10 +45,10 @@ fn state(state: BatchOperationState) -> Markup {
         BatchOperationState::Failed => "failed",
         BatchOperationState::Unspecified => "unknown",
     };
-    html! { span class={ "st " (class) } { i.dot {} (enum_words(state.as_str_name(), "BATCH_OPERATION_STATE_")) } }
+    html! { span class={ "st " (class) } { i.dot {} (enum_label(state.as_str_name(), "BATCH_OPERATION_STATE_")) } }
 }
 
-/// The list.
+/// The list of batch jobs, and the form for a new one.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
@@ -61,11 +61,12 @@ pub async fn list(
     };
     let request = ListBatchOperationsRequest {
         namespace: namespace.clone(),
-        page_size: PAGE,
+        page_size: PAGE_SIZE,
         ..Default::default()
     };
-    let listed = ask(ui.api.workflows().list_batch_operations(request)).await?;
-    let lack = context.lacks("StartBatchOperation", &namespace);
+    let listed = with_timeout(ui.api.workflows().list_batch_operations(request)).await?;
+    let missing_role = context.missing_role("StartBatchOperation", &namespace);
+
     let body = html! {
         h1 { "Batches" }
         @if listed.operation_info.is_empty() {
@@ -79,7 +80,7 @@ pub async fn list(
                         tr {
                             td { a.mono href=(links.batch(&job.job_id)) { (job.job_id) } }
                             td { (state(job.state())) }
-                            td { (enum_words(job.operation_type().as_str_name(), "BATCH_OPERATION_TYPE_")) }
+                            td { (enum_label(job.operation_type().as_str_name(), "BATCH_OPERATION_TYPE_")) }
                             td { (time_of(job.start_time.as_ref())) }
                             td { (time_of(job.close_time.as_ref())) }
                         }
@@ -97,18 +98,19 @@ pub async fn list(
                     label.check { input type="radio" name="operation" value="terminate"; "Terminate" }
                 }
                 label { "Reason" input name="reason" required; }
-                button disabled[lack.is_some()] { "Count them first" }
-                (note(&[lack]))
+                button disabled[missing_role.is_some()] { "Count them first" }
+                (note(&[missing_role]))
             }
         }
     };
+
     let shell = Shell {
         section: Section::Batches,
         namespace: Some(&namespace),
         title: "Batches",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 /// A page that says how many workflows match, and asks for confirmation.
@@ -123,35 +125,39 @@ pub async fn confirm(
         namespace: &namespace,
     };
     let verb = verb(&fields.operation)?;
+
     let request = CountWorkflowExecutionsRequest {
         namespace: namespace.clone(),
         query: fields.query.clone(),
     };
-    let counted = ask(ui.api.workflows().count_workflow_executions(request)).await?;
-    let lack = context.lacks("StartBatchOperation", &namespace);
+    let matching = with_timeout(ui.api.workflows().count_workflow_executions(request)).await?;
+    let missing_role = context.missing_role("StartBatchOperation", &namespace);
+
     let body = html! {
         section.panel.narrow {
-            h1 { (verb) " " (count(counted.count)) " workflows?" }
+            h1 { (verb) " " (count(matching.count)) " workflows?" }
             p { "Workflows that currently match: " a href=(links.workflows(&fields.query)) { code { (fields.query) } } }
             form method="post" action=(links.page("batches")) {
                 (csrf_field(&context))
                 input type="hidden" name="query" value=(fields.query);
                 input type="hidden" name="operation" value=(fields.operation);
                 input type="hidden" name="reason" value=(fields.reason);
-                div.buttons { a.button href=(links.page("batches")) { "No" } button.danger disabled[lack.is_some()] { (verb) } }
-                (note(&[lack]))
+                div.buttons { a.button href=(links.page("batches")) { "No" } button.danger disabled[missing_role.is_some()] { (verb) } }
+                (note(&[missing_role]))
             }
         }
     };
+
     let shell = Shell {
         section: Section::Batches,
         namespace: Some(&namespace),
         title: "New batch job",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
+/// The wording of an operation on the confirmation page. It fails for an operation that the form does not offer.
 fn verb(operation: &str) -> Result<&'static str, Problem> {
     match operation {
         "cancel" => Ok("Request cancellation of"),
@@ -160,7 +166,7 @@ fn verb(operation: &str) -> Result<&'static str, Problem> {
     }
 }
 
-/// Starts a job.
+/// Starts a batch job with a random id, and redirects to its page.
 pub async fn start(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
@@ -170,6 +176,7 @@ pub async fn start(
         base: &ui.config.public_path,
         namespace: &namespace,
     };
+
     let identity = IDENTITY.to_owned();
     let operation = match fields.operation.as_str() {
         "terminate" => Operation::TerminationOperation(BatchOperationTermination {
@@ -179,6 +186,7 @@ pub async fn start(
         "cancel" => Operation::CancellationOperation(BatchOperationCancellation { identity }),
         other => return Err(verb(other).err().unwrap_or_else(|| Problem::invalid(other))),
     };
+
     let job_id = CsrfToken::random().unwrap_or_default().0;
     let request = StartBatchOperationRequest {
         namespace: namespace.clone(),
@@ -188,7 +196,7 @@ pub async fn start(
         operation: Some(operation),
         ..Default::default()
     };
-    ask(ui.api.workflows().start_batch_operation(request)).await?;
+    with_timeout(ui.api.workflows().start_batch_operation(request)).await?;
     Ok(Redirect::to(&links.batch(&job_id)).into_response())
 }
 
@@ -201,10 +209,10 @@ async fn describe(
         namespace: namespace.to_owned(),
         job_id: job_id.to_owned(),
     };
-    ask(ui.api.workflows().describe_batch_operation(request)).await
+    with_timeout(ui.api.workflows().describe_batch_operation(request)).await
 }
 
-/// One job.
+/// The page of one batch job, with its progress.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
@@ -215,19 +223,21 @@ pub async fn page(
         namespace: &namespace,
     };
     let job = describe(&ui, &namespace, &id).await?;
-    let running = job.state() == BatchOperationState::Running;
+
+    let is_running = job.state() == BatchOperationState::Running;
     let done = job.complete_operation_count + job.failure_operation_count;
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
-    let lack = context.lacks("StopBatchOperation", &namespace);
+    let missing_role = context.missing_role("StopBatchOperation", &namespace);
     let is_of_activities = matches!(
         job.operation_type(),
         Type::CancelActivity | Type::TerminateActivity | Type::DeleteActivity
     );
-    let matches = if is_of_activities {
+    let matching_url = if is_of_activities {
         links.activities(&job.query)
     } else {
         links.workflows(&job.query)
     };
+
     let body = html! {
         div #job data-region {
             div.title {
@@ -238,33 +248,38 @@ pub async fn page(
             section.summary {
                 progress value=(done) max=(job.total_operation_count.max(1)) aria-label="Done" {}
                 dl.facts {
-                    (fact("Operation", html! { (enum_words(job.operation_type().as_str_name(), "BATCH_OPERATION_TYPE_")) }))
+                    (fact("Operation", html! { (enum_label(job.operation_type().as_str_name(), "BATCH_OPERATION_TYPE_")) }))
                     (fact("Done", html! { (count(done)) " of " (count(job.total_operation_count)) }))
                     (fact("Failed", html! { span.bad[job.failure_operation_count > 0] { (count(job.failure_operation_count)) } }))
                     (fact("Reason", html! { (job.reason) }))
-                    (fact("Filter", html! { a.mono href=(matches) { (job.query) } }))
+                    (fact("Filter", html! { a.mono href=(matching_url) { (job.query) } }))
                     (fact("By", html! { (job.identity) }))
                     (fact("Started", time_of(job.start_time.as_ref())))
                     @if job.close_time.is_some() { (fact("Closed", time_of(job.close_time.as_ref()))) }
                 }
             }
         }
-        @if running {
+        @if is_running {
             form.actions method="post" action={ (links.batch(&id)) "/stop" } {
-                (csrf_field(&context)) label { "Reason to stop" input name="reason" required; } button.danger disabled[lack.is_some()] { "Stop" }
+                (csrf_field(&context)) label { "Reason to stop" input name="reason" required; } button.danger disabled[missing_role.is_some()] { "Stop" }
             }
-            (note(&[lack]))
+            (note(&[missing_role]))
         }
     };
-    let events =
-        running.then(|| live::address(&format!("{}/events", links.batch(&id)), live::print(&job)));
+
+    let events = is_running.then(|| {
+        live::stream_url(
+            &format!("{}/events", links.batch(&id)),
+            live::fingerprint(&job),
+        )
+    });
     let shell = Shell {
         section: Section::Batches,
         namespace: Some(&namespace),
         title: &id,
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when a job's progress changes.
@@ -274,8 +289,10 @@ pub async fn events(
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     live::changes(&seen, move || {
-        let (ui, namespace, id) = (ui.clone(), namespace.clone(), id.clone());
-        async move { live::print(&describe(&ui, &namespace, &id).await.ok()?) }
+        let ui = ui.clone();
+        let namespace = namespace.clone();
+        let id = id.clone();
+        async move { live::fingerprint(&describe(&ui, &namespace, &id).await.ok()?) }
     })
 }
 
@@ -295,6 +312,6 @@ pub async fn stop(
         reason: fields.reason,
         identity: IDENTITY.into(),
     };
-    ask(ui.api.workflows().stop_batch_operation(request)).await?;
+    with_timeout(ui.api.workflows().stop_batch_operation(request)).await?;
     Ok(Redirect::to(&links.batch(&id)).into_response())
 }

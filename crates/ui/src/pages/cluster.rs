@@ -1,4 +1,4 @@
-//! The cluster as a map: a row for each node, a column for each group of replicas; who leads what, and who is behind.
+//! The cluster map: a row for each node and a column for each Raft group, showing which replicas lead and which lag.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,23 +13,24 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{actions, members};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::format::{count, time};
 use crate::problem::Problem;
-use crate::rights::{Lack, note};
+use crate::rights::{MissingRole, note};
 use crate::shell::{Section, Shell};
 use crate::{Ui, live};
 
-/// Up to so many entries behind the leader, a replica does not count as lagging: they are on their way.
-const BEHIND_LITTLE: u64 = 50;
+/// A replica that is at most this many entries behind does not count as lagging, since entries are always in flight.
+const LAG_TOLERATED: u64 = 50;
 
 /// The cluster as this node sees it.
 pub async fn status(ui: &Ui) -> Result<GetClusterStatusResponse, Problem> {
-    ask(ui
-        .api
-        .admin()
-        .get_cluster_status(GetClusterStatusRequest {}))
+    with_timeout(
+        ui.api
+            .admin()
+            .get_cluster_status(GetClusterStatusRequest {}),
+    )
     .await
 }
 
@@ -40,28 +41,30 @@ pub struct PageQuery {
     done: String,
 }
 
-/// The map.
+/// The page with the cluster map.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let status = status(&ui).await?;
-    let seen = live::print(&status);
+    let seen = live::fingerprint(&status);
     let map = Map {
         is_held: ui.api.is_held(),
         ..Map::of(
             &ui.config.public_path,
             status,
-            context.lacks("ChangeMember", ""),
+            context.missing_role("ChangeMember", ""),
         )
     };
+
     let body = html! {
-        @if let Some(done) = actions::done(&asked.done) { p.done role="status" { (done) } }
+        @if let Some(done) = actions::done(&params.done) { p.done role="status" { (done) } }
         h1 { "Cluster" }
         div #map data-region { (map.markup()) }
     };
-    let events = Some(live::address(
+
+    let events = Some(live::stream_url(
         &format!("{}/cluster/events", ui.config.public_path),
         seen,
     ));
@@ -71,30 +74,32 @@ pub async fn page(
         title: "Cluster",
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when the map changes.
 pub async fn events(State(ui): State<Arc<Ui>>, Query(seen): Query<live::StreamQuery>) -> Response {
     live::changes(&seen, move || {
         let ui = ui.clone();
-        async move { live::print(&status(&ui).await.ok()?) }
+        async move { live::fingerprint(&status(&ui).await.ok()?) }
     })
 }
 
-/// What is drawn.
+/// The data that the cluster map is rendered from.
 struct Map<'a> {
-    /// Where the pages are.
+    /// The public path.
     base: &'a str,
     status: GetClusterStatusResponse,
+    /// The ids of all groups that a node reports, in ascending order. Group 0 holds the metadata; the others are
+    /// shards.
     groups: Vec<u32>,
-    /// What is missing to change members.
-    lack: Lack,
+    /// The role that the user lacks to change members.
+    missing_role: MissingRole,
     /// Whether the cluster is held after a restore.
     is_held: bool,
 }
 
-/// How a node is, as `mainstay cluster status` names it: the word, its class, and what it means.
+/// A node's state as `mainstay cluster status` names it, with its CSS class and an explanation.
 fn state(node: &NodeStatus, is_held: bool) -> (&'static str, &'static str, &'static str) {
     let alive = node.member.as_ref().is_some_and(|member| member.alive);
     match (node.answers, alive) {
@@ -123,7 +128,7 @@ fn state(node: &NodeStatus, is_held: bool) -> (&'static str, &'static str, &'sta
 }
 
 impl<'a> Map<'a> {
-    fn of(base: &'a str, status: GetClusterStatusResponse, lack: Lack) -> Self {
+    fn of(base: &'a str, status: GetClusterStatusResponse, missing_role: MissingRole) -> Self {
         let groups: BTreeSet<u32> = status
             .nodes
             .iter()
@@ -134,32 +139,39 @@ impl<'a> Map<'a> {
             base,
             status,
             groups: groups.into_iter().collect(),
-            lack,
+            missing_role,
             is_held: false,
         }
     }
 
-    /// Entries of a group that some replica has applied.
-    fn most(&self, group: u32) -> u64 {
-        let all = self
+    /// The highest log index that any replica of a group has applied.
+    fn highest_applied(&self, group: u32) -> u64 {
+        let replicas = self
             .status
             .nodes
             .iter()
             .flat_map(|node| &node.groups)
-            .filter(|other| other.group == group);
-        all.map(|other| other.applied).max().unwrap_or_default()
+            .filter(|replica| replica.group == group);
+        replicas
+            .map(|replica| replica.applied)
+            .max()
+            .unwrap_or_default()
     }
 
-    fn behind(&self, node: &NodeStatus) -> u64 {
+    /// By how many log entries a node's replicas lag in total.
+    fn lag(&self, node: &NodeStatus) -> u64 {
         node.groups
             .iter()
-            .map(|group| self.most(group.group).saturating_sub(group.applied))
+            .map(|group| {
+                self.highest_applied(group.group)
+                    .saturating_sub(group.applied)
+            })
             .sum()
     }
 
     fn markup(&self) -> Markup {
         let nodes = &self.status.nodes;
-        let answering = nodes.iter().filter(|node| node.answers).count();
+        let reachable = nodes.iter().filter(|node| node.answers).count();
         let leaderless: Vec<u32> = self
             .groups
             .iter()
@@ -172,10 +184,11 @@ impl<'a> Map<'a> {
             .copied()
             .filter(|group| !self.is_usable(*group))
             .collect();
+
         html! {
             section.summary {
                 dl.facts {
-                    (fact("Nodes", &html! { (answering) " of " (nodes.len()) " reachable" }))
+                    (fact("Nodes", &html! { (reachable) " of " (nodes.len()) " reachable" }))
                     (fact("Shards", &html! { (self.groups.iter().filter(|group| **group > 0).count()) }))
                     (fact("Without a leader", &html! {
                         @if leaderless.is_empty() { "none" } @else { span.bad { @for group in &leaderless { (name(*group)) " " } } }
@@ -207,21 +220,21 @@ impl<'a> Map<'a> {
                     tbody { @for node in nodes { (self.row(node)) } }
                 }
             }
-            @if nodes.len() > 1 { (note(std::slice::from_ref(&self.lack))) }
+            @if nodes.len() > 1 { (note(std::slice::from_ref(&self.missing_role))) }
             ul.legend aria-label="Legend" {
                 li { span.replica.leads { "★" } "leads" }
                 li { span.replica { "•" } "follows" }
                 li { span.replica.learner { "◦" } "learner (non-voting)" }
                 li { span.replica.late { "•" } "lags by the given number of log entries" }
             }
-            (self.decisions())
+            (self.splits_and_moves())
         }
     }
 
     /// Why shards were split, newest first, and why each was last moved.
-    fn decisions(&self) -> Markup {
+    fn splits_and_moves(&self) -> Markup {
         let splits = self.status.splits.iter().rev().map(|split| {
-            let what = match split.phase() {
+            let change = match split.phase() {
                 Phase::Done => "Split",
                 Phase::Aborting | Phase::Aborted => "Aborted split",
                 Phase::Unspecified | Phase::Copying | Phase::Served => "Splitting",
@@ -229,29 +242,31 @@ impl<'a> Map<'a> {
             let abort_reason = split.abort.as_ref().map(|abort| &abort.reason);
             (
                 split.source,
-                format!("{what} into shard {}", split.target),
+                format!("{change} into shard {}", split.target),
                 abort_reason.unwrap_or(&split.reason),
             )
         });
+
         let moves = self
             .status
             .replicas
             .iter()
-            .filter(|known| known.version > 1 || known.load_move.is_some());
-        let moves = moves.map(|known| {
+            .filter(|placement| placement.version > 1 || placement.load_move.is_some());
+        let moves = moves.map(|placement| {
             (
-                known.group,
-                if known.placed { "Moved" } else { "Moving" }.to_owned(),
-                &known.reason,
+                placement.group,
+                if placement.placed { "Moved" } else { "Moving" }.to_owned(),
+                &placement.reason,
             )
         });
+
         let rows: Vec<_> = splits.chain(moves).collect();
         html! {
             @if !rows.is_empty() {
                 h2 { "Splits and moves" }
                 div.scroll { table.list {
                     thead { tr { th scope="col" { "Shard" } th scope="col" { "Change" } th scope="col" { "Reason" } } }
-                    tbody { @for (shard, what, reason) in rows { tr { td { (shard) } td { (what) } td { (reason) } } } }
+                    tbody { @for (shard, change, reason) in rows { tr { td { (shard) } td { (change) } td { (reason) } } } }
                 } }
             }
         }
@@ -262,15 +277,16 @@ impl<'a> Map<'a> {
             .nodes
             .iter()
             .flat_map(|node| &node.groups)
-            .any(|other| other.group == group && other.leads)
+            .any(|replica| replica.group == group && replica.leads)
     }
 
+    /// Whether the group has a replica that is not quarantined.
     fn is_usable(&self, group: u32) -> bool {
         let mut replicas = self.status.nodes.iter().flat_map(|node| &node.groups);
-        replicas.any(|other| other.group == group && other.fenced.is_empty())
+        replicas.any(|replica| replica.group == group && replica.fenced.is_empty())
     }
 
-    /// How far the continuous backup is.
+    /// The state of the continuous backup.
     fn archive(&self) -> Markup {
         let Some(record) = self
             .status
@@ -280,6 +296,7 @@ impl<'a> Map<'a> {
         else {
             return html! { "off" };
         };
+
         let mut reports = self
             .status
             .nodes
@@ -312,13 +329,13 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The workflows that the server keeps failing on, if there are any.
+    /// The workflows that are set aside because the server keeps failing on them, if there are any.
     fn set_aside(&self) -> Markup {
         let groups = self.status.nodes.iter().flat_map(|node| &node.groups);
-        let all: u64 = groups.clone().map(|group| group.set_aside_count).sum();
+        let total: u64 = groups.clone().map(|group| group.set_aside_count).sum();
         html! {
-            @if all > 0 {
-                h2.bad { "Workflows that are set aside: " (all) }
+            @if total > 0 {
+                h2.bad { "Workflows that are set aside: " (total) }
                 p.note {
                     "The server keeps failing on them, so their timers, messages and tasks wait. Terminate or delete them, or after a fix: "
                     code { "mainstay workflow resume" }
@@ -335,13 +352,14 @@ impl<'a> Map<'a> {
 
     fn row(&self, node: &NodeStatus) -> Markup {
         let member = node.member.clone().unwrap_or_default();
-        let (word, class, meaning) = state(node, self.is_held);
+        let (word, class, explanation) = state(node, self.is_held);
         let leads = node
             .groups
             .iter()
             .filter(|group| group.leads && group.group > 0)
             .count();
-        let behind = self.behind(node);
+        let lag = self.lag(node);
+
         html! {
             tr {
                 th scope="row" {
@@ -352,10 +370,10 @@ impl<'a> Map<'a> {
                     @if member.drained { " " span.tag { "drained" } }
                     @if member.leaving { " " span.tag { "leaving" } }
                 }
-                td title=(meaning) { span class={ "st " (class) } { i.dot {} (word) } }
+                td title=(explanation) { span class={ "st " (class) } { i.dot {} (word) } }
                 td.number { (leads) }
-                td.number.bad[behind > BEHIND_LITTLE] { @if node.answers { (count(i64::try_from(behind).unwrap_or(i64::MAX))) } @else { "–" } }
-                @if self.status.nodes.len() > 1 { td { (members::links(self.base, node, &self.lack)) } }
+                td.number.bad[lag > LAG_TOLERATED] { @if node.answers { (count(i64::try_from(lag).unwrap_or(i64::MAX))) } @else { "–" } }
+                @if self.status.nodes.len() > 1 { td { (members::links(self.base, node, &self.missing_role)) } }
                 @for group in &self.groups {
                     td.cell { (self.replica(node.groups.iter().find(|other| other.group == *group))) }
                 }
@@ -363,11 +381,15 @@ impl<'a> Map<'a> {
         }
     }
 
+    /// The cell of one replica; `None` if the node has no replica of the group.
     fn replica(&self, group: Option<&GroupStatus>) -> Markup {
         let Some(group) = group else {
             return html! { span.replica.none { "·" } };
         };
-        let behind = self.most(group.group).saturating_sub(group.applied);
+        let lag = self
+            .highest_applied(group.group)
+            .saturating_sub(group.applied);
+
         let role = if group.leads {
             "leads"
         } else if group.voter {
@@ -377,7 +399,7 @@ impl<'a> Map<'a> {
         };
         let class = match (group.leads, group.voter) {
             (true, _) => "replica leads",
-            (false, true) if behind > BEHIND_LITTLE => "replica late",
+            (false, true) if lag > LAG_TOLERATED => "replica late",
             (false, true) => "replica",
             (false, false) => "replica learner",
         };
@@ -388,17 +410,18 @@ impl<'a> Map<'a> {
         } else {
             "◦"
         };
-        let words = format!(
-            "{}: {role}, term {}, applied {} of {}, {behind} behind",
+
+        let description = format!(
+            "{}: {role}, term {}, applied {} of {}, {lag} behind",
             name(group.group),
             group.term,
             group.applied,
             group.last
         );
         html! {
-            span class=(class) title=(words) {
-                span aria-hidden="true" { (sign) @if behind > BEHIND_LITTLE { small { (count(i64::try_from(behind).unwrap_or(i64::MAX))) } } }
-                span.sr { (words) }
+            span class=(class) title=(description) {
+                span aria-hidden="true" { (sign) @if lag > LAG_TOLERATED { small { (count(i64::try_from(lag).unwrap_or(i64::MAX))) } } }
+                span.sr { (description) }
             }
         }
     }
@@ -408,6 +431,7 @@ fn fact(name: &str, value: &Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
+/// A group's label: `meta`, or the number of the shard.
 fn name(group: u32) -> String {
     if group == 0 {
         "meta".into()
@@ -566,12 +590,12 @@ mod tests {
             ..Default::default()
         };
         let page = Map::of("", status, None).markup().into_string();
-        for words in [
+        for label in [
             "access denied",
             "node-1: </b>the disk is &lt;full&gt;",
             "a certificate expires",
         ] {
-            assert!(page.contains(words), "{words}: {page}");
+            assert!(page.contains(label), "{label}: {page}");
         }
     }
 

@@ -26,10 +26,10 @@ const COOKIE_MAX_BYTES: usize = 3_900;
 const COLUMNS_MAX: usize = 30;
 /// The parameter that names one column.
 const PARAMETER: &str = "column";
-/// It has the link to the workflow, so it is always shown.
+/// The column that links to the workflow, and so is always shown.
 const ID: &str = "WorkflowId";
 
-/// The columns of a list for which nobody chose: name, and heading.
+/// The default columns, each with its name and its heading.
 const DEFAULT: [(&str, &str); 6] = [
     ("ExecutionStatus", "Status"),
     (ID, "Workflow"),
@@ -49,31 +49,34 @@ const OPTIONAL: [(&str, &str); 6] = [
     ("TemporalWorkerDeploymentVersion", "Version"),
 ];
 
-/// The parameters of an address, of which some may be repeated.
+/// The query parameters of a URL, in which a name may be repeated.
 pub type Parameters = Vec<(String, String)>;
 
-/// The chosen columns; none for the default ones.
+/// The names of the chosen columns; empty for the default ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns(Vec<String>);
 
 impl Columns {
     /// The choice in the address, or else in the cookie.
-    pub fn of(given: &Parameters, headers: &HeaderMap) -> Result<Self, Problem> {
-        let chosen = Self::given(given)?;
+    pub fn of(raw_params: &Parameters, headers: &HeaderMap) -> Result<Self, Problem> {
+        let chosen = Self::from_params(raw_params)?;
         if !chosen.0.is_empty() {
             return Ok(chosen);
         }
-        let kept = cookie(headers, COOKIE)
+
+        let cookie_pairs = cookie(headers, COOKIE)
             .unwrap_or_default()
             .split('&')
             .filter_map(|pair| pair.split_once('='));
-        let names = kept.map(|(_, name)| percent_decode_str(name).decode_utf8_lossy().into_owned());
+        let names =
+            cookie_pairs.map(|(_, name)| percent_decode_str(name).decode_utf8_lossy().into_owned());
         Ok(Self(names.take(COLUMNS_MAX).collect()))
     }
 
-    fn given(given: &Parameters) -> Result<Self, Problem> {
+    /// The choice in the URL, without duplicates. It fails if there are more than [`COLUMNS_MAX`].
+    fn from_params(raw_params: &Parameters) -> Result<Self, Problem> {
         let mut names: Vec<String> = Vec::new();
-        for (_, name) in given
+        for (_, name) in raw_params
             .iter()
             .filter(|(key, name)| key == PARAMETER && !name.is_empty())
         {
@@ -89,13 +92,15 @@ impl Columns {
         Ok(Self(names))
     }
 
+    /// Whether the list has the column `name`.
     pub fn shows(&self, name: &str) -> bool {
-        name == ID
-            || if self.0.is_empty() {
-                is_default(name)
-            } else {
-                self.0.iter().any(|chosen| chosen == name)
-            }
+        if name == ID {
+            true
+        } else if self.0.is_empty() {
+            is_default(name)
+        } else {
+            self.0.iter().any(|chosen| chosen == name)
+        }
     }
 
     /// The chosen columns that follow the default ones.
@@ -113,12 +118,13 @@ impl Columns {
         links.page("workflows") + &parameters(&pairs)
     }
 
-    /// Keeps the choice when a form leads to the list.
+    /// Hidden fields that preserve the choice when a form leads to the list.
     pub fn hidden_fields(&self) -> Markup {
         html! { @for name in &self.0 { input type="hidden" name=(PARAMETER) value=(name); } }
     }
 
-    /// The dialog. `custom` are the namespace's search attributes; `view` has the list's other parameters.
+    /// The dialog for choosing columns. `custom` are the namespace's search attributes; `view` has the list's other
+    /// parameters.
     pub fn dialog(&self, links: &Links<'_>, custom: &[String], view: &[(&str, &str)]) -> Markup {
         let built_in = || DEFAULT.into_iter().chain(OPTIONAL);
         // An attribute that was removed from the namespace can still be unchecked.
@@ -127,9 +133,10 @@ impl Columns {
             .map(String::as_str)
             .chain(self.added())
             .collect();
-        attributes.retain(|name| built_in().all(|(known, _)| known != *name));
+        attributes.retain(|name| built_in().all(|(candidate, _)| candidate != *name));
         attributes.sort_unstable();
         attributes.dedup();
+
         let choice = |name: &str| {
             html! {
                 label.check { input type="checkbox" name=(PARAMETER) value=(name) checked[self.shows(name)]; (heading(name)) }
@@ -160,16 +167,16 @@ impl Columns {
 }
 
 fn is_default(name: &str) -> bool {
-    DEFAULT.iter().any(|(known, _)| *known == name)
+    DEFAULT.iter().any(|(candidate, _)| *candidate == name)
 }
 
-/// A column's name as people read it.
+/// The heading of a column. That of a custom search attribute is its name.
 pub fn heading(name: &str) -> &str {
     DEFAULT
         .iter()
         .chain(&OPTIONAL)
-        .find(|(known, _)| *known == name)
-        .map_or(name, |(_, words)| *words)
+        .find(|(candidate, _)| *candidate == name)
+        .map_or(name, |(_, label)| *label)
 }
 
 /// A row's value in an added column.
@@ -182,43 +189,50 @@ pub fn cell(links: &Links<'_>, row: &WorkflowExecutionInfo, name: &str) -> Marku
             html! { a.mono href=(links.run(&parent.workflow_id, &parent.run_id)) { (parent.workflow_id) } }
         }),
         _ => {
-            let found = row.search_attributes.as_ref().and_then(|all| all.indexed_fields.get(name));
-            found.map(|value| html! { (payload::of(value).line()) })
+            let attribute = row.search_attributes.as_ref().and_then(|all| all.indexed_fields.get(name));
+            attribute.map(|value| html! { (payload::of(value).line()) })
         }
     };
     value.unwrap_or_else(|| html! { span.muted { "–" } })
 }
 
-/// Keeps a choice for this browser and namespace, and leads back to the list. No choice restores the defaults.
+/// Stores a choice in a cookie for this namespace, and redirects to the list. An empty choice restores the defaults.
 pub async fn choose(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(given): Query<Parameters>,
+    Query(raw_params): Query<Parameters>,
 ) -> Result<Response, Problem> {
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    let columns = Columns::given(&given)?;
+    let columns = Columns::from_params(&raw_params)?;
+
     let names: Vec<(&str, &str)> = columns.0.iter().map(|name| ("c", name.as_str())).collect();
-    let kept = parameters(&names);
-    let kept = kept.trim_start_matches('?');
-    if kept.len() > COOKIE_MAX_BYTES {
+    let cookie_value = parameters(&names);
+    let cookie_value = cookie_value.trim_start_matches('?');
+    if cookie_value.len() > COOKIE_MAX_BYTES {
         return Err(Problem::invalid(format!(
             "Columns: their names are limited to {COOKIE_MAX_BYTES} bytes in all."
         )));
     }
-    let age = if kept.is_empty() { 0 } else { COOKIE_AGE_S };
+    let age = if cookie_value.is_empty() {
+        0
+    } else {
+        COOKIE_AGE_S
+    };
     let cookie = format!(
-        "{COOKIE}={kept}; Path={}; Max-Age={age}; HttpOnly; SameSite=Lax",
+        "{COOKIE}={cookie_value}; Path={}; Max-Age={age}; HttpOnly; SameSite=Lax",
         links.namespace()
     );
-    let view = given
+
+    let view = raw_params
         .iter()
         .map(|(key, value)| (key.as_str(), value.as_str()));
     let view: Vec<(&str, &str)> = view
         .filter(|(key, _)| matches!(*key, "query" | "sort"))
         .collect();
+
     Ok((
         [(SET_COOKIE, cookie)],
         Redirect::to(&columns.address(&links, &view)),

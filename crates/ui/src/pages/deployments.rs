@@ -17,9 +17,9 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 
 use super::deployment_change;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{count, enum_words, time_of};
+use crate::format::{count, enum_label, time_of};
 use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::query::equals;
@@ -27,7 +27,7 @@ use crate::rights::note;
 use crate::shell::{Section, Shell};
 use crate::{Ui, live};
 
-/// What people read where there is no version.
+/// The label that is shown in place of a missing version.
 pub const UNVERSIONED: &str = "workers without a version";
 
 /// A version's status as a dot and a word.
@@ -38,26 +38,27 @@ fn status(status: Status) -> Markup {
         Status::Draining => "timedout",
         _ => "canceled",
     };
-    html! { span class={ "st " (class) } { i.dot {} (enum_words(status.as_str_name(), "WORKER_DEPLOYMENT_VERSION_STATUS_")) } }
+    html! { span class={ "st " (class) } { i.dot {} (enum_label(status.as_str_name(), "WORKER_DEPLOYMENT_VERSION_STATUS_")) } }
 }
 
+/// A version's build id; empty for no version.
 pub fn build(version: Option<&WorkerDeploymentVersion>) -> &str {
     version.map_or("", |version| version.build_id.as_str())
 }
 
-/// The ramp's target, in words, and its share. None without a ramp.
+/// The build id that a ramp leads to, or [`UNVERSIONED`], and its percentage. `None` if there is no ramp.
 #[allow(deprecated)]
 pub fn ramp(routing: &RoutingConfig) -> Option<(&str, f32)> {
     let target = build(routing.ramping_deployment_version.as_ref());
-    let words = if target.is_empty() {
+    let label = if target.is_empty() {
         UNVERSIONED
     } else {
         target
     };
-    (!routing.ramping_version.is_empty()).then_some((words, routing.ramping_version_percentage))
+    (!routing.ramping_version.is_empty()).then_some((label, routing.ramping_version_percentage))
 }
 
-/// The filter of the runs on a version, or on any of a deployment.
+/// The filter for running workflows whose search attribute, such as their version or deployment, has this value.
 pub fn filter(attribute: &str, value: &str) -> String {
     format!(
         "{} AND ExecutionStatus = 'Running'",
@@ -65,16 +66,16 @@ pub fn filter(attribute: &str, value: &str) -> String {
     )
 }
 
-/// How many runs match; none if that cannot be said.
-pub async fn counted(ui: &Ui, namespace: &str, query: String) -> Option<i64> {
+/// Counts the runs that match a filter; `None` if the call fails.
+pub async fn count_runs(ui: &Ui, namespace: &str, query: String) -> Option<i64> {
     let request = CountWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
         query,
     };
-    ask(ui.api.workflows().count_workflow_executions(request))
+    with_timeout(ui.api.workflows().count_workflow_executions(request))
         .await
         .ok()
-        .map(|counted| counted.count)
+        .map(|response| response.count)
 }
 
 pub async fn describe(
@@ -86,10 +87,10 @@ pub async fn describe(
         namespace: namespace.to_owned(),
         deployment_name: name.to_owned(),
     };
-    ask(ui.api.workflows().describe_worker_deployment(request)).await
+    with_timeout(ui.api.workflows().describe_worker_deployment(request)).await
 }
 
-/// The list.
+/// The list of worker deployments.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
@@ -103,7 +104,8 @@ pub async fn list(
         namespace: namespace.clone(),
         ..Default::default()
     };
-    let listed = ask(ui.api.workflows().list_worker_deployments(request)).await?;
+    let listed = with_timeout(ui.api.workflows().list_worker_deployments(request)).await?;
+
     let body = html! {
         h1 { "Worker deployments" }
         @if listed.worker_deployments.is_empty() {
@@ -121,7 +123,7 @@ pub async fn list(
                         @let newest = deployment.latest_version_summary.as_ref().and_then(|newest| newest.deployment_version.as_ref());
                         tr {
                             td { a.mono href=(links.deployment(&deployment.name)) { (deployment.name) } }
-                            td { (named(build(routing.current_deployment_version.as_ref()))) }
+                            td { (build_or_none(build(routing.current_deployment_version.as_ref()))) }
                             td { @if let Some((target, share)) = ramp(&routing) { span.mono { (target) } " " span.muted { (share) "\u{a0}%" } } @else { span.muted { "–" } } }
                             td { span.mono { (build(newest)) } }
                             td { (time_of(deployment.create_time.as_ref())) }
@@ -131,6 +133,7 @@ pub async fn list(
             }
         }
     };
+
     let title = "Worker deployments";
     let shell = Shell {
         section: Section::Deployments,
@@ -138,14 +141,14 @@ pub async fn list(
         title,
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-fn named(build: &str) -> Markup {
+fn build_or_none(build: &str) -> Markup {
     html! { @if build.is_empty() { span.muted { "none" } } @else { span.mono { (build) } } }
 }
 
-/// One deployment.
+/// The page of one deployment, with its versions.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
@@ -157,9 +160,10 @@ pub async fn page(
     };
     let described = describe(&ui, &namespace, &name).await?;
     let info = described.worker_deployment_info.clone().unwrap_or_default();
+
     let running = info.version_summaries.iter().map(|version| {
         let build = build(version.deployment_version.as_ref());
-        counted(
+        count_runs(
             &ui,
             &namespace,
             filter(
@@ -169,7 +173,8 @@ pub async fn page(
         )
     });
     let running = join_all(running).await;
-    let lack = context.lacks("SetWorkerDeploymentCurrentVersion", &namespace);
+
+    let missing_role = context.missing_role("SetWorkerDeploymentCurrentVersion", &namespace);
     let rows = info.version_summaries.iter().zip(running);
     let body = html! {
         div #deployment data-region {
@@ -188,15 +193,16 @@ pub async fn page(
                         th scope="col" { "Build" } th scope="col" { "Status" } th.number scope="col" { "Running workflows" }
                         th scope="col" { "Routing changed" } th scope="col" { "Created" } th scope="col" { span.sr { "Actions" } }
                     } }
-                    tbody { @for (version, running) in rows { (row(&links, &name, version, running, &lack)) } }
+                    tbody { @for (version, running) in rows { (row(&links, &name, version, running, &missing_role)) } }
                 }
             }
-            (note(std::slice::from_ref(&lack)))
+            (note(std::slice::from_ref(&missing_role)))
         }
     };
-    let events = Some(live::address(
+
+    let events = Some(live::stream_url(
         &format!("{}/events", links.deployment(&name)),
-        live::print(&described),
+        live::fingerprint(&described),
     ));
     let shell = Shell {
         section: Section::Deployments,
@@ -204,13 +210,14 @@ pub async fn page(
         title: &name,
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 fn facts(links: &Links<'_>, info: &WorkerDeploymentInfo) -> Markup {
     let routing = info.routing_config.clone().unwrap_or_default();
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
     let current = build(routing.current_deployment_version.as_ref());
+
     html! {
         section.summary {
             dl.facts {
@@ -226,18 +233,20 @@ fn facts(links: &Links<'_>, info: &WorkerDeploymentInfo) -> Markup {
     }
 }
 
+/// The row of a version of the deployment `name`. `running` counts its running workflows.
 fn row(
     links: &Links<'_>,
     name: &str,
     version: &WorkerDeploymentVersionSummary,
     running: Option<i64>,
-    lack: &crate::rights::Lack,
+    missing_role: &crate::rights::MissingRole,
 ) -> Markup {
     let build = build(version.deployment_version.as_ref());
     let runs = links.workflows(&filter(
         "TemporalWorkerDeploymentVersion",
         &format!("{name}:{build}"),
     ));
+
     html! {
         tr {
             td { span.mono { (build) } }
@@ -245,7 +254,7 @@ fn row(
             td.number data-label="Running workflows" { a href=(runs) { (running.map_or("?".into(), count)) } }
             td data-label="Routing changed" { (time_of(version.routing_update_time.as_ref())) }
             td data-label="Created" { (time_of(version.create_time.as_ref())) }
-            td { (deployment_change::links(links, name, build, version.status(), lack)) }
+            td { (deployment_change::links(links, name, build, version.status(), missing_role)) }
         }
     }
 }
@@ -257,7 +266,9 @@ pub async fn events(
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     live::changes(&seen, move || {
-        let (ui, namespace, name) = (ui.clone(), namespace.clone(), name.clone());
-        async move { live::print(&describe(&ui, &namespace, &name).await.ok()?) }
+        let ui = ui.clone();
+        let namespace = namespace.clone();
+        let name = name.clone();
+        async move { live::fingerprint(&describe(&ui, &namespace, &name).await.ok()?) }
     })
 }

@@ -1,4 +1,4 @@
-//! What a list shows, as a file: CSV for spreadsheets, JSON for programs. It is sent while it is read, page by page.
+//! Export of the list of workflows as CSV or JSON. The file is streamed while it is read, page by page.
 
 use std::io;
 use std::sync::Arc;
@@ -9,23 +9,25 @@ use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
-use mainstay_api::temporal::workflowservice::v1::ListWorkflowExecutionsRequest;
+use mainstay_api::temporal::workflowservice::v1::{
+    ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
+};
 use mainstay_base::escape::{printable_json, printable_record};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::STATUSES;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::format::{nanos, rfc3339};
 use crate::link::unsegment;
 use crate::problem::Problem;
 use crate::{Ui, payload, user};
 
-const PAGE: i32 = 1_000;
-/// A file ends after so many rows.
+const PAGE_SIZE: i32 = 1_000;
+/// A file ends after this many rows.
 const ROWS_MAX: usize = 1_000_000;
-const HEAD: &str = "status,workflow_id,run_id,type,task_queue,start_time,close_time,history_length,search_attributes\r\n";
+const CSV_HEADER: &str = "status,workflow_id,run_id,type,task_queue,start_time,close_time,history_length,search_attributes\r\n";
 
 /// The query parameters of the page's address.
 #[derive(Debug, Deserialize)]
@@ -42,66 +44,38 @@ enum Format {
     Json,
 }
 
-/// All rows that match.
+/// Streams all rows that match the filter, up to [`ROWS_MAX`].
 pub async fn export(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
 ) -> Result<Response, Problem> {
-    let (format, kind, name) = match asked.format.as_str() {
+    let (format, content_type, file_name) = match params.format.as_str() {
         "csv" => (Format::Csv, "text/csv; charset=utf-8", "workflows.csv"),
         "json" => (Format::Json, "application/json", "workflows.json"),
         _ => return Err(Problem::invalid("A list is exported as csv or json.")),
     };
+
     let request = ListWorkflowExecutionsRequest {
         namespace: unsegment(namespace),
-        page_size: PAGE,
-        query: asked.query,
+        page_size: PAGE_SIZE,
+        query: params.query,
         ..Default::default()
     };
-    // The first page is read before anything is sent, so that a wrong filter is an answer of its own.
-    let first = ask(ui.api.workflows().list_workflow_executions(request.clone())).await?;
-    let (send, sent) = mpsc::channel::<io::Result<String>>(2);
-    tokio::spawn(user::inherit(async move {
-        let mut page = first;
-        let mut rows = 0;
-        let (open, close) = if format == Format::Csv {
-            (HEAD, "")
-        } else {
-            ("[", "]\n")
-        };
-        let mut text = open.to_owned();
-        loop {
-            for row in &page.executions {
-                text += &line(row, format, rows == 0);
-                rows += 1;
-            }
-            if send.send(Ok(std::mem::take(&mut text))).await.is_err() {
-                return;
-            }
-            if page.next_page_token.is_empty() || rows >= ROWS_MAX {
-                break;
-            }
-            let request = ListWorkflowExecutionsRequest {
-                next_page_token: page.next_page_token,
-                ..request.clone()
-            };
-            match ask(ui.api.workflows().list_workflow_executions(request)).await {
-                Ok(next) => page = next,
-                // After an error the stream breaks off without its end, so that nobody takes the file for complete.
-                Err(problem) => {
-                    let _ = send.send(Err(io::Error::other(problem.message))).await;
-                    return;
-                }
-            }
-        }
-        let _ = send.send(Ok(close.to_owned())).await;
-    }));
-    let body = Body::from_stream(ReceiverStream::new(sent));
-    let disposition = format!("attachment; filename=\"{name}\"");
+
+    // The first page is read before anything is sent, so that an invalid filter gets an error page.
+    let first_page =
+        with_timeout(ui.api.workflows().list_workflow_executions(request.clone())).await?;
+    let (sender, receiver) = mpsc::channel(2);
+    tokio::spawn(user::inherit(send_pages(
+        ui, request, first_page, format, sender,
+    )));
+
+    let body = Body::from_stream(ReceiverStream::new(receiver));
+    let disposition = format!("attachment; filename=\"{file_name}\"");
     Ok((
         [
-            (CONTENT_TYPE, kind.to_owned()),
+            (CONTENT_TYPE, content_type.to_owned()),
             (CONTENT_DISPOSITION, disposition),
         ],
         body,
@@ -109,7 +83,53 @@ pub async fn export(
         .into_response())
 }
 
-fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
+/// Sends the file in one chunk for each page. It stops early if the browser disconnects.
+async fn send_pages(
+    ui: Arc<Ui>,
+    request: ListWorkflowExecutionsRequest,
+    first_page: ListWorkflowExecutionsResponse,
+    format: Format,
+    sender: mpsc::Sender<io::Result<String>>,
+) {
+    let (prefix, suffix) = match format {
+        Format::Csv => (CSV_HEADER, ""),
+        Format::Json => ("[", "]\n"),
+    };
+    let mut page = first_page;
+    let mut row_count = 0;
+    let mut chunk = prefix.to_owned();
+
+    loop {
+        for row in &page.executions {
+            chunk += &line(row, format, row_count == 0);
+            row_count += 1;
+        }
+        if sender.send(Ok(std::mem::take(&mut chunk))).await.is_err() {
+            return;
+        }
+        if page.next_page_token.is_empty() || row_count >= ROWS_MAX {
+            break;
+        }
+
+        let request = ListWorkflowExecutionsRequest {
+            next_page_token: page.next_page_token,
+            ..request.clone()
+        };
+        match with_timeout(ui.api.workflows().list_workflow_executions(request)).await {
+            Ok(next) => page = next,
+            // The error aborts the download, so that the user does not take the file for complete.
+            Err(problem) => {
+                let _ = sender.send(Err(io::Error::other(problem.message))).await;
+                return;
+            }
+        }
+    }
+
+    let _ = sender.send(Ok(suffix.to_owned())).await;
+}
+
+/// One row of the file, with the separator that its format needs.
+fn line(row: &WorkflowExecutionInfo, format: Format, is_first: bool) -> String {
     let execution = row.execution.clone().unwrap_or_default();
     let time = |time: &Option<prost_types::Timestamp>| {
         time.as_ref()
@@ -118,22 +138,23 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
     };
     let status = STATUSES
         .iter()
-        .find(|(known, ..)| *known == row.status())
+        .find(|(candidate, ..)| *candidate == row.status())
         .map_or("", |(_, name, ..)| name);
-    let kind = row.r#type.clone().unwrap_or_default().name;
+    let workflow_type = row.r#type.clone().unwrap_or_default().name;
     let attributes: serde_json::Map<String, serde_json::Value> = row
         .search_attributes
         .iter()
         .flat_map(|all| &all.indexed_fields)
         .map(|(name, value): (&String, &Payload)| (name.clone(), payload::of(value).line().into()))
         .collect();
+
     match format {
         Format::Csv => {
             let fields = [
                 status.to_owned(),
                 execution.workflow_id,
                 execution.run_id,
-                kind,
+                workflow_type,
                 row.task_queue.clone(),
                 time(&row.start_time),
                 time(&row.close_time),
@@ -153,17 +174,17 @@ fn line(row: &WorkflowExecutionInfo, format: Format, first: bool) -> String {
         }
         Format::Json => {
             let value = serde_json::json!({
-                "status": status, "workflowId": execution.workflow_id, "runId": execution.run_id, "type": kind,
+                "status": status, "workflowId": execution.workflow_id, "runId": execution.run_id, "type": workflow_type,
                 "taskQueue": row.task_queue, "startTime": time(&row.start_time), "closeTime": time(&row.close_time),
                 "historyLength": row.history_length, "searchAttributes": attributes,
             });
-            let separator = if first { "\n" } else { ",\n" };
+            let separator = if is_first { "\n" } else { ",\n" };
             format!("{separator}{}", printable_json(&value.to_string()))
         }
     }
 }
 
-/// A cell that no spreadsheet takes for a formula, and that does nothing to a terminal.
+/// Escapes a CSV cell, so that no spreadsheet takes it for a formula and no terminal for a control sequence.
 fn cell(text: &str) -> String {
     let text = printable_record(text);
     let text = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
@@ -171,6 +192,7 @@ fn cell(text: &str) -> String {
     } else {
         text.into_owned()
     };
+
     if text.contains(['"', ',', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {

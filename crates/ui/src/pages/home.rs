@@ -7,21 +7,30 @@ use axum::response::Redirect;
 use mainstay_api::temporal::workflowservice::v1::ListNamespacesRequest;
 
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::link::Links;
 
-const FIRST: &str = "default";
+const DEFAULT_NAMESPACE: &str = "default";
 
+/// Redirects to a list of workflows, or to the list of namespaces if the user may see none.
 pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirect {
     let base = &ui.config.public_path;
-    let may_see = |namespace: &str| context.lacks("ListWorkflowExecutions", namespace).is_none();
-    let seen = if may_see(FIRST) {
-        Some(FIRST.to_owned())
-    } else {
-        names(&ui).await.into_iter().find(|name| may_see(name))
+    let may_see = |namespace: &str| {
+        context
+            .missing_role("ListWorkflowExecutions", namespace)
+            .is_none()
     };
-    match seen {
+    let namespace = if may_see(DEFAULT_NAMESPACE) {
+        Some(DEFAULT_NAMESPACE.to_owned())
+    } else {
+        namespace_names(&ui)
+            .await
+            .into_iter()
+            .find(|name| may_see(name))
+    };
+
+    match namespace {
         Some(namespace) => Redirect::to(
             &Links {
                 base,
@@ -33,16 +42,18 @@ pub async fn home(State(ui): State<Arc<Ui>>, context: RequestContext) -> Redirec
     }
 }
 
-async fn names(ui: &Ui) -> Vec<String> {
-    let listed = ask(ui
-        .api
-        .workflows()
-        .list_namespaces(ListNamespacesRequest::default()))
+/// The first page of namespaces; empty if it cannot be read.
+async fn namespace_names(ui: &Ui) -> Vec<String> {
+    let listed = with_timeout(
+        ui.api
+            .workflows()
+            .list_namespaces(ListNamespacesRequest::default()),
+    )
     .await
     .unwrap_or_default();
     listed
         .namespaces
         .into_iter()
-        .filter_map(|found| Some(found.namespace_info?.name))
+        .filter_map(|namespace| Some(namespace.namespace_info?.name))
         .collect()
 }

@@ -13,9 +13,9 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::workflow::{Head, RunAddress};
+use super::workflow::{Head, RunRef};
 use super::{execution, status};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::time_of;
@@ -25,9 +25,9 @@ use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::{Ui, query};
 
-/// Runs of a tree that are drawn.
+/// How many runs of a tree are shown.
 const TREE_MAX: i32 = 1_000;
-/// Levels below the root.
+/// How many levels below the root are shown.
 const LEVELS_MAX: usize = 30;
 const STACK_QUERY: &str = "__stack_trace";
 
@@ -45,10 +45,10 @@ pub struct QueryForm {
 /// The tree of workflows that this run belongs to.
 pub async fn relations(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let described = shown.describe(&ui).await?;
+    let described = run_ref.describe(&ui).await?;
     let info = described
         .workflow_execution_info
         .clone()
@@ -56,26 +56,29 @@ pub async fn relations(
     let root = info
         .root_execution
         .clone()
-        .unwrap_or_else(|| execution(&shown.workflow_id, &shown.run_id));
+        .unwrap_or_else(|| execution(&run_ref.workflow_id, &run_ref.run_id));
+
     let filter = query::with(
         &query::equals("RootWorkflowId", &root.workflow_id),
         "RootRunId",
         &root.run_id,
     );
     let request = ListWorkflowExecutionsRequest {
-        namespace: shown.namespace.clone(),
+        namespace: run_ref.namespace.clone(),
         page_size: TREE_MAX,
         query: filter,
         ..Default::default()
     };
-    let listed = ask(ui.api.workflows().list_workflow_executions(request)).await?;
-    let run = execution(&shown.workflow_id, &shown.run_id);
-    let history = Page::read(&ui.api, &shown.namespace, run, Default::default(), false).await?;
+    let listed = with_timeout(ui.api.workflows().list_workflow_executions(request)).await?;
+
+    let run = execution(&run_ref.workflow_id, &run_ref.run_id);
+    let history = Page::read(&ui.api, &run_ref.namespace, run, Default::default(), false).await?;
     let tree = Tree {
         ui: &ui,
-        shown: &shown,
+        run_ref: &run_ref,
         runs: &listed.executions,
     };
+
     let body = html! {
         h2 { "Relations" }
         p.muted { "The workflows that " span.mono { (root.workflow_id) } " started, directly and through others." }
@@ -83,27 +86,30 @@ pub async fn relations(
         @if !listed.next_page_token.is_empty() { p.muted { "There are more than " (TREE_MAX) "." } }
         (super::nexus::linked(&ui, &history))
     };
-    answer(&ui, &shown, &context, "relations", "Relations", body).await
+    respond_with_tab(&ui, &run_ref, &context, "relations", "Relations", body).await
 }
 
+/// Renders the runs that share a root as nested lists.
 struct Tree<'a> {
     ui: &'a Ui,
-    shown: &'a RunAddress,
+    run_ref: &'a RunRef,
     runs: &'a [WorkflowExecutionInfo],
 }
 
 impl Tree<'_> {
+    /// The list item of a run and its descendants. `level` is its distance from the root.
     fn node(&self, run_id: &str, level: usize) -> Markup {
         let run_of = |info: &WorkflowExecutionInfo| info.execution.clone().unwrap_or_default();
         let Some(info) = self.runs.iter().find(|info| run_of(info).run_id == run_id) else {
             return html! { li { span.muted { "A run that no longer exists" } (self.children(run_id, level)) } };
         };
         let run = run_of(info);
+
         html! {
             li {
-                div.node.here[run.run_id == self.shown.run_id] {
+                div.node.here[run.run_id == self.run_ref.run_id] {
                     (status(info.status()))
-                    a.mono href=(self.shown.links(self.ui).run(&run.workflow_id, &run.run_id)) { (run.workflow_id) }
+                    a.mono href=(self.run_ref.links(self.ui).run(&run.workflow_id, &run.run_id)) { (run.workflow_id) }
                     span.muted { (info.r#type.clone().unwrap_or_default().name) }
                     (time_of(info.start_time.as_ref()))
                 }
@@ -132,24 +138,25 @@ impl Tree<'_> {
     }
 }
 
-/// A form for queries, and the answer. A query changes nothing, so it can be part of the address.
+/// The query form, and the result if a query was submitted. A query changes nothing, so the form uses GET.
 pub async fn queries(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
-    Query(asked): Query<QueryForm>,
+    Path(run_ref): Path<RunRef>,
+    Query(params): Query<QueryForm>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let name = asked.name.trim();
+    let name = params.name.trim();
     let input = Input {
         codec: &context.codec,
-        text: &asked.input,
-        encoded: &asked.encoded,
+        text: &params.input,
+        encoded: &params.encoded,
     };
-    let answered = if name.is_empty() {
+    let result = if name.is_empty() {
         None
     } else {
-        Some(ask_worker(&ui, &shown, name, input).await)
+        Some(render_query_result(&ui, &run_ref, name, input).await)
     };
+
     let body = html! {
         h2 { "Queries" }
         form.query method="get" {
@@ -158,43 +165,44 @@ pub async fn queries(
             (input.field(2))
             button.primary { "Run query" }
         }
-        @match answered {
+        @match result {
             None => p.muted { "A worker answers the query from the run's current state." },
             Some(Ok(result)) => section.answer { h3 { "Result of " code { (name) } } (result) },
-            Some(Err(problem)) => (failed(&problem)),
+            Some(Err(problem)) => (query_error(&problem)),
         }
     };
-    answer(&ui, &shown, &context, "queries", "Queries", body).await
+    respond_with_tab(&ui, &run_ref, &context, "queries", "Queries", body).await
 }
 
 /// The run's stack trace: where its code waits.
 pub async fn stack(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let body = match ask_worker(&ui, &shown, STACK_QUERY, Input::default()).await {
+    let body = match render_query_result(&ui, &run_ref, STACK_QUERY, Input::default()).await {
         Ok(trace) => html! { h2 { "Stack trace" } (trace) },
-        Err(problem) => html! { h2 { "Stack trace" } (failed(&problem)) },
+        Err(problem) => html! { h2 { "Stack trace" } (query_error(&problem)) },
     };
-    answer(&ui, &shown, &context, "stack", "Stack trace", body).await
+    respond_with_tab(&ui, &run_ref, &context, "stack", "Stack trace", body).await
 }
 
-fn failed(problem: &Problem) -> Markup {
+fn query_error(problem: &Problem) -> Markup {
     html! {
         div.parse-error role="alert" { p { (problem.message) } p.muted { (problem.advice) } }
     }
 }
 
+/// Sends a query to the run's worker, and returns the payloads of the result.
 pub async fn query(
     ui: &Ui,
-    shown: &RunAddress,
+    run_ref: &RunRef,
     name: &str,
     query_args: Option<Payloads>,
 ) -> Result<Vec<Payload>, Problem> {
     let request = QueryWorkflowRequest {
-        namespace: shown.namespace.clone(),
-        execution: Some(execution(&shown.workflow_id, &shown.run_id)),
+        namespace: run_ref.namespace.clone(),
+        execution: Some(execution(&run_ref.workflow_id, &run_ref.run_id)),
         query: Some(WorkflowQuery {
             query_type: name.to_owned(),
             query_args,
@@ -202,24 +210,24 @@ pub async fn query(
         }),
         ..Default::default()
     };
-    let answer = ask(ui.api.workflows().query_workflow(request)).await?;
-    Ok(answer.query_result.unwrap_or_default().payloads)
+    let response = with_timeout(ui.api.workflows().query_workflow(request)).await?;
+    Ok(response.query_result.unwrap_or_default().payloads)
 }
 
-async fn ask_worker(
+async fn render_query_result(
     ui: &Ui,
-    shown: &RunAddress,
+    run_ref: &RunRef,
     name: &str,
     input: Input<'_>,
 ) -> Result<Markup, Problem> {
-    let results = query(ui, shown, name, input.payloads()?).await?;
+    let results = query(ui, run_ref, name, input.payloads()?).await?;
     Ok(html! {
         @if results.is_empty() { span.muted { "nothing" } }
         @for result in &results { (text(&payload::of(result))) }
     })
 }
 
-/// A text of several lines is shown as such, not as a JSON string.
+/// Renders one payload of a result. A string of several lines, such as a stack trace, is shown as text, not as JSON.
 fn text(value: &Value) -> Markup {
     match value {
         Value::Json(json) => match serde_json::from_str::<String>(json) {
@@ -230,27 +238,29 @@ fn text(value: &Value) -> Markup {
     }
 }
 
-async fn answer(
+/// Renders `body` as the run's tab `tab`, below the parts that all tabs share.
+async fn respond_with_tab(
     ui: &Ui,
-    shown: &RunAddress,
+    run_ref: &RunRef,
     context: &RequestContext,
     tab: &str,
     title: &str,
     body: Markup,
 ) -> Result<Response, Problem> {
-    let described = shown.describe(ui).await?;
+    let described = run_ref.describe(ui).await?;
     let head = Head {
         ui,
-        shown,
+        run_ref,
         described: &described,
         context,
     };
+
     let page = html! { (head.markup(tab, None)) (body) (head.dialogs(&Page::default())) };
     let shell = Shell {
         section: Section::Workflows,
-        namespace: Some(&shown.namespace),
+        namespace: Some(&run_ref.namespace),
         title,
         events: None,
     };
-    Ok(shell.answer(ui, context, page).await)
+    Ok(shell.respond(ui, context, page).await)
 }

@@ -44,33 +44,35 @@ pub struct Fields {
 
 /// Whether a path needs no authentication: the login pages and static assets.
 pub fn is_public(ui: &Ui, path: &str) -> bool {
-    let below = path
+    let page_path = path
         .strip_prefix(&ui.config.public_path)
         .unwrap_or_default();
-    below == "/login" || below.starts_with("/login/") || below.starts_with("/assets/")
+    page_path == "/login" || page_path.starts_with("/login/") || page_path.starts_with("/assets/")
 }
 
 /// Redirects a browser navigation to the login page. Programs and scripts get 401 instead.
 pub fn redirect_to_login(ui: &Ui, parts: &Parts, host: &str) -> Response {
-    let text = |name: &str| {
+    let header = |name: &str| {
         parts
             .headers
             .get(name)
             .and_then(|value| value.to_str().ok())
     };
-    let is_person = match text("sec-fetch-mode") {
+    let is_navigation = match header("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
-        None => text(ACCEPT.as_str()).is_some_and(|kinds| kinds.contains("text/html")),
+        None => header(ACCEPT.as_str()).is_some_and(|kinds| kinds.contains("text/html")),
     };
-    let at = place(&parts.method, &parts.uri, &parts.headers, host);
-    if is_person && parts.method == Method::GET {
+
+    let return_to = return_path(&parts.method, &parts.uri, &parts.headers, host);
+    if is_navigation && parts.method == Method::GET {
         return Redirect::to(&format!(
             "{}/login{}",
             ui.config.public_path,
-            parameters(&[("to", &at)])
+            parameters(&[("to", &return_to)])
         ))
         .into_response();
     }
+
     let problem = if parts.method == Method::POST {
         Problem::logged_out()
     } else {
@@ -80,27 +82,30 @@ pub fn redirect_to_login(ui: &Ui, parts: &Parts, host: &str) -> Response {
         ui,
         &RequestContext::of(ui, &parts.headers, &parts.extensions),
         &problem,
-        &at,
+        &return_to,
     )
 }
 
 /// The page to return to after a login: the requested one, or the one that held the form.
-pub fn place(method: &Method, uri: &Uri, headers: &HeaderMap, host: &str) -> String {
-    let asked = uri
+pub fn return_path(method: &Method, uri: &Uri, headers: &HeaderMap, host: &str) -> String {
+    let requested = uri
         .path_and_query()
         .map(ToString::to_string)
         .unwrap_or_default();
     if *method != Method::POST {
-        return asked;
+        return requested;
     }
-    let from = headers
+
+    let referrer = headers
         .get(REFERER)
-        .and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
-    let from = from.filter(|from| {
-        from.authority()
-            .is_some_and(|of| of.as_str().eq_ignore_ascii_case(host))
+        .and_then(|referrer| referrer.to_str().ok()?.parse::<Uri>().ok());
+    let referrer = referrer.filter(|referrer| {
+        referrer
+            .authority()
+            .is_some_and(|authority| authority.as_str().eq_ignore_ascii_case(host))
     });
-    from.and_then(|from| from.path_and_query().map(ToString::to_string))
+    referrer
+        .and_then(|referrer| referrer.path_and_query().map(ToString::to_string))
         .unwrap_or_default()
 }
 
@@ -115,6 +120,7 @@ fn destination(ui: &Ui, to: &str) -> String {
         .is_some_and(|rest| rest.starts_with('/') && !rest.starts_with("//"));
     let is_page =
         is_plain && is_ours && !is_public(ui, to.split(['?', '#']).next().unwrap_or_default());
+
     if is_page {
         to.to_owned()
     } else {
@@ -122,13 +128,14 @@ fn destination(ui: &Ui, to: &str) -> String {
     }
 }
 
+/// The auth backend, or "not found" if the server requires no login.
 fn auth(ui: &Ui) -> Result<&dyn AuthBackend, Problem> {
     ui.api
         .auth()
         .ok_or_else(|| Problem::not_found("This server does not require a login."))
 }
 
-/// Writes the audit line of a login that is denied.
+/// Passes a problem through, after writing an audit line if it is a denied login.
 fn audited(ui: &Ui, problem: Problem) -> Problem {
     if problem.is_denial() {
         ui.api.audit_denial(None, LOG_IN, "", &problem.message);
@@ -136,11 +143,16 @@ fn audited(ui: &Ui, problem: Problem) -> Problem {
     problem
 }
 
-/// Starts a session and redirects.
-async fn begin(ui: &Ui, host: &str, session: &Session, to: &str) -> Result<Response, Problem> {
+/// Sets the session cookie, audits the login, and redirects to the page `to`.
+async fn start_session(
+    ui: &Ui,
+    host: &str,
+    session: &Session,
+    to: &str,
+) -> Result<Response, Problem> {
     let auth = auth(ui)?;
     let mut response = Redirect::to(&destination(ui, to)).into_response();
-    sessions::keep(auth, response.headers_mut(), host, session).await?;
+    sessions::set_session(auth, response.headers_mut(), host, session).await?;
     auth.login_succeeded(&session.caller(), address());
     Ok(response)
 }
@@ -157,6 +169,7 @@ pub async fn page(
     }
 }
 
+/// Renders the login form, with the `problem` of the previous attempt if there was one.
 fn render(
     ui: &Ui,
     context: &RequestContext,
@@ -185,6 +198,7 @@ fn render(
             p.muted.note { "Without a key: " code { "mainstay ui login" } ", run where the server runs, prints a link that logs this browser in." }
         }
     };
+
     let shell = Shell {
         section: Section::None,
         namespace: None,
@@ -196,7 +210,7 @@ fn render(
     response
 }
 
-/// Logs in with the key that was typed.
+/// Logs in with the API key from the form. After a failure the form is shown again.
 pub async fn by_key(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
@@ -204,15 +218,16 @@ pub async fn by_key(
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
+
     // Pasted keys often carry a space or a newline.
     let session = by_token(&ui, fields.key.trim())
         .await
         .map(|(_, session)| session);
-    let begun = match &session {
-        Ok(session) => begin(&ui, &host, session, &fields.to).await,
+    let result = match &session {
+        Ok(session) => start_session(&ui, &host, session, &fields.to).await,
         Err(problem) => Err(audited(&ui, problem.clone())),
     };
-    Ok(begun.unwrap_or_else(|problem| render(&ui, &context, auth, &fields.to, Some(&problem))))
+    Ok(result.unwrap_or_else(|problem| render(&ui, &context, auth, &fields.to, Some(&problem))))
 }
 
 /// Ends the session in this browser.
@@ -221,6 +236,6 @@ pub async fn log_out(
     Extension(Host(host)): Extension<Host>,
 ) -> Result<Response, Problem> {
     let mut response = Redirect::to(&format!("{}/login", ui.config.public_path)).into_response();
-    sessions::forget(auth(&ui)?, response.headers_mut(), &host);
+    sessions::delete_session(auth(&ui)?, response.headers_mut(), &host);
     Ok(response)
 }

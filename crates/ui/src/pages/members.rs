@@ -1,5 +1,5 @@
-//! What operators can do with a member of the cluster: drain, resume, promote. A page says what it means and asks; then it is one
-//! call of the API, and the map shows the progress.
+//! The operator's actions on a cluster member: drain, resume and promote. Each has a confirmation page that explains
+//! it, then makes one API call and redirects to the cluster map, which shows the progress.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use serde::Deserialize;
 
 use super::{cluster, csrf_field};
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::link::parameters;
 use crate::problem::Problem;
-use crate::rights::{Lack, button, note};
+use crate::rights::{MissingRole, button, note};
 use crate::shell::{Section, Shell};
 
 /// The fields of the links and of the forms.
@@ -28,40 +28,49 @@ pub struct Fields {
     change: String,
 }
 
-/// Name, change, words on the button, what it means.
-type MemberAction = (&'static str, MemberChange, &'static str, &'static str);
-
-const DRAIN: MemberAction = (
-    "drain",
-    MemberChange::Drain,
-    "Drain",
-    "Other nodes take over its shard leadership and task queues within seconds; it keeps its replicas and \
-     votes. It stays drained until it is resumed. Drain a node before stopping its machine.",
-);
-const RESUME: MemberAction = (
-    "resume",
-    MemberChange::Resume,
-    "Resume",
-    "It may lead shards and own task queues again, and will within seconds.",
-);
-const PROMOTE: MemberAction = (
-    "promote",
-    MemberChange::Promote,
-    "Promote",
-    "Its learner replicas become voters once they have caught up, in groups that have room for another voter.",
-);
-
-fn known(name: &str) -> Result<MemberAction, Problem> {
-    let found = [DRAIN, RESUME, PROMOTE]
-        .into_iter()
-        .find(|(known, ..)| *known == name);
-    found.ok_or_else(|| {
-        Problem::invalid("A node can be drained, resumed and promoted here; the rest is done by mainstay cluster.")
-    })
+/// An action on a member.
+#[derive(Clone, Copy)]
+struct MemberAction {
+    /// The action's name in URLs and forms.
+    name: &'static str,
+    change: MemberChange,
+    /// The text of its button.
+    label: &'static str,
+    /// The explanation on the confirmation page.
+    explanation: &'static str,
 }
 
-/// The links of one node's row: only what would change something.
-pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
+const DRAIN: MemberAction = MemberAction {
+    name: "drain",
+    change: MemberChange::Drain,
+    label: "Drain",
+    explanation: "Other nodes take over its shard leadership and task queues within seconds; it keeps its replicas and \
+     votes. It stays drained until it is resumed. Drain a node before stopping its machine.",
+};
+const RESUME: MemberAction = MemberAction {
+    name: "resume",
+    change: MemberChange::Resume,
+    label: "Resume",
+    explanation: "It may lead shards and own task queues again, and will within seconds.",
+};
+const PROMOTE: MemberAction = MemberAction {
+    name: "promote",
+    change: MemberChange::Promote,
+    label: "Promote",
+    explanation: "Its learner replicas become voters once they have caught up, in groups that have room for another voter.",
+};
+
+fn action_named(name: &str) -> Result<MemberAction, Problem> {
+    let action = [DRAIN, RESUME, PROMOTE]
+        .into_iter()
+        .find(|action| action.name == name);
+    action.ok_or_else(|| {
+        Problem::invalid("A node can be drained, resumed and promoted here; the rest is done by mainstay cluster.")
+})
+}
+
+/// The action buttons in a node's row. Only actions that would change something are offered.
+pub fn links(base: &str, node: &NodeStatus, missing_role: &MissingRole) -> Markup {
     let Some(member) = node
         .member
         .as_ref()
@@ -69,16 +78,17 @@ pub fn links(base: &str, node: &NodeStatus, lack: &Lack) -> Markup {
     else {
         return html! {};
     };
-    let link = |(name, _, words, _): MemberAction| {
+
+    let link = |MemberAction { name, label, .. }| {
         let address = format!(
             "{base}/cluster/member{}",
             parameters(&[("change", name), ("node", &member.name)])
         );
         button(
-            lack,
+            missing_role,
             &address,
             "small",
-            &html! { (words) span.sr { " " (member.name) } },
+            &html! { (label) span.sr { " " (member.name) } },
         )
     };
     html! {
@@ -95,9 +105,16 @@ pub async fn confirm(
     Query(fields): Query<Fields>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (name, _, words, meaning) = known(&fields.change)?;
+    let MemberAction {
+        name,
+        label,
+        explanation,
+        ..
+    } = action_named(&fields.change)?;
     let status = cluster::status(&ui).await?;
-    let named = |node: &&NodeStatus| {
+
+    // If several nodes have had this name, the reachable one is meant.
+    let has_name = |node: &&NodeStatus| {
         node.member
             .as_ref()
             .is_some_and(|member| member.name == fields.node)
@@ -105,35 +122,37 @@ pub async fn confirm(
     let node = status
         .nodes
         .iter()
-        .filter(named)
+        .filter(has_name)
         .max_by_key(|node| node.answers);
     let node = node.ok_or_else(|| Problem::not_found("There is no member of this name."))?;
+
     let leads = node.groups.iter().filter(|group| group.leads).count();
-    let map = format!("{}/cluster", ui.config.public_path);
-    let lack = context.lacks("ChangeMember", "");
+    let map_url = format!("{}/cluster", ui.config.public_path);
+    let missing_role = context.missing_role("ChangeMember", "");
     let body = html! {
         section.panel.narrow {
-            nav.crumbs aria-label="Breadcrumb" { a href=(map) { "Cluster" } }
-            h1 { (words) " " (fields.node) "?" }
+            nav.crumbs aria-label="Breadcrumb" { a href=(map_url) { "Cluster" } }
+            h1 { (label) " " (fields.node) "?" }
             p.muted { "It leads " (leads) " of " (node.groups.len()) " groups"
                 @if !node.answers { ", as far as is known: it is unreachable" } "." }
-            p { (meaning) }
-            form method="post" action={ (map) "/member" } {
+            p { (explanation) }
+            form method="post" action={ (map_url) "/member" } {
                 (csrf_field(&context))
                 input type="hidden" name="node" value=(fields.node);
                 input type="hidden" name="change" value=(name);
-                div.buttons { a.button href=(map) { "Go back" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[lack.is_some()] { (words) } }
-                (note(&[lack]))
+                div.buttons { a.button href=(map_url) { "Go back" } button class=(if name == "drain" { "danger" } else { "primary" }) disabled[missing_role.is_some()] { (label) } }
+                (note(&[missing_role]))
             }
         }
     };
+
     let shell = Shell {
         section: Section::Cluster,
         namespace: None,
-        title: words,
+        title: label,
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 /// Carries out the confirmed action.
@@ -141,17 +160,18 @@ pub async fn change(
     State(ui): State<Arc<Ui>>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (name, change, ..) = known(&fields.change)?;
+    let MemberAction { name, change, .. } = action_named(&fields.change)?;
     let request = ChangeMemberRequest {
         change: change as i32,
         node: fields.node,
         ..ChangeMemberRequest::default()
     };
-    ask(ui.api.admin().change_member(request)).await?;
-    let map = format!(
+    with_timeout(ui.api.admin().change_member(request)).await?;
+
+    let map_url = format!(
         "{}/cluster{}",
         ui.config.public_path,
         parameters(&[("done", name)])
     );
-    Ok(Redirect::to(&map).into_response())
+    Ok(Redirect::to(&map_url).into_response())
 }

@@ -1,4 +1,4 @@
-//! The pages, one file for each subject. A handler asks the API, and answers markup in a [`crate::shell::Shell`].
+//! The pages, one file for each subject. A handler calls the API and renders markup inside a [`crate::shell::Shell`].
 
 mod actions;
 mod activities;
@@ -36,9 +36,10 @@ use crate::assets;
 use crate::context::{RequestContext, random_hex};
 use crate::guard::CSRF_FIELD;
 
-/// A path below the public one, and what answers there.
+/// A path pattern without the public path, and its handlers.
 pub type Route = (&'static str, MethodRouter<Arc<Ui>>);
 
+/// The routes of a web interface that shows a cluster.
 pub fn routes() -> Vec<Route> {
     vec![
         ("/", get(home::home)),
@@ -220,7 +221,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Those of a web interface that shows a [`crate::Document`].
+/// The routes of a web interface that shows a [`crate::Document`].
 pub fn document_routes() -> Vec<Route> {
     vec![
         ("/", get(workflow::document::page)),
@@ -231,10 +232,10 @@ pub fn document_routes() -> Vec<Route> {
 /// The identity that histories show for actions of the web interface.
 pub const IDENTITY: &str = "mainstay-ui";
 
-/// The filter for open workflows and standalone activities that do not get on.
-const STUCK: &str = "MainstayActivityFailures >= 5";
+/// The filter for open workflows and standalone activities in which an activity keeps failing.
+const STUCK_FILTER: &str = "MainstayActivityFailures >= 5";
 
-/// The statuses of a run: number, name in the query language, words, and class.
+/// The statuses of a run, each with its name in the query language, its label and its CSS class.
 pub const STATUSES: [(Status, &str, &str, &str); 8] = [
     (Status::Running, "Running", "Running", "running"),
     (Status::Completed, "Completed", "Completed", "completed"),
@@ -251,25 +252,27 @@ pub const STATUSES: [(Status, &str, &str, &str); 8] = [
     (Status::Paused, "Paused", "Paused", "paused"),
 ];
 
-/// A status as a dot and a word.
+/// Renders a status as a coloured dot and a label.
 pub fn status(status: Status) -> Markup {
-    let found = STATUSES.iter().find(|(known, ..)| *known == status);
-    let (words, class) = found.map_or(("Unknown", "unknown"), |(_, _, words, class)| {
-        (words, class)
+    let entry = STATUSES.iter().find(|(candidate, ..)| *candidate == status);
+    let (label, class) = entry.map_or(("Unknown", "unknown"), |(_, _, label, class)| {
+        (label, class)
     });
-    html! { span class={ "st " (class) } { i.dot {} (words) } }
+    html! { span class={ "st " (class) } { i.dot {} (label) } }
 }
 
-/// What a list shows instead of "Running" while an activity keeps failing.
+/// The status that a list shows instead of "Running" once an activity has failed twice in a row; otherwise `None`.
 pub fn failing(attributes: Option<&SearchAttributes>) -> Option<Markup> {
     let failures =
         crate::payload::of(attributes?.indexed_fields.get("MainstayActivityFailures")?).line();
-    failures.parse::<u32>().ok().filter(|count| *count > 1).map(|count| html! {
-        span.st.timedout title={ "Running; an activity has failed " (count) " times in a row" } { i.dot {} "Failing ×" (count) }
+    let count = failures.parse::<u32>().ok().filter(|count| *count > 1)?;
+
+    Some(html! {
+            span.st.timedout title={ "Running; an activity has failed " (count) " times in a row" } { i.dot {} "Failing ×" (count) }
     })
 }
 
-/// An id that no other request has.
+/// A random request id; empty if the system's random number generator fails.
 pub fn request_id() -> String {
     random_hex().unwrap_or_default()
 }
@@ -280,11 +283,11 @@ pub fn csrf_field(context: &RequestContext) -> Markup {
 }
 
 /// A labelled field for one line of text.
-pub fn line(words: &str, name: &str, value: &str, required: bool, placeholder: &str) -> Markup {
+pub fn line(label: &str, name: &str, value: &str, required: bool, placeholder: &str) -> Markup {
     html! {
-        label { (words)
+        label { (label)
             input name=(name) value=(value) required[required] autocomplete="off"
-                placeholder=[Some(placeholder).filter(|words| !words.is_empty())];
+                placeholder=[Some(placeholder).filter(|text| !text.is_empty())];
         }
     }
 }

@@ -13,42 +13,44 @@ use mainstay_api::temporal::workflowservice::v1::{
 use maud::{Markup, html};
 
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{count, enum_words, span_of, words};
+use crate::format::{count, enum_label, sentence_case, span_of};
 use crate::json;
 use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 
-const PAGE: i32 = 1_000;
+const PAGE_SIZE: i32 = 1_000;
 
 /// The list of namespaces.
 pub async fn list(State(ui): State<Arc<Ui>>, context: RequestContext) -> Result<Response, Problem> {
     let request = ListNamespacesRequest {
-        page_size: PAGE,
+        page_size: PAGE_SIZE,
         ..Default::default()
     };
-    let listed = ask(ui.api.workflows().list_namespaces(request)).await?;
+    let listed = with_timeout(ui.api.workflows().list_namespaces(request)).await?;
+
     let body = html! {
         h1 { "Namespaces" }
         table.list {
             caption.sr { "Namespaces" }
             thead { tr { th scope="col" { "Namespace" } th scope="col" { "State" } th scope="col" { "Retention" } th scope="col" { "Description" } th scope="col" { "Owner" } } }
-            tbody { @for found in &listed.namespaces { (row(&ui, found)) } }
+            tbody { @for described in &listed.namespaces { (row(&ui, described)) } }
         }
     };
+
     let shell = Shell {
         section: Section::Namespaces,
         namespace: None,
         title: "Namespaces",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-fn row(ui: &Ui, found: &DescribeNamespaceResponse) -> Markup {
-    let info = found.namespace_info.clone().unwrap_or_default();
+fn row(ui: &Ui, described: &DescribeNamespaceResponse) -> Markup {
+    let info = described.namespace_info.clone().unwrap_or_default();
     let links = Links {
         base: &ui.config.public_path,
         namespace: &info.name,
@@ -56,16 +58,17 @@ fn row(ui: &Ui, found: &DescribeNamespaceResponse) -> Markup {
     html! {
         tr {
             td { a href=(links.namespace()) { (info.name) } }
-            td { (enum_words(info.state().as_str_name(), "NAMESPACE_STATE_")) }
-            td { (retention(found)) }
+            td { (enum_label(info.state().as_str_name(), "NAMESPACE_STATE_")) }
+            td { (retention(described)) }
             td { (info.description) }
             td { (info.owner_email) }
         }
     }
 }
 
-fn retention(found: &DescribeNamespaceResponse) -> String {
-    let config = found.config.clone().unwrap_or_default();
+/// The namespace's retention period, or a dash if it has none.
+fn retention(described: &DescribeNamespaceResponse) -> String {
+    let config = described.config.clone().unwrap_or_default();
     span_of(config.workflow_execution_retention_ttl.as_ref()).unwrap_or_else(|| "–".into())
 }
 
@@ -79,39 +82,41 @@ pub async fn page(
         namespace: namespace.clone(),
         ..Default::default()
     };
-    let found = ask(ui.api.workflows().describe_namespace(request)).await?;
+    let described = with_timeout(ui.api.workflows().describe_namespace(request)).await?;
     let request = ListSearchAttributesRequest {
         namespace: namespace.clone(),
     };
-    let attributes = ask(ui.api.operator().list_search_attributes(request)).await?;
+    let attributes = with_timeout(ui.api.operator().list_search_attributes(request)).await?;
     let request = CountWorkflowExecutionsRequest {
         namespace: namespace.clone(),
         query: "ExecutionStatus = 'Running'".into(),
     };
-    let running = ask(ui.api.workflows().count_workflow_executions(request))
+    let running = with_timeout(ui.api.workflows().count_workflow_executions(request))
         .await?
         .count;
-    let info = found.namespace_info.clone().unwrap_or_default();
+
+    let info = described.namespace_info.clone().unwrap_or_default();
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
-    let flags = json::of(
+    let info_json = json::of(
         "temporal.api.namespace.v1.NamespaceInfo",
         &prost::Message::encode_to_vec(&info),
     );
+
     let body = html! {
         div.title {
             nav.crumbs aria-label="Breadcrumb" { a href={ (ui.config.public_path) "/namespaces" } { "Namespaces" } }
             h1 { (namespace) }
-            span.muted { (enum_words(info.state().as_str_name(), "NAMESPACE_STATE_")) }
+            span.muted { (enum_label(info.state().as_str_name(), "NAMESPACE_STATE_")) }
         }
         section.summary {
             dl.facts {
                 (fact("Running workflows", html! { a href=(links.workflows("ExecutionStatus = 'Running'")) { (count(running)) } }))
-                (fact("Retention", html! { (retention(&found)) }))
-                @if let Some(config) = found.config.as_ref().filter(|config| !config.history_archival_uri.is_empty()) {
+                (fact("Retention", html! { (retention(&described)) }))
+                @if let Some(config) = described.config.as_ref().filter(|config| !config.history_archival_uri.is_empty()) {
                     (fact("Archival", html! { a href=(links.page("archived")) { (config.history_archival_uri) } }))
                 }
                 (fact("Id", html! { span.mono { (info.id) } }))
@@ -129,36 +134,38 @@ pub async fn page(
             section {
                 h2 { "Capabilities" }
                 ul.plain {
-                    @for (name, _) in json::at(&flags, &["capabilities"]).as_object().into_iter().flatten().filter(|(_, on)| on.as_bool() == Some(true)) {
-                        li { (words(name)) }
+                    @for (name, _) in json::at(&info_json, &["capabilities"]).as_object().into_iter().flatten().filter(|(_, on)| on.as_bool() == Some(true)) {
+                        li { (sentence_case(name)) }
                     }
                 }
                 h2 { "Limits" }
-                (json::fields(json::at(&flags, &["limits"])))
+                (json::fields(json::at(&info_json, &["limits"])))
             }
         }
     };
+
     let shell = Shell {
         section: Section::Namespaces,
         namespace: Some(&namespace),
         title: &namespace,
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
+/// A table of search attributes, from their names and their `IndexedValueType`s.
 fn attributes<'a>(all: impl Iterator<Item = (&'a String, &'a i32)>) -> Markup {
-    let named: Vec<_> = all.collect();
+    let attributes: Vec<_> = all.collect();
     html! {
-        @if named.is_empty() {
+        @if attributes.is_empty() {
             p.muted { "No custom search attributes. Add one with " code { "temporal operator search-attribute create" } "." }
         } @else {
             table.list {
                 caption.sr { "Search attributes" }
                 thead { tr { th scope="col" { "Name" } th scope="col" { "Type" } } }
                 tbody {
-                    @for (name, kind) in named {
-                        tr { td.mono { (name) } td { (enum_words(IndexedValueType::try_from(*kind).unwrap_or_default().as_str_name(), "INDEXED_VALUE_TYPE_")) } }
+                    @for (name, kind) in attributes {
+                        tr { td.mono { (name) } td { (enum_label(IndexedValueType::try_from(*kind).unwrap_or_default().as_str_name(), "INDEXED_VALUE_TYPE_")) } }
                     }
                 }
             }

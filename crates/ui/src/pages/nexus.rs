@@ -18,23 +18,24 @@ use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionRespon
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::events::Page;
-use crate::format::{enum_words, time_of};
+use crate::format::{enum_label, time_of};
 use crate::link::{Links, parameters};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
-/// Rows of a table.
-const ROWS: usize = 100;
-/// The list does not wait longer for a task queue, whose node may be down.
-const QUEUE_WITHIN: Duration = Duration::from_secs(2);
+/// The most rows that a table shows.
+const ROWS_MAX: usize = 100;
+/// How long the list waits for a task queue, whose node may be down.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a page of endpoints begins.
+/// The query parameters of the list's address.
 #[derive(Debug, Default, Deserialize)]
 pub struct PageQuery {
+    /// The page token; empty for the first page.
     #[serde(default)]
     from: String,
 }
@@ -42,15 +43,15 @@ pub struct PageQuery {
 /// The list of endpoints.
 pub async fn endpoints(
     State(ui): State<Arc<Ui>>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let request = ListNexusEndpointsRequest {
-        page_size: ROWS as i32,
-        next_page_token: asked.from.into(),
+        page_size: ROWS_MAX as i32,
+        next_page_token: params.from.into(),
         name: String::new(),
     };
-    let listed = ask(ui.api.operator().list_nexus_endpoints(request)).await?;
+    let listed = with_timeout(ui.api.operator().list_nexus_endpoints(request)).await?;
     let rows = join_all(
         listed
             .endpoints
@@ -58,6 +59,7 @@ pub async fn endpoints(
             .map(|endpoint| endpoint_row(&ui, endpoint)),
     )
     .await;
+
     let body = html! {
         h1 { "Nexus endpoints" }
         @if listed.endpoints.is_empty() {
@@ -74,38 +76,42 @@ pub async fn endpoints(
             p { a href=(parameters(&[("from", &String::from_utf8_lossy(&listed.next_page_token))])) { "More endpoints" } }
         }
     };
+
     let shell = Shell {
         section: Section::Nexus,
         namespace: None,
         title: "Nexus endpoints",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-/// What the user may not read is unknown.
+/// The number of pollers of an endpoint's task queue. It is "unknown" after a timeout or if the user may not read it.
 async fn pollers(ui: &Ui, target: Option<&Target>) -> Markup {
     let Some(Target::Worker(worker)) = target else {
         return html! { span.muted { "external" } };
     };
+
     let queue = super::task_queues::describe(
         ui,
         &worker.namespace,
         &worker.task_queue,
         TaskQueueType::Nexus,
     );
-    match tokio::time::timeout(QUEUE_WITHIN, queue).await {
+    match tokio::time::timeout(DESCRIBE_TIMEOUT, queue).await {
         Ok(Ok(queue)) if queue.pollers.is_empty() => html! { span.bad { "no worker polls" } },
         Ok(Ok(queue)) => html! { (queue.pollers.len()) " polling" },
         _ => html! { span.muted { "unknown" } },
     }
 }
 
+/// The namespaces that may call an endpoint.
 async fn callers(ui: &Ui, endpoint: String) -> Markup {
-    match ask(ui
-        .api
-        .admin()
-        .get_nexus_callers(GetNexusCallersRequest { endpoint }))
+    match with_timeout(
+        ui.api
+            .admin()
+            .get_nexus_callers(GetNexusCallersRequest { endpoint }),
+    )
     .await
     {
         Ok(callers) if callers.all => html! { "all namespaces" },
@@ -125,6 +131,7 @@ async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
     )
     .await;
     let callers = callers(ui, spec.name.clone()).await;
+
     html! {
         tr {
             td { b { (spec.name) } br; span.muted.mono { (endpoint.id) } }
@@ -148,18 +155,20 @@ async fn endpoint_row(ui: &Ui, endpoint: &Endpoint) -> Markup {
 
 /// The workflows that have called a run, and those that handle its operations, as far as a page of events names them.
 pub fn linked(ui: &Ui, history: &Page) -> Markup {
-    let all = history.events.iter().flat_map(|event| {
+    // A link on an event that begins a group names a caller. A link on a later event of an operation names its handler.
+    let linked_runs = history.events.iter().flat_map(|event| {
         event
             .links()
             .map(move |run| (event.group() == event.id, run))
     });
-    let mut all: Vec<_> = all.take(ROWS).collect();
-    all.dedup();
+    let mut linked_runs: Vec<_> = linked_runs.take(ROWS_MAX).collect();
+    linked_runs.dedup();
+
     html! {
         section #linked data-region {
-            @if !all.is_empty() {
+            @if !linked_runs.is_empty() {
                 h2 { "Linked workflows" }
-                ul { @for (is_caller, run) in &all {
+                ul { @for (is_caller, run) in &linked_runs {
                     li {
                         @if *is_caller { "Called by " } @else { "Calls " }
                         a.mono href=(run.address(&ui.config.public_path)) { (run.workflow_id) } " in " (run.namespace)
@@ -170,13 +179,14 @@ pub fn linked(ui: &Ui, history: &Page) -> Markup {
     }
 }
 
-/// One row of either table.
+/// A row in the table of pending operations or of callbacks.
 struct Call<'a> {
-    what: Markup,
+    target: Markup,
     state: String,
     /// Why the state does not change.
     blocked_reason: &'a str,
     attempts: i32,
+    /// When the next attempt is due.
     next: Option<&'a prost_types::Timestamp>,
     failure: Option<&'a Failure>,
 }
@@ -187,7 +197,8 @@ pub fn pending(described: &DescribeWorkflowExecutionResponse) -> Markup {
         .workflow_execution_info
         .as_ref()
         .is_none_or(|info| info.close_time.is_none());
-    // Nobody waits any more for what a closed run has left behind.
+
+    // A closed run no longer waits for the operations that it left behind.
     let operations = described
         .pending_nexus_operations
         .iter()
@@ -199,14 +210,15 @@ pub fn pending(described: &DescribeWorkflowExecutionResponse) -> Markup {
     }
 }
 
+/// The row of an operation. Once its cancellation is requested, the row shows the attempts to cancel it.
 fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
-    let what = html! { b { (operation.service) "/" (operation.operation) } br; span.muted.mono { (operation.endpoint) } };
+    let target = html! { b { (operation.service) "/" (operation.operation) } br; span.muted.mono { (operation.endpoint) } };
     match &operation.cancellation_info {
         Some(cancellation) => Call {
-            what,
+            target,
             state: format!(
                 "Cancellation: {}",
-                enum_words(
+                enum_label(
                     cancellation.state().as_str_name(),
                     "NEXUS_OPERATION_CANCELLATION_STATE_"
                 )
@@ -218,8 +230,8 @@ fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
             failure: cancellation.last_attempt_failure.as_ref(),
         },
         None => Call {
-            what,
-            state: enum_words(
+            target,
+            state: enum_label(
                 operation.state().as_str_name(),
                 "PENDING_NEXUS_OPERATION_STATE_",
             ),
@@ -231,7 +243,7 @@ fn of_operation(operation: &PendingNexusOperationInfo) -> Call<'_> {
     }
 }
 
-/// Without its headers, which hold the token.
+/// The row of a callback. Its headers are not shown, since they hold the token.
 fn of_callback(callback: &CallbackInfo) -> Call<'_> {
     let url = match callback
         .callback
@@ -241,11 +253,12 @@ fn of_callback(callback: &CallbackInfo) -> Call<'_> {
         Some(Callback::Nexus(nexus)) => nexus.url.as_str(),
         _ => "",
     };
+
     Call {
-        what: html! { span.mono { (url) } },
+        target: html! { span.mono { (url) } },
         state: match callback.state() {
             CallbackState::Standby => "Waits for the workflow's end".into(),
-            state => enum_words(state.as_str_name(), "CALLBACK_STATE_"),
+            state => enum_label(state.as_str_name(), "CALLBACK_STATE_"),
         },
         blocked_reason: &callback.blocked_reason,
         attempts: callback.attempt,
@@ -264,7 +277,7 @@ fn table(title: &str, first_column: &str, calls: &[Call<'_>]) -> Markup {
                     th scope="col" { (first_column) } th scope="col" { "State" } th.number scope="col" { "Attempts" }
                     th scope="col" { "Next attempt" } th scope="col" { "Last failure" }
                 } }
-                tbody { @for call in calls.iter().take(ROWS) { (row(call)) } }
+                tbody { @for call in calls.iter().take(ROWS_MAX) { (row(call)) } }
             }
         }
     }
@@ -273,7 +286,7 @@ fn table(title: &str, first_column: &str, calls: &[Call<'_>]) -> Markup {
 fn row(call: &Call<'_>) -> Markup {
     html! {
         tr {
-            td { (call.what) }
+            td { (call.target) }
             td { (call.state) @if !call.blocked_reason.is_empty() { br; span.muted { (call.blocked_reason) } } }
             td.number data-label="Attempts" { (call.attempts) }
             td data-label="Next attempt" { @if call.next.is_some() { (time_of(call.next)) } }
@@ -290,10 +303,10 @@ fn row(call: &Call<'_>) -> Markup {
     }
 }
 
-/// A handler error often has its message only in its cause.
+/// The first message in a failure's chain of causes. A handler error often has its message only in its cause.
 fn message_of(failure: &Failure) -> &str {
     let mut messages = std::iter::successors(Some(failure), |failure| failure.cause.as_deref())
-        .map(|it| it.message.as_str());
+        .map(|failure| failure.message.as_str());
     messages
         .find(|message| !message.is_empty())
         .unwrap_or("handler error")

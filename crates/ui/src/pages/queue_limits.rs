@@ -11,32 +11,32 @@ use serde::Deserialize;
 
 use super::{IDENTITY, csrf_field};
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::format::{count, time_of};
 use crate::link::{Links, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 
-/// None for a queue that can have no limits, such as one with a reserved name.
+/// Fetches a queue's limits; `None` if that fails, as it does for a queue with a reserved name.
 pub async fn read(ui: &Ui, namespace: &str, name: &str) -> Option<TaskQueueLimits> {
     let request = GetTaskQueueLimitsRequest {
         namespace: namespace.into(),
         task_queue: name.into(),
     };
-    ask(ui.api.admin().get_task_queue_limits(request))
+    with_timeout(ui.api.admin().get_task_queue_limits(request))
         .await
         .ok()
 }
 
-/// A few words for a list. Empty without a limit.
+/// The limits as a short text, such as `paused, 5 at once`; empty if there are none.
 pub fn summary(limits: &TaskQueueLimits) -> String {
     let parts = [
         limits.paused.then(|| "paused".into()),
-        limits.max_running.map(|most| format!("{most} at once")),
+        limits.max_running.map(|limit| format!("{limit} at once")),
         limits
             .max_running_per_key
-            .map(|most| format!("{most} per key")),
+            .map(|limit| format!("{limit} per key")),
     ];
     parts
         .into_iter()
@@ -45,7 +45,7 @@ pub fn summary(limits: &TaskQueueLimits) -> String {
         .join(", ")
 }
 
-/// What is in force, and how much of it is used.
+/// Renders the limits in force and how much of them is used.
 pub fn usage(limits: &TaskQueueLimits) -> Markup {
     let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
     html! {
@@ -62,14 +62,15 @@ pub fn usage(limits: &TaskQueueLimits) -> Markup {
     }
 }
 
-/// Outside of the region that is updated live, so that what is typed stays.
+/// The form that changes the limits. It belongs outside the live region, so that an update does not discard typed text.
 pub fn form(links: &Links<'_>, context: &RequestContext, limits: &TaskQueueLimits) -> Markup {
-    let lack = context.lacks("SetTaskQueueLimits", links.namespace);
-    let (action, words) = if limits.paused {
+    let missing_role = context.missing_role("SetTaskQueueLimits", links.namespace);
+    let (action, label) = if limits.paused {
         ("resume", "Resume activities")
     } else {
         ("pause", "Pause activities")
     };
+
     html! {
         section.panel.narrow #limits {
             form method="post" action={ (links.task_queue(&limits.task_queue)) "/limits" } {
@@ -80,10 +81,10 @@ pub fn form(links: &Links<'_>, context: &RequestContext, limits: &TaskQueueLimit
                 }
                 label { "Reason" input name="reason" autocomplete="off"; }
                 div.buttons {
-                    button.primary name="action" value="limit" disabled[lack.is_some()] { "Set limits" }
-                    button name="action" value=(action) disabled[lack.is_some()] { (words) }
+                    button.primary name="action" value="limit" disabled[missing_role.is_some()] { "Set limits" }
+                    button name="action" value=(action) disabled[missing_role.is_some()] { (label) }
                 }
-                (note(&[lack]))
+                (note(&[missing_role]))
             }
         }
     }
@@ -99,9 +100,10 @@ pub struct Fields {
     reason: String,
 }
 
-fn limit(text: &str) -> Result<Option<i32>, Problem> {
-    let given = Some(text.trim()).filter(|text| !text.is_empty());
-    given
+/// Parses a limit from the form; `None` for an empty field.
+fn parse_limit(text: &str) -> Result<Option<i32>, Problem> {
+    let non_empty = Some(text.trim()).filter(|text| !text.is_empty());
+    non_empty
         .map(str::parse)
         .transpose()
         .map_err(|_| Problem::invalid("A limit must be a whole number, or empty for none."))
@@ -113,13 +115,15 @@ pub async fn change(
     Path((namespace, name)): Path<(String, String)>,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let (namespace, task_queue) = (unsegment(namespace), unsegment(name));
+    let namespace = unsegment(namespace);
+    let task_queue = unsegment(name);
     let address = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     }
     .task_queue(&task_queue);
-    // The page has shown whether the queue has workers.
+
+    // An unknown queue is allowed, because the page has already shown the user whether it has workers.
     let mut request = SetTaskQueueLimitsRequest {
         namespace,
         task_queue,
@@ -130,15 +134,10 @@ pub async fn change(
     };
     match fields.action.as_str() {
         "limit" => {
-            (
-                request.clear,
-                request.max_running,
-                request.max_running_per_key,
-            ) = (
-                true,
-                limit(&fields.max_running)?,
-                limit(&fields.max_running_per_key)?,
-            )
+            // Clearing first makes an empty field remove its limit.
+            request.clear = true;
+            request.max_running = parse_limit(&fields.max_running)?;
+            request.max_running_per_key = parse_limit(&fields.max_running_per_key)?;
         }
         "pause" | "resume" => request.paused = Some(fields.action == "pause"),
         _ => {
@@ -147,6 +146,7 @@ pub async fn change(
             ));
         }
     }
-    ask(ui.api.admin().set_task_queue_limits(request)).await?;
+
+    with_timeout(ui.api.admin().set_task_queue_limits(request)).await?;
     Ok(Redirect::to(&address).into_response())
 }

@@ -1,9 +1,9 @@
-//! The form of a schedule: to make one, and to change one.
+//! The form that creates or edits a schedule.
 //!
-//! It has what people set. What else a schedule has (headers, retry policies, times that are left out, inputs that are no text) stays
-//! as it was when it is changed. Times are lines in cron's language, which the server reads, so its words explain a mistake; the form
-//! is then drawn again with what was typed. A change names the version of the schedule that the form was drawn from, so it undoes
-//! nobody else's.
+//! The form has only the common settings. An edit preserves everything else, such as headers, retry policies, excluded
+//! times and inputs that are no text. Times are cron lines, which the server parses, so its message explains a mistake;
+//! the form is then shown again with what was typed. An edit carries the conflict token that the form was rendered
+//! with, so it does not undo another user's change.
 
 use std::sync::Arc;
 
@@ -18,7 +18,6 @@ use mainstay_api::temporal::enums::v1::ScheduleOverlapPolicy as Overlap;
 use mainstay_api::temporal::schedule::v1::{
     Schedule, ScheduleAction, ScheduleSpec, schedule_action::Action,
 };
-use mainstay_api::temporal::taskqueue::v1::TaskQueue;
 use mainstay_api::temporal::workflow::v1::NewWorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{
     CreateScheduleRequest, DescribeScheduleRequest, DescribeScheduleResponse, UpdateScheduleRequest,
@@ -29,7 +28,7 @@ use serde::Deserialize;
 
 use super::schedules::cron;
 use super::{IDENTITY, csrf_field, line, request_id};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::input::{self, Input};
 use crate::link::{Links, Segment, parameters};
@@ -56,11 +55,11 @@ pub struct Fields {
     workflow_type: String,
     workflow_id: String,
     task_queue: String,
-    /// Missing if the input is not for a form.
+    /// The input as text. It is missing if the form cannot edit the input, or if a codec server must encode it.
     input: Option<String>,
     /// The input as a codec server encoded it. Empty if the browser left it alone; missing if it is not encoded.
     encoded: Option<String>,
-    /// A line for each time.
+    /// When the schedule fires, as one cron or `@every` expression on each line.
     times: String,
     zone: String,
     jitter: String,
@@ -69,12 +68,12 @@ pub struct Fields {
     pause_on_failure: String,
     paused: String,
     notes: String,
-    /// The version that the form was drawn from.
+    /// The conflict token that the form was rendered with, in URL-safe base64.
     token: String,
 }
 
 impl Fields {
-    /// What the form of a new schedule begins with.
+    /// The initial values for a new schedule.
     fn new() -> Self {
         Self {
             input: Some(String::new()),
@@ -84,19 +83,25 @@ impl Fields {
         }
     }
 
+    /// The values of an existing schedule.
     fn of(id: &str, described: &DescribeScheduleResponse) -> Self {
         let schedule = described.schedule.clone().unwrap_or_default();
-        let (spec, policies) = (
-            schedule.spec.unwrap_or_default(),
-            schedule.policies.unwrap_or_default(),
-        );
+        let spec = schedule.spec.unwrap_or_default();
+        let policies = schedule.policies.unwrap_or_default();
         let state = schedule.state.unwrap_or_default();
         let start = schedule
             .action
             .and_then(|action| action.action)
             .map(|Action::StartWorkflow(start)| start);
         let start = start.unwrap_or_default();
-        let checked = |yes: bool| if yes { "1".to_owned() } else { String::new() };
+        let checked = |is_checked: bool| {
+            if is_checked {
+                "1".to_owned()
+            } else {
+                String::new()
+            }
+        };
+
         Self {
             id: id.to_owned(),
             workflow_type: start.workflow_type.unwrap_or_default().name,
@@ -120,69 +125,80 @@ impl Fields {
         }
     }
 
-    /// The schedule that `known` becomes.
-    fn apply(&self, known: Schedule, codec: &str) -> Result<Schedule, Problem> {
-        let mut schedule = known;
+    /// Applies the form to `schedule`, and preserves what the form has no fields for.
+    fn apply(&self, mut schedule: Schedule, codec: &str) -> Result<Schedule, Problem> {
         let spec = schedule.spec.get_or_insert_default();
         self.set_times(spec)?;
+
         let action = schedule.action.get_or_insert_default().action.take();
         let Action::StartWorkflow(mut start) =
             action.unwrap_or_else(|| Action::StartWorkflow(NewWorkflowExecutionInfo::default()));
-        start.workflow_type = Some(WorkflowType {
-            name: self.workflow_type.trim().to_owned(),
-        });
-        start.workflow_id = self.workflow_id.trim().to_owned();
-        let queue = start.task_queue.get_or_insert_default();
-        *queue = TaskQueue {
-            name: self.task_queue.trim().to_owned(),
-            ..queue.clone()
-        };
-        // Browsers send line ends as CR LF.
-        let text = self.input.as_ref().map(|text| text.replace("\r\n", "\n"));
-        let text = text.filter(|text| editable(start.input.as_ref()).as_ref() != Some(text));
-        let encoded = self.encoded.as_deref().unwrap_or_default();
-        if text.is_some() || !encoded.is_empty() {
-            start.input = Input {
-                codec,
-                text: &text.unwrap_or_default(),
-                encoded,
-            }
-            .payloads()?;
-        }
+        self.set_workflow(&mut start, codec)?;
         schedule.action = Some(ScheduleAction {
             action: Some(Action::StartWorkflow(start)),
         });
+
         let policies = schedule.policies.get_or_insert_default();
         policies.overlap_policy = self.overlap;
         policies.catchup_window = span("Catch-up window", &self.catchup)?;
         policies.pause_on_failure = !self.pause_on_failure.is_empty();
+
         let state = schedule.state.get_or_insert_default();
         state.paused = !self.paused.is_empty();
         self.notes.clone_into(&mut state.notes);
         Ok(schedule)
     }
 
+    /// Sets the workflow that the schedule starts. Its input is replaced only if it was changed in the form.
+    fn set_workflow(
+        &self,
+        start: &mut NewWorkflowExecutionInfo,
+        codec: &str,
+    ) -> Result<(), Problem> {
+        start.workflow_type = Some(WorkflowType {
+            name: self.workflow_type.trim().to_owned(),
+        });
+        start.workflow_id = self.workflow_id.trim().to_owned();
+        start.task_queue.get_or_insert_default().name = self.task_queue.trim().to_owned();
+
+        // Browsers send line ends as CR LF.
+        let text = self.input.as_ref().map(|text| text.replace("\r\n", "\n"));
+        let changed_text =
+            text.filter(|text| editable(start.input.as_ref()).as_ref() != Some(text));
+        let encoded = self.encoded.as_deref().unwrap_or_default();
+        if changed_text.is_some() || !encoded.is_empty() {
+            let input = Input {
+                codec,
+                text: &changed_text.unwrap_or_default(),
+                encoded,
+            };
+            start.input = input.payloads()?;
+        }
+        Ok(())
+    }
+
     /// The times are replaced only if they were changed in the form, since cron cannot express all of them.
     fn set_times(&self, spec: &mut ScheduleSpec) -> Result<(), Problem> {
-        let given = self
+        let form_lines = self
             .times
             .lines()
             .map(str::trim)
             .filter(|line| !line.is_empty());
-        let given: Vec<String> = given.map(str::to_owned).collect();
-        if given != lines(spec) {
+        let form_lines: Vec<String> = form_lines.map(str::to_owned).collect();
+        if form_lines != lines(spec) {
             spec.structured_calendar.clear();
             spec.calendar.clear();
             spec.interval.clear();
-            spec.cron_string = given;
+            spec.cron_string = form_lines;
         }
+
         self.zone.trim().clone_into(&mut spec.timezone_name);
         spec.jitter = span("Jitter", &self.jitter)?;
         Ok(())
     }
 }
 
-/// The input as text, if the form can show it and make the same of it again.
+/// The input as text, if the form can edit it without loss: if it is empty or a single JSON value.
 fn editable(input: Option<&Payloads>) -> Option<String> {
     let payloads = input
         .map(|input| input.payloads.as_slice())
@@ -202,40 +218,43 @@ fn is_encoded(input: &Payloads) -> bool {
     matches!(input.payloads.as_slice(), [one] if matches!(payload::of(one), payload::PayloadView::Encoded(..)))
 }
 
-/// When it starts, one line for each: as cron and `@every` say it.
+/// The times of a spec as the form shows them: a cron or `@every` expression for each calendar and interval.
 fn lines(spec: &ScheduleSpec) -> Vec<String> {
-    let every = spec.interval.iter().map(|each| {
-        let phase = span_text(each.phase.as_ref());
+    let intervals = spec.interval.iter().map(|interval| {
+        let phase = span_text(interval.phase.as_ref());
         let phase = if phase.is_empty() {
             phase
         } else {
             format!("/{phase}")
         };
-        format!("@every {}{phase}", span_text(each.interval.as_ref()))
+        format!("@every {}{phase}", span_text(interval.interval.as_ref()))
     });
-    let calendars = spec.structured_calendar.iter().map(|each| {
-        let comment = if each.comment.is_empty() {
+    let calendars = spec.structured_calendar.iter().map(|calendar| {
+        let comment = if calendar.comment.is_empty() {
             String::new()
         } else {
-            format!(" # {}", each.comment)
+            format!(" # {}", calendar.comment)
         };
-        cron(each) + &comment
+        cron(calendar) + &comment
     });
+
     spec.cron_string
         .iter()
         .cloned()
         .chain(calendars)
-        .chain(every)
+        .chain(intervals)
         .collect()
 }
 
-/// `1h30m`; nothing for no span.
+/// A duration as the form shows it, such as `1h30m`; empty for a missing or zero one.
 fn span_text(duration: Option<&prost_types::Duration>) -> String {
     let Some(duration) = duration.filter(|duration| duration.seconds != 0 || duration.nanos != 0)
     else {
         return String::new();
     };
-    let (hours, rest) = (duration.seconds / 3600, duration.seconds % 3600);
+
+    let hours = duration.seconds / 3600;
+    let rest = duration.seconds % 3600;
     let parts = [
         (hours, "h"),
         (rest / 60, "m"),
@@ -249,50 +268,57 @@ fn span_text(duration: Option<&prost_types::Duration>) -> String {
         .collect()
 }
 
+/// Parses the duration in the form field labelled `field`; `None` if it is empty.
 fn span(field: &str, text: &str) -> Result<Option<prost_types::Duration>, Problem> {
     let text = text.trim();
     if text.is_empty() {
         return Ok(None);
     }
-    // The form has always taken a decimal comma and more than a hundred years, which the common grammar refuses.
-    let as_before = || {
+
+    // The form also accepts a decimal comma and more than a hundred years, which the common grammar rejects.
+    let parse_leniently = || {
         text.parse::<SignedDuration>()
             .ok()
             .filter(|span| !span.is_negative())
     };
+
     let span = durations::parse(text)
         .and_then(|span| SignedDuration::try_from(span).map_err(|error| error.to_string()))
-        .or_else(|why| as_before().ok_or(why))
-        .map_err(|why| Problem::invalid(format!("{field}: {text:?} is not a duration: {why}.")))?;
+        .or_else(|reason| parse_leniently().ok_or(reason))
+        .map_err(|reason| {
+            Problem::invalid(format!("{field}: {text:?} is not a duration: {reason}."))
+        })?;
     Ok(Some(prost_types::Duration {
         seconds: span.as_secs(),
         nanos: span.subsec_nanos(),
     }))
 }
 
-/// The form as a page.
+/// Renders the form as a page.
 struct FormView<'a> {
     ui: &'a Ui,
     context: &'a RequestContext,
     links: Links<'a>,
-    /// The schedule's id, if there is one already.
-    changes: Option<&'a str>,
+    /// The id of the schedule that is edited; `None` for a new one.
+    edited_id: Option<&'a str>,
 }
 
 impl FormView<'_> {
-    async fn answer(&self, fields: &Fields, problem: Option<&Problem>) -> Response {
-        let title = if self.changes.is_some() {
+    /// Renders the page, with the `problem` of the previous attempt if there was one.
+    async fn respond(&self, fields: &Fields, problem: Option<&Problem>) -> Response {
+        let title = if self.edited_id.is_some() {
             "Edit schedule"
         } else {
             "New schedule"
         };
         let body = html! {
             nav.crumbs aria-label="Breadcrumb" { a href=(self.links.page("schedules")) { "Schedules" }
-                @if let Some(id) = self.changes { " / " a.mono href=(self.links.schedule(id)) { (id) } } }
+                @if let Some(id) = self.edited_id { " / " a.mono href=(self.links.schedule(id)) { (id) } } }
             h1 { (title) }
             @if let Some(problem) = problem { p.refusal role="alert" { (problem.message) } }
             (self.form(fields))
         };
+
         let namespace = Some(self.links.namespace);
         let shell = Shell {
             section: Section::Schedules,
@@ -300,7 +326,7 @@ impl FormView<'_> {
             title,
             events: None,
         };
-        let mut response = shell.answer(self.ui, self.context, body).await;
+        let mut response = shell.respond(self.ui, self.context, body).await;
         if let Some(problem) = problem {
             *response.status_mut() = problem.status;
         }
@@ -308,45 +334,45 @@ impl FormView<'_> {
     }
 
     fn form(&self, fields: &Fields) -> Markup {
-        let action = match self.changes {
+        let action = match self.edited_id {
             Some(id) => self.links.schedule(id) + "/edit",
             None => self.links.page("schedules"),
         };
-        let method = if self.changes.is_some() {
+        let method = if self.edited_id.is_some() {
             "UpdateSchedule"
         } else {
             "CreateSchedule"
         };
-        let lack = self.context.lacks(method, self.links.namespace);
-        let back = self.changes.map_or_else(
+        let missing_role = self.context.missing_role(method, self.links.namespace);
+        let back_url = self.edited_id.map_or_else(
             || self.links.page("schedules"),
             |id| self.links.schedule(id),
         );
+
         html! {
             form.panel.form method="post" action=(action) {
                 (csrf_field(self.context))
                 input type="hidden" name="token" value=(fields.token);
-                @if self.changes.is_none() { (line("Name", "id", &fields.id, true, "")) }
-                (what(fields, &self.context.codec))
-                (when(fields))
-                (how(fields))
-                div.buttons { a.button href=(back) { "Go back" } button.primary disabled[lack.is_some()] { @if self.changes.is_some() { "Change" } @else { "Create" } } }
-                (note(&[lack]))
+                @if self.edited_id.is_none() { (line("Name", "id", &fields.id, true, "")) }
+                (workflow_fieldset(fields, &self.context.codec))
+                (times_fieldset(fields))
+                (policies_fieldset(fields))
+                div.buttons { a.button href=(back_url) { "Go back" } button.primary disabled[missing_role.is_some()] { @if self.edited_id.is_some() { "Change" } @else { "Create" } } }
+                (note(&[missing_role]))
             }
         }
     }
 }
 
-fn what(fields: &Fields, codec: &str) -> Markup {
-    let (text, encoded) = (
-        fields.input.as_deref(),
-        fields.encoded.as_deref().filter(|_| !codec.is_empty()),
-    );
+fn workflow_fieldset(fields: &Fields, codec: &str) -> Markup {
+    let text = fields.input.as_deref();
+    let encoded = fields.encoded.as_deref().filter(|_| !codec.is_empty());
     let input = Input {
         codec,
         text: text.unwrap_or_default(),
         encoded: encoded.unwrap_or_default(),
     };
+
     html! {
         fieldset {
             legend { "What it starts" }
@@ -362,7 +388,7 @@ fn what(fields: &Fields, codec: &str) -> Markup {
     }
 }
 
-fn when(fields: &Fields) -> Markup {
+fn times_fieldset(fields: &Fields) -> Markup {
     html! {
         fieldset {
             legend { "When" }
@@ -379,20 +405,21 @@ fn when(fields: &Fields) -> Markup {
     }
 }
 
-fn how(fields: &Fields) -> Markup {
+fn policies_fieldset(fields: &Fields) -> Markup {
     let unspecified = fields.overlap == Overlap::Unspecified as i32;
-    let check = |name: &str, value: &str, words: &str| {
+    let check = |name: &str, value: &str, label: &str| {
         html! {
-            label.check { input type="checkbox" name=(name) value="1" checked[!value.is_empty()]; (words) }
+            label.check { input type="checkbox" name=(name) value="1" checked[!value.is_empty()]; (label) }
         }
     };
+
     html! {
         fieldset {
             legend { "Policies" }
             label { "Overlap policy: if the previous run is still running"
                 select name="overlap" {
-                    @for (policy, words) in OVERLAPS {
-                        option value=(policy as i32) selected[fields.overlap == policy as i32 || unspecified && policy == Overlap::Skip] { (words) }
+                    @for (policy, label) in OVERLAPS {
+                        option value=(policy as i32) selected[fields.overlap == policy as i32 || unspecified && policy == Overlap::Skip] { (label) }
                     }
                 }
             }
@@ -404,11 +431,11 @@ fn how(fields: &Fields) -> Markup {
     }
 }
 
-fn drawn<'a>(
+fn form_view<'a>(
     ui: &'a Ui,
     context: &'a RequestContext,
     namespace: &'a str,
-    changes: Option<&'a str>,
+    edited_id: Option<&'a str>,
 ) -> FormView<'a> {
     FormView {
         ui,
@@ -417,29 +444,29 @@ fn drawn<'a>(
             base: &ui.config.public_path,
             namespace,
         },
-        changes,
+        edited_id,
     }
 }
 
-/// An empty form.
+/// The page with the form for a new schedule.
 pub async fn new(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
 ) -> Response {
-    drawn(&ui, &context, &namespace, None)
-        .answer(&Fields::new(), None)
+    form_view(&ui, &context, &namespace, None)
+        .respond(&Fields::new(), None)
         .await
 }
 
-/// Makes a schedule.
+/// Creates a schedule and redirects to its page. After a failure the form is shown again with what was typed.
 pub async fn create(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Response {
-    let form = drawn(&ui, &context, &namespace, None);
+    let form = form_view(&ui, &context, &namespace, None);
     let created = async {
         let request = CreateScheduleRequest {
             namespace: namespace.clone(),
@@ -449,61 +476,62 @@ pub async fn create(
             request_id: request_id(),
             ..Default::default()
         };
-        ask(ui.api.workflows().create_schedule(request)).await
+        with_timeout(ui.api.workflows().create_schedule(request)).await
     };
+
     match created.await {
-        Ok(_) => done(&form.links, fields.id.trim(), "schedule-new"),
-        Err(problem) => form.answer(&fields, Some(&problem)).await,
+        Ok(_) => redirect_to_schedule(&form.links, fields.id.trim(), "schedule-new"),
+        Err(problem) => form.respond(&fields, Some(&problem)).await,
     }
 }
 
-/// The form of a schedule that there is.
+/// The page with the form for an existing schedule.
 pub async fn edit(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let described = describe(&ui, &namespace, &id).await?;
-    Ok(drawn(&ui, &context, &namespace, Some(&id))
-        .answer(&Fields::of(&id, &described), None)
+    Ok(form_view(&ui, &context, &namespace, Some(&id))
+        .respond(&Fields::of(&id, &described), None)
         .await)
 }
 
-/// Changes a schedule.
+/// Updates a schedule and redirects to its page. After a failure the form is shown again with what was typed.
 pub async fn change(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
     context: RequestContext,
     Form(fields): Form<Fields>,
 ) -> Result<Response, Problem> {
-    let form = drawn(&ui, &context, &namespace, Some(&id));
+    let form = form_view(&ui, &context, &namespace, Some(&id));
     let token = URL_SAFE_NO_PAD
         .decode(&fields.token)
         .map_err(|_| Problem::invalid("The form is not complete."))?;
+
     let described = describe(&ui, &namespace, &id).await?;
-    let (known, current) = (
-        described.schedule.unwrap_or_default(),
-        described.conflict_token,
-    );
+    let existing = described.schedule.unwrap_or_default();
+    let current_token = described.conflict_token;
     let changed = async {
-        // The server ignores a change that names an old version, and reports no error.
-        if token != current {
+        // The server ignores an update with a stale conflict token, and reports no error.
+        if token != current_token {
             return Err(Problem::changed());
         }
         let request = UpdateScheduleRequest {
             namespace: namespace.clone(),
             schedule_id: id.clone(),
-            schedule: Some(fields.apply(known, &context.codec)?),
+            schedule: Some(fields.apply(existing, &context.codec)?),
             conflict_token: token.into(),
             identity: IDENTITY.into(),
             request_id: request_id(),
             ..Default::default()
         };
-        ask(ui.api.workflows().update_schedule(request)).await
+        with_timeout(ui.api.workflows().update_schedule(request)).await
     };
+
     match changed.await {
-        Ok(_) => Ok(done(&form.links, &id, "schedule-changed")),
-        Err(problem) => Ok(form.answer(&fields, Some(&problem)).await),
+        Ok(_) => Ok(redirect_to_schedule(&form.links, &id, "schedule-changed")),
+        Err(problem) => Ok(form.respond(&fields, Some(&problem)).await),
     }
 }
 
@@ -512,10 +540,11 @@ async fn describe(ui: &Ui, namespace: &str, id: &str) -> Result<DescribeSchedule
         namespace: namespace.to_owned(),
         schedule_id: id.to_owned(),
     };
-    ask(ui.api.workflows().describe_schedule(request)).await
+    with_timeout(ui.api.workflows().describe_schedule(request)).await
 }
 
-fn done(links: &Links<'_>, id: &str, done: &str) -> Response {
+/// Redirects to the schedule's page, which then confirms the action `done`.
+fn redirect_to_schedule(links: &Links<'_>, id: &str, done: &str) -> Response {
     Redirect::to(&(links.schedule(id) + &parameters(&[("done", done)]))).into_response()
 }
 

@@ -22,18 +22,19 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{IDENTITY, actions, csrf_field, request_id};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{self, enum_words, span_of, time_of};
+use crate::format::{self, enum_label, span_of, time_of};
 use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::{button, note};
 use crate::shell::{Section, Shell};
 use crate::{Ui, json, payload};
 
-const PAGE: i32 = 100;
-/// Next times that are shown, and how far they are looked for.
+const PAGE_SIZE: i32 = 100;
+/// How many upcoming times are shown.
 const NEXT_MAX: usize = 20;
+/// How far beyond the times that the server names more are searched for.
 const LOOK_AHEAD_DAYS: i64 = 400;
 
 /// The query parameters of the page's address.
@@ -47,41 +48,43 @@ pub struct PageQuery {
     done: String,
 }
 
-/// The list.
+/// A page of the schedules that match the filter.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
+
     let token = URL_SAFE_NO_PAD
-        .decode(&asked.token)
+        .decode(&params.token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = ListSchedulesRequest {
         namespace: namespace.clone(),
-        maximum_page_size: PAGE,
+        maximum_page_size: PAGE_SIZE,
         next_page_token: token.into(),
-        query: asked.query.clone(),
+        query: params.query.clone(),
     };
-    let (listed, error) = match ask(ui.api.workflows().list_schedules(request)).await {
+    let (listed, error) = match with_timeout(ui.api.workflows().list_schedules(request)).await {
         Ok(listed) => (listed, None),
-        // A filter that does not parse is corrected where it was typed.
+        // An invalid filter is reported beside its field instead of on an error page.
         Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
             (ListSchedulesResponse::default(), Some(problem))
         }
         Err(problem) => return Err(problem),
     };
-    let lack = context.lacks("CreateSchedule", &namespace);
+
+    let missing_role = context.missing_role("CreateSchedule", &namespace);
     let body = html! {
-        div.head { h1 { "Schedules" } (button(&lack, &links.page("new-schedule"), "", &html! { "New schedule" })) }
-        (note(&[lack]))
+        div.head { h1 { "Schedules" } (button(&missing_role, &links.page("new-schedule"), "", &html! { "New schedule" })) }
+        (note(&[missing_role]))
         form.filter method="get" role="search" {
             label.sr for="query" { "Filter" }
-            input.mono #query type="search" name="query" value=(asked.query) spellcheck="false" autocomplete="off" autocapitalize="off"
+            input.mono #query type="search" name="query" value=(params.query) spellcheck="false" autocomplete="off" autocapitalize="off"
                 placeholder="ScheduleId STARTS_WITH 'nightly' AND TemporalSchedulePaused = false"
                 aria-invalid=[error.as_ref().map(|_| "true")] aria-describedby=[error.as_ref().map(|_| "query-error")];
             button.primary { "Filter" }
@@ -89,7 +92,7 @@ pub async fn list(
         div #rows data-region {
             @if let Some(error) = &error {
                 div.parse-error #query-error role="alert" { p { (error.message) } }
-            } @else if listed.schedules.is_empty() && !asked.query.is_empty() {
+            } @else if listed.schedules.is_empty() && !params.query.is_empty() {
                 div.nothing { p { "No schedule matches." } p { a href=(links.page("schedules")) { "Show all" } } }
             } @else if listed.schedules.is_empty() {
                 div.nothing { p { "No schedules." } p.muted { "Create one here, with an SDK, or with " code { "temporal schedule create" } "." } }
@@ -105,22 +108,23 @@ pub async fn list(
             }
             nav.pager aria-label="Pages" {
                 @if !listed.next_page_token.is_empty() {
-                    a rel="next" href={ (links.page("schedules")) (parameters(&[("query", &asked.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) } { "More →" }
+                    a rel="next" href={ (links.page("schedules")) (parameters(&[("query", &params.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) } { "More →" }
                 }
             }
         }
     };
+
     let shell = Shell {
         section: Section::Schedules,
         namespace: Some(&namespace),
         title: "Schedules",
         events: None,
     };
-    let mut answer = shell.answer(&ui, &context, body).await;
+    let mut response = shell.respond(&ui, &context, body).await;
     if let Some(problem) = error {
-        *answer.status_mut() = problem.status;
+        *response.status_mut() = problem.status;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn row(links: &Links<'_>, entry: &ScheduleListEntry) -> Markup {
@@ -143,23 +147,28 @@ fn state(paused: bool) -> Markup {
     }
 }
 
-/// A spec in words, as far as it has short ones.
+/// Summarizes when a schedule fires, with a line for each cron string, interval and calendar.
 fn when(spec: Option<&ScheduleSpec>) -> Markup {
     let Some(spec) = spec else { return html! {} };
     let mut parts: Vec<String> = spec.cron_string.clone();
-    parts.extend(spec.interval.iter().filter_map(|each| {
-        let phase = span_of(each.phase.as_ref())
+    parts.extend(spec.interval.iter().filter_map(|interval| {
+        let phase = span_of(interval.phase.as_ref())
             .map(|phase| format!(", shifted by {phase}"))
             .unwrap_or_default();
-        Some(format!("every {}{phase}", span_of(each.interval.as_ref())?))
+        Some(format!(
+            "every {}{phase}",
+            span_of(interval.interval.as_ref())?
+        ))
     }));
     parts.extend(spec.structured_calendar.iter().map(calendar));
+
     html! {
         @for part in &parts { div { (part) } }
         @if !spec.timezone_name.is_empty() { div.muted { (spec.timezone_name) } }
     }
 }
 
+/// A calendar's comment, or else its cron expression.
 fn calendar(spec: &StructuredCalendarSpec) -> String {
     if spec.comment.is_empty() {
         cron(spec)
@@ -168,16 +177,18 @@ fn calendar(spec: &StructuredCalendarSpec) -> String {
     }
 }
 
-/// A calendar as cron would write it: minute, hour, day, month, day of the week; then the year; with seconds all seven.
+/// A calendar as a cron expression: minute, hour, day, month and day of the week. The year is a sixth field if it is
+/// restricted. With seconds other than 0 there are seven fields, and the seconds come first.
 pub fn cron(spec: &StructuredCalendarSpec) -> String {
     let seconds = ranges(&spec.second, "0");
     let fields = [
         ranges(&spec.minute, "0"),
         ranges(&spec.hour, "0"),
-        all(&spec.day_of_month, 1, 31),
-        all(&spec.month, 1, 12),
-        all(&spec.day_of_week, 0, 6),
+        ranges_or_star(&spec.day_of_month, 1, 31),
+        ranges_or_star(&spec.month, 1, 12),
+        ranges_or_star(&spec.day_of_week, 0, 6),
     ];
+
     let seconds = if seconds == "0" {
         String::new()
     } else {
@@ -190,15 +201,17 @@ pub fn cron(spec: &StructuredCalendarSpec) -> String {
     format!("{seconds}{}{years}", fields.join(" "))
 }
 
-fn all(ranges: &[Range], from: i32, to: i32) -> String {
+/// A cron field, which is `*` if it covers all values in `from..=to`.
+fn ranges_or_star(ranges: &[Range], from: i32, to: i32) -> String {
     match ranges {
         [one] if one.start == from && one.end == to && one.step <= 1 => "*".into(),
         other => self::ranges(other, "*"),
     }
 }
 
-fn ranges(ranges: &[Range], none: &str) -> String {
-    let written = ranges.iter().map(|range| {
+/// A cron field such as `1-5,10-30/2`, or `if_empty` without any ranges.
+fn ranges(ranges: &[Range], if_empty: &str) -> String {
+    let parts = ranges.iter().map(|range| {
         let span = if range.end > range.start {
             format!("{}-{}", range.start, range.end)
         } else {
@@ -210,19 +223,19 @@ fn ranges(ranges: &[Range], none: &str) -> String {
             span
         }
     });
-    let written: Vec<String> = written.collect();
-    if written.is_empty() {
-        none.into()
+    let parts: Vec<String> = parts.collect();
+    if parts.is_empty() {
+        if_empty.into()
     } else {
-        written.join(",")
+        parts.join(",")
     }
 }
 
-/// One schedule.
+/// The page of one schedule.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(id))): Path<(Segment, Segment)>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let links = Links {
@@ -233,66 +246,72 @@ pub async fn page(
         namespace: namespace.clone(),
         schedule_id: id.clone(),
     };
-    let described = ask(ui.api.workflows().describe_schedule(request)).await?;
+    let described = with_timeout(ui.api.workflows().describe_schedule(request)).await?;
     let next = next_times(&ui, &namespace, &id, &described).await;
-    let shown = ScheduleView {
+
+    let view = ScheduleView {
         links: &links,
         id: &id,
         described: &described,
         context: &context,
     };
-    let body = shown.markup(actions::done(&asked.done), &next);
+    let body = view.markup(actions::done(&params.done), &next);
+
     let shell = Shell {
         section: Section::Schedules,
         namespace: Some(&namespace),
         title: &id,
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-/// The server names at most ten next times; the page computes more if it shows more.
+/// The upcoming times of a schedule. Its description has at most ten, so if it has that many, more are requested.
 async fn next_times(
     ui: &Ui,
     namespace: &str,
     id: &str,
     described: &DescribeScheduleResponse,
 ) -> Vec<prost_types::Timestamp> {
-    let known = described
+    let described_times = described
         .info
         .clone()
         .unwrap_or_default()
         .future_action_times;
-    let Some(last) = known.get(9) else {
-        return known;
+    let Some(last) = described_times.get(9) else {
+        return described_times;
     };
-    let seconds = last
+
+    // At the pace of the first ten, three times their span holds enough further times.
+    let look_ahead_s = last
         .seconds
-        .saturating_sub(known[0].seconds)
+        .saturating_sub(described_times[0].seconds)
         .max(60)
         .saturating_mul(3)
         .min(LOOK_AHEAD_DAYS * 86_400);
+
     let request = ListScheduleMatchingTimesRequest {
         namespace: namespace.to_owned(),
         schedule_id: id.to_owned(),
-        // The beginning itself does not count.
+        // The start of the range is exclusive.
         start_time: Some(prost_types::Timestamp {
-            seconds: known[0].seconds.saturating_sub(1),
+            seconds: described_times[0].seconds.saturating_sub(1),
             nanos: 0,
         }),
         end_time: Some(prost_types::Timestamp {
-            seconds: last.seconds.saturating_add(seconds),
+            seconds: last.seconds.saturating_add(look_ahead_s),
             nanos: 0,
         }),
     };
-    match ask(ui.api.workflows().list_schedule_matching_times(request)).await {
-        Ok(more) if more.start_time.len() > known.len() => {
+    match with_timeout(ui.api.workflows().list_schedule_matching_times(request)).await {
+        Ok(more) if more.start_time.len() > described_times.len() => {
             more.start_time.into_iter().take(NEXT_MAX).collect()
         }
-        _ => known,
+        _ => described_times,
     }
 }
 
+/// Renders the page of one schedule.
 struct ScheduleView<'a> {
     links: &'a Links<'a>,
     id: &'a str,
@@ -305,6 +324,7 @@ impl ScheduleView<'_> {
         let schedule = self.described.schedule.clone().unwrap_or_default();
         let info = self.described.info.clone().unwrap_or_default();
         let paused = schedule.state.as_ref().is_some_and(|state| state.paused);
+
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title {
@@ -331,19 +351,18 @@ impl ScheduleView<'_> {
     }
 
     fn buttons(&self, paused: bool) -> Markup {
-        let lack = |method| self.context.lacks(method, self.links.namespace);
-        let [patch, update, delete] = [
-            lack("PatchSchedule"),
-            lack("UpdateSchedule"),
-            lack("DeleteSchedule"),
-        ];
-        let form = |action: &str, words: &str| {
+        let missing_role = |method| self.context.missing_role(method, self.links.namespace);
+        let patch = missing_role("PatchSchedule");
+        let update = missing_role("UpdateSchedule");
+        let delete = missing_role("DeleteSchedule");
+        let form = |action: &str, label: &str| {
             html! {
                 form method="post" action={ (self.links.schedule(self.id)) "/" (action) } {
-                    (csrf_field(self.context)) button disabled[patch.is_some()] title=[&patch] { (words) }
+                    (csrf_field(self.context)) button disabled[patch.is_some()] title=[&patch] { (label) }
                 }
             }
         };
+
         html! {
             div.actions {
                 @if paused { (form("unpause", "Unpause")) } @else { (form("pause", "Pause")) }
@@ -380,13 +399,14 @@ impl ScheduleView<'_> {
             .unwrap_or_default();
         let queue = start.task_queue.unwrap_or_default().name;
         let fact = |name: &str, value: Markup| html! { div { dt { (name) } dd { (value) } } };
+
         html! {
             dl.facts {
                 (fact("Workflow type", html! { (start.workflow_type.unwrap_or_default().name) }))
                 (fact("Workflow id", html! { span.mono { (start.workflow_id) } }))
                 (fact("Task queue", html! { a href=(self.links.task_queue(&queue)) { (queue) } }))
                 (fact("When", when(schedule.spec.as_ref())))
-                (fact("Overlap policy", html! { (enum_words(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
+                (fact("Overlap policy", html! { (enum_label(policies.overlap_policy().as_str_name(), "SCHEDULE_OVERLAP_POLICY_")) }))
                 (fact("Catch-up window", html! { (span_of(policies.catchup_window.as_ref()).unwrap_or_default()) }))
                 (fact("Actions", html! { (format::count(info.action_count)) }))
                 @if info.overlap_skipped > 0 { (fact("Skipped", html! { (format::count(info.overlap_skipped)) })) }
@@ -398,6 +418,7 @@ impl ScheduleView<'_> {
         }
     }
 
+    /// The latest actions, newest first.
     fn recent(&self, actions: &[ScheduleActionResult]) -> Markup {
         html! {
             @if actions.is_empty() { p.muted { "None yet." } }
@@ -423,16 +444,18 @@ fn times(next: &[prost_types::Timestamp]) -> Markup {
     }
 }
 
-/// Carries out what a button says.
+/// Pauses, unpauses, triggers or deletes a schedule, as the last segment of the path says.
 pub async fn act(
     State(ui): State<Arc<Ui>>,
     Path((namespace, id, action)): Path<(String, String, String)>,
 ) -> Result<Response, Problem> {
-    let (namespace, id) = (unsegment(namespace), unsegment(id));
+    let namespace = unsegment(namespace);
+    let id = unsegment(id);
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
+
     let note = format!("by {IDENTITY}");
     let patch = match action.as_str() {
         "pause" => SchedulePatch {
@@ -460,7 +483,7 @@ pub async fn act(
                 schedule_id: id,
                 identity: IDENTITY.into(),
             };
-            ask(ui.api.workflows().delete_schedule(request)).await?;
+            with_timeout(ui.api.workflows().delete_schedule(request)).await?;
             return Ok(Redirect::to(&links.page("schedules")).into_response());
         }
         _ => {
@@ -469,6 +492,7 @@ pub async fn act(
             ));
         }
     };
+
     let request = PatchScheduleRequest {
         namespace: namespace.clone(),
         schedule_id: id.clone(),
@@ -476,7 +500,7 @@ pub async fn act(
         identity: IDENTITY.into(),
         request_id: request_id(),
     };
-    ask(ui.api.workflows().patch_schedule(request)).await?;
+    with_timeout(ui.api.workflows().patch_schedule(request)).await?;
     Ok(Redirect::to(&(links.schedule(&id) + &parameters(&[("done", "schedule")]))).into_response())
 }
 

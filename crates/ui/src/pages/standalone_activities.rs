@@ -21,20 +21,21 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{IDENTITY, csrf_field, request_id};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{enum_words, time_of};
+use crate::format::{enum_label, time_of};
 use crate::link::{Links, Segment, parameters, unsegment};
 use crate::problem::Problem;
 use crate::rights::note;
 use crate::shell::{Section, Shell};
 use crate::{Ui, json, live, payload};
 
-const PAGE: i32 = 50;
+const PAGE_SIZE: i32 = 50;
+/// The predefined views, each with its name and its filter.
 const VIEWS: [(&str, &str); 4] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
-    ("Stuck", super::STUCK),
+    ("Stuck", super::STUCK_FILTER),
     (
         "Failed or timed out",
         "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
@@ -51,43 +52,46 @@ pub struct PageQuery {
 }
 
 fn status(status: Status) -> Markup {
-    let words = enum_words(status.as_str_name(), "ACTIVITY_EXECUTION_STATUS_");
-    html! { span class={ "st " (words.to_lowercase().replace(' ', "")) } { i.dot {} (words) } }
+    let label = enum_label(status.as_str_name(), "ACTIVITY_EXECUTION_STATUS_");
+    html! { span class={ "st " (label.to_lowercase().replace(' ', "")) } { i.dot {} (label) } }
 }
 
-/// The list.
+/// A page of the standalone activities that match the filter.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
+
     let token = URL_SAFE_NO_PAD
-        .decode(&asked.token)
+        .decode(&params.token)
         .map_err(|_| Problem::invalid("The address of this page is damaged."))?;
     let request = ListActivityExecutionsRequest {
         namespace: namespace.clone(),
-        page_size: PAGE,
+        page_size: PAGE_SIZE,
         next_page_token: token.into(),
-        query: asked.query.clone(),
+        query: params.query.clone(),
     };
-    let (listed, error) = match ask(ui.api.workflows().list_activity_executions(request)).await {
-        Ok(listed) => (listed, None),
-        // A filter that does not parse is corrected where it was typed.
-        Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
-            (Default::default(), Some(problem.message))
-        }
-        Err(problem) => return Err(problem),
-    };
+    let (listed, error) =
+        match with_timeout(ui.api.workflows().list_activity_executions(request)).await {
+            Ok(listed) => (listed, None),
+            // An invalid filter is reported beside its field instead of on an error page.
+            Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
+                (Default::default(), Some(problem.message))
+            }
+            Err(problem) => return Err(problem),
+        };
+
     let body = html! {
         h1 { "Standalone activities" }
         form.filter method="get" action=(links.activities("")) role="search" {
             label.sr for="filter-of-activities" { "Filter" }
-            input.mono #filter-of-activities type="search" name="query" value=(asked.query) spellcheck="false" autocomplete="off"
+            input.mono #filter-of-activities type="search" name="query" value=(params.query) spellcheck="false" autocomplete="off"
                 placeholder="ActivityType = 'SendMail' AND TaskQueue = 'mail'" aria-invalid=[error.as_ref().map(|_| "true")];
             button.primary { "Filter" }
         }
@@ -103,16 +107,17 @@ pub async fn list(
             (table(&links, &listed.executions))
         }
         @if !listed.next_page_token.is_empty() {
-            p { a href=(parameters(&[("query", &asked.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) { "Older activities" } }
+            p { a href=(parameters(&[("query", &params.query), ("token", &URL_SAFE_NO_PAD.encode(&listed.next_page_token))])) { "Older activities" } }
         }
     };
+
     let shell = Shell {
         section: Section::Activities,
         namespace: Some(&namespace),
         title: "Activities",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 fn table(links: &Links<'_>, rows: &[ActivityExecutionListInfo]) -> Markup {
@@ -140,50 +145,51 @@ fn table(links: &Links<'_>, rows: &[ActivityExecutionListInfo]) -> Markup {
 /// A namespace, an activity id and a run id.
 type Ids = (String, String, String);
 
-fn plain((namespace, activity_id, run_id): Ids) -> Ids {
+/// Applies [`unsegment`] to the path parameters that users choose.
+fn decode_ids((namespace, activity_id, run_id): Ids) -> Ids {
     (unsegment(namespace), unsegment(activity_id), run_id)
 }
 
+/// Describes an activity. Its input, outcome, heartbeat details and last failure are included only `with_payloads`.
 async fn describe(
     ui: &Ui,
     (namespace, activity_id, run_id): Ids,
-    is_whole: bool,
+    with_payloads: bool,
 ) -> Result<DescribeActivityExecutionResponse, Problem> {
     let request = DescribeActivityExecutionRequest {
         namespace,
         activity_id,
         run_id,
-        include_input: is_whole,
-        include_outcome: is_whole,
-        include_heartbeat_details: is_whole,
-        include_last_failure: is_whole,
+        include_input: with_payloads,
+        include_outcome: with_payloads,
+        include_heartbeat_details: with_payloads,
+        include_last_failure: with_payloads,
         ..Default::default()
     };
-    ask(ui.api.workflows().describe_activity_execution(request)).await
+    with_timeout(ui.api.workflows().describe_activity_execution(request)).await
 }
 
-/// The token differs after each change.
-fn print(described: &DescribeActivityExecutionResponse) -> live::Print {
-    live::print(&described.long_poll_token)
+/// The fingerprint of an activity. Its long-poll token differs after each change.
+fn fingerprint(described: &DescribeActivityExecutionResponse) -> live::Fingerprint {
+    live::fingerprint(&described.long_poll_token)
 }
 
-/// One run.
+/// The page of one run of an activity.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(ids): Path<Ids>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
-    let (namespace, id, run_id) = plain(ids);
+    let (namespace, id, run_id) = decode_ids(ids);
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
     let described = describe(&ui, (namespace.clone(), id.clone(), run_id.clone()), true).await?;
-    let (info, address) = (
-        described.info.clone().unwrap_or_default(),
-        links.activity(&id, &run_id),
-    );
-    let lack = context.lacks("TerminateActivityExecution", &namespace);
+    let info = described.info.clone().unwrap_or_default();
+    let address = links.activity(&id, &run_id);
+    let missing_role = context.missing_role("TerminateActivityExecution", &namespace);
+
     let body = html! {
         div #activity data-region {
             div.title {
@@ -196,8 +202,8 @@ pub async fn page(
             (payload::all(described.input.as_ref()))
             @match described.outcome.as_ref().and_then(|outcome| outcome.value.as_ref()) {
                 Some(Value::Result(result)) => { h2 { "Result" } (payload::all(Some(result))) }
-                Some(Value::Failure(found)) => (failure("Failure", found)),
-                None => @if let Some(found) = &info.last_failure { (failure("Last failure", found)) },
+                Some(Value::Failure(error)) => (failure("Failure", error)),
+                None => @if let Some(error) = &info.last_failure { (failure("Last failure", error)) },
             }
             @if info.heartbeat_details.is_some() { h2 { "Last heartbeat" } (payload::all(info.heartbeat_details.as_ref())) }
         }
@@ -205,23 +211,24 @@ pub async fn page(
             form.actions method="post" action={ (address) "/stop" } {
                 (csrf_field(&context))
                 label { "Reason to stop" input name="reason" required; }
-                button name="operation" value="cancel" disabled[lack.is_some()] { "Request cancellation" }
-                button.danger name="operation" value="terminate" disabled[lack.is_some()] { "Terminate" }
+                button name="operation" value="cancel" disabled[missing_role.is_some()] { "Request cancellation" }
+                button.danger name="operation" value="terminate" disabled[missing_role.is_some()] { "Terminate" }
             }
-            (note(&[lack]))
+            (note(&[missing_role]))
         }
     };
+
     let events = info
         .close_time
         .is_none()
-        .then(|| live::address(&format!("{address}/events"), print(&described)));
+        .then(|| live::stream_url(&format!("{address}/events"), fingerprint(&described)));
     let shell = Shell {
         section: Section::Activities,
         namespace: Some(&namespace),
         title: &id,
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 fn facts(links: &Links<'_>, info: &ActivityExecutionInfo) -> Markup {
@@ -232,12 +239,13 @@ fn facts(links: &Links<'_>, info: &ActivityExecutionInfo) -> Markup {
         ("Next attempt", &info.next_attempt_schedule_time),
         ("Closed", &info.close_time),
     ];
+
     html! {
         dl.facts {
             (fact("Type", html! { (info.activity_type.as_ref().map_or("", |kind| &kind.name)) }))
             (fact("Task queue", html! { a href=(links.task_queue(&info.task_queue)) { (info.task_queue) } }))
             (fact("Run", html! { span.mono { (info.run_id) } }))
-            @if info.close_time.is_none() { (fact("State", html! { (enum_words(info.run_state().as_str_name(), "PENDING_ACTIVITY_STATE_")) })) }
+            @if info.close_time.is_none() { (fact("State", html! { (enum_label(info.run_state().as_str_name(), "PENDING_ACTIVITY_STATE_")) })) }
             (fact("Attempt", html! { (info.attempt) }))
             @if !info.last_worker_identity.is_empty() { (fact("Worker", html! { span.mono { (info.last_worker_identity) } })) }
             @for (name, time) in times { @if time.is_some() { (fact(name, time_of(time.as_ref()))) } }
@@ -261,10 +269,11 @@ pub async fn events(
     Path(ids): Path<Ids>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let ids = plain(ids);
+    let ids = decode_ids(ids);
     live::changes(&seen, move || {
-        let (ui, ids) = (ui.clone(), ids.clone());
-        async move { print(&describe(&ui, ids, false).await.ok()?) }
+        let ui = ui.clone();
+        let ids = ids.clone();
+        async move { fingerprint(&describe(&ui, ids, false).await.ok()?) }
     })
 }
 
@@ -275,19 +284,22 @@ pub struct Stop {
     reason: String,
 }
 
-/// Cancels or terminates it.
+/// Cancels or terminates the activity, and redirects to its page.
 pub async fn stop(
     State(ui): State<Arc<Ui>>,
     Path(ids): Path<Ids>,
     Form(Stop { operation, reason }): Form<Stop>,
 ) -> Result<Response, Problem> {
-    let (namespace, activity_id, run_id) = plain(ids);
+    let (namespace, activity_id, run_id) = decode_ids(ids);
     let address = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     }
     .activity(&activity_id, &run_id);
-    let (mut api, identity, request_id) = (ui.api.workflows(), IDENTITY.to_owned(), request_id());
+
+    let mut api = ui.api.workflows();
+    let identity = IDENTITY.to_owned();
+    let request_id = request_id();
     match operation.as_str() {
         "cancel" => {
             let request = RequestCancelActivityExecutionRequest {
@@ -298,7 +310,7 @@ pub async fn stop(
                 request_id,
                 reason,
             };
-            ask(api.request_cancel_activity_execution(request)).await?;
+            with_timeout(api.request_cancel_activity_execution(request)).await?;
         }
         "terminate" => {
             let request = TerminateActivityExecutionRequest {
@@ -309,7 +321,7 @@ pub async fn stop(
                 request_id,
                 reason,
             };
-            ask(api.terminate_activity_execution(request)).await?;
+            with_timeout(api.terminate_activity_execution(request)).await?;
         }
         _ => {
             return Err(Problem::invalid(
@@ -317,5 +329,6 @@ pub async fn stop(
             ));
         }
     }
+
     Ok(Redirect::to(&address).into_response())
 }

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::{IDENTITY, csrf_field, line, request_id};
 use crate::Ui;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::input::Input;
 use crate::link::{Links, Segment, parameters, unsegment};
@@ -32,7 +32,7 @@ pub struct Fields {
     workflow_id: String,
     input: String,
     encoded: String,
-    /// Chosen when the form is drawn, so that a form that is sent twice starts one workflow.
+    /// Chosen when the form is rendered, so that a form that is submitted twice starts only one workflow.
     request_id: String,
 }
 
@@ -46,7 +46,7 @@ impl Fields {
     }
 }
 
-/// An empty form.
+/// The page with an empty form.
 pub async fn form(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
@@ -59,7 +59,7 @@ pub async fn form(
     page(&ui, &context, &unsegment(namespace), &fields, None).await
 }
 
-/// Starts the workflow and leads to its page. After a refusal the form is drawn again with what was typed.
+/// Starts the workflow and redirects to its page. After a failure the form is shown again with what was typed.
 pub async fn start(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
@@ -72,6 +72,7 @@ pub async fn start(
     let workflow_id = Some(fields.workflow_id.trim())
         .filter(|id| !id.is_empty())
         .unwrap_or(&fields.request_id);
+
     let started = async {
         let request = StartWorkflowExecutionRequest {
             namespace: namespace.clone(),
@@ -88,8 +89,9 @@ pub async fn start(
             request_id: fields.request_id.clone(),
             ..Default::default()
         };
-        ask(ui.api.workflows().start_workflow_execution(request)).await
+        with_timeout(ui.api.workflows().start_workflow_execution(request)).await
     };
+
     match started.await {
         Ok(started) => {
             let run = Links {
@@ -103,6 +105,7 @@ pub async fn start(
     }
 }
 
+/// Renders the form, with the `problem` of the previous attempt if there was one.
 async fn page(
     ui: &Ui,
     context: &RequestContext,
@@ -114,7 +117,8 @@ async fn page(
         base: &ui.config.public_path,
         namespace,
     };
-    let lack = context.lacks("StartWorkflowExecution", namespace);
+    let missing_role = context.missing_role("StartWorkflowExecution", namespace);
+
     let body = html! {
         nav.crumbs aria-label="Breadcrumb" { a href=(links.workflows("")) { "Workflows" } }
         h1 { (TITLE) }
@@ -128,17 +132,18 @@ async fn page(
             }
             (line("Workflow id; random if empty", "workflow_id", &fields.workflow_id, false, ""))
             (fields.input(context).field(6))
-            div.buttons { a.button href=(links.workflows("")) { "Go back" } button.primary disabled[lack.is_some()] { "Start" } }
-            (note(&[lack]))
+            div.buttons { a.button href=(links.workflows("")) { "Go back" } button.primary disabled[missing_role.is_some()] { "Start" } }
+            (note(&[missing_role]))
         }
     };
+
     let shell = Shell {
         section: Section::Workflows,
         namespace: Some(namespace),
         title: TITLE,
         events: None,
     };
-    let mut response = shell.answer(ui, context, body).await;
+    let mut response = shell.respond(ui, context, body).await;
     if let Some(problem) = problem {
         *response.status_mut() = problem.status;
     }

@@ -1,4 +1,5 @@
-//! Task queues and workers. The server has no list of queues, so they are found by what names them: recent workflows, workers and limits.
+//! Task queues and workers. The server has no list of queues, so their names are collected from recent workflows,
+//! workers and concurrency limits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,17 +18,17 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::queue_limits;
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
-use crate::format::{count, enum_words, span_of, time_of};
+use crate::format::{count, enum_label, span_of, time_of};
 use crate::link::{Links, Segment};
 use crate::problem::Problem;
 use crate::query::equals;
 use crate::shell::{Section, Shell};
 use crate::{Ui, live};
 
-/// Recent workflows that are looked at for names of queues.
-const RECENT: i32 = 200;
+/// How many recent workflows are searched for names of queues.
+const RECENT_WORKFLOWS: i32 = 200;
 const QUEUES_MAX: usize = 50;
 const WORKERS_MAX: i32 = 200;
 const TYPES: [(TaskQueueType, &str); 2] = [
@@ -38,10 +39,12 @@ const TYPES: [(TaskQueueType, &str); 2] = [
 /// The query parameters of the page's address.
 #[derive(Debug, Default, Deserialize)]
 pub struct PageQuery {
+    /// The name of a queue to open, from the search field.
     #[serde(default)]
     name: String,
 }
 
+/// Describes one type of a task queue, with its statistics and configuration.
 pub async fn describe(
     ui: &Ui,
     namespace: &str,
@@ -59,9 +62,10 @@ pub async fn describe(
         report_config: true,
         ..Default::default()
     };
-    ask(ui.api.workflows().describe_task_queue(request)).await
+    with_timeout(ui.api.workflows().describe_task_queue(request)).await
 }
 
+/// The workers that match a filter; none if the call fails.
 async fn workers(ui: &Ui, namespace: &str, query: String) -> Vec<WorkerListInfo> {
     let request = ListWorkersRequest {
         namespace: namespace.to_owned(),
@@ -70,32 +74,33 @@ async fn workers(ui: &Ui, namespace: &str, query: String) -> Vec<WorkerListInfo>
         ..Default::default()
     };
     // The page works without workers' reports, too.
-    let listed = ask(ui.api.workflows().list_workers(request))
+    let listed = with_timeout(ui.api.workflows().list_workers(request))
         .await
         .unwrap_or_default();
     listed.workers
 }
 
-/// The queues that are in use.
+/// The list of the queues and workers that are in use. If a name was entered, it redirects to that queue's page.
 pub async fn list(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    if !asked.name.trim().is_empty() {
-        return Ok(Redirect::to(&links.task_queue(asked.name.trim())).into_response());
+    if !params.name.trim().is_empty() {
+        return Ok(Redirect::to(&links.task_queue(params.name.trim())).into_response());
     }
+
     let request = ListWorkflowExecutionsRequest {
         namespace: namespace.clone(),
-        page_size: RECENT,
+        page_size: RECENT_WORKFLOWS,
         ..Default::default()
     };
-    let recent = ask(ui.api.workflows().list_workflow_executions(request)).await?;
+    let recent = with_timeout(ui.api.workflows().list_workflow_executions(request)).await?;
     let workers = workers(&ui, &namespace, String::new()).await;
     let mut names: BTreeSet<String> = recent
         .executions
@@ -103,23 +108,26 @@ pub async fn list(
         .map(|row| row.task_queue)
         .collect();
     names.extend(workers.iter().map(|worker| worker.task_queue.clone()));
+
     let request = ListTaskQueueLimitsRequest {
         namespace: namespace.clone(),
     };
-    let limited = ask(ui.api.admin().list_task_queue_limits(request))
+    let limited = with_timeout(ui.api.admin().list_task_queue_limits(request))
         .await
         .unwrap_or_default()
         .task_queues;
     names.extend(limited.iter().map(|limits| limits.task_queue.clone()));
     names.remove("");
+
     let mut rows = Vec::new();
     for name in names.iter().take(QUEUES_MAX) {
-        let (tasks, activities) = (
-            describe(&ui, &namespace, name, TaskQueueType::Workflow).await?,
-            describe(&ui, &namespace, name, TaskQueueType::Activity).await?,
-        );
-        rows.push((name, tasks, activities));
+        rows.push(QueueRow {
+            name,
+            workflow: describe(&ui, &namespace, name, TaskQueueType::Workflow).await?,
+            activity: describe(&ui, &namespace, name, TaskQueueType::Activity).await?,
+        });
     }
+
     let body = html! {
         h1 { "Task queues" }
         form.filter method="get" role="search" {
@@ -131,31 +139,35 @@ pub async fn list(
             @if !workers.is_empty() { h2 { "Workers " small { (workers.len()) } } (workers_table(&links, &workers)) }
         }
     };
+
     let shell = Shell {
         section: Section::TaskQueues,
         namespace: Some(&namespace),
         title: "Task queues",
         events: None,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-type Row<'a> = (
-    &'a String,
-    DescribeTaskQueueResponse,
-    DescribeTaskQueueResponse,
-);
+/// A queue in the list, described for both types of tasks.
+struct QueueRow<'a> {
+    name: &'a str,
+    workflow: DescribeTaskQueueResponse,
+    activity: DescribeTaskQueueResponse,
+}
 
-fn queues(links: &Links<'_>, rows: &[Row<'_>], limited: &[TaskQueueLimits]) -> Markup {
-    let cells = |side: &DescribeTaskQueueResponse| {
-        let stats = side.stats.unwrap_or_default();
-        let waits = stats.approximate_backlog_count > 0 && side.pollers.is_empty();
+/// The table of queues. `limited` has the limits of those that have any.
+fn queues(links: &Links<'_>, rows: &[QueueRow<'_>], limited: &[TaskQueueLimits]) -> Markup {
+    let cells = |queue: &DescribeTaskQueueResponse| {
+        let stats = queue.stats.unwrap_or_default();
+        let is_unpolled = stats.approximate_backlog_count > 0 && queue.pollers.is_empty();
         html! {
-            td.number { (side.pollers.len()) }
-            td.number.bad[waits] { (count(stats.approximate_backlog_count)) }
+            td.number { (queue.pollers.len()) }
+            td.number.bad[is_unpolled] { (count(stats.approximate_backlog_count)) }
             td.number { (rate(stats.tasks_dispatch_rate)) }
         }
     };
+
     html! {
         table.list {
             caption.sr { "Task queues with their pollers and backlog" }
@@ -164,14 +176,14 @@ fn queues(links: &Links<'_>, rows: &[Row<'_>], limited: &[TaskQueueLimits]) -> M
                 tr { @for _ in 0..2 { th.number scope="col" { "Pollers" } th.number scope="col" { "Backlog" } th.number scope="col" { "Rate" } } }
             }
             tbody {
-                @for (name, tasks, activities) in rows {
+                @for QueueRow { name, workflow, activity } in rows {
                     @let limits = limited.iter().find(|limits| limits.task_queue == **name);
                     tr {
                         td {
                             a.mono href=(links.task_queue(name)) { (name) }
                             @if let Some(limits) = limits { " " span.muted { (queue_limits::summary(limits)) } }
                         }
-                        (cells(tasks)) (cells(activities))
+                        (cells(workflow)) (cells(activity))
                     }
                 }
             }
@@ -197,7 +209,7 @@ fn workers_table(links: &Links<'_>, workers: &[WorkerListInfo]) -> Markup {
                     tr {
                         td.mono { (worker.worker_identity) }
                         td { a href=(links.task_queue(&worker.task_queue)) { (worker.task_queue) } }
-                        td { (enum_words(worker.status().as_str_name(), "WORKER_STATUS_")) }
+                        td { (enum_label(worker.status().as_str_name(), "WORKER_STATUS_")) }
                         td { (worker.sdk_name) " " (worker.sdk_version) }
                         td { (worker.host_name) }
                         td { (time_of(worker.start_time.as_ref())) }
@@ -208,7 +220,7 @@ fn workers_table(links: &Links<'_>, workers: &[WorkerListInfo]) -> Markup {
     }
 }
 
-/// One queue.
+/// The page of one queue, with its pollers, backlog, workers and limits.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path((Segment(namespace), Segment(name))): Path<(Segment, Segment)>,
@@ -218,16 +230,18 @@ pub async fn page(
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    let [(tasks, tasks_words), (activities, activities_words)] = TYPES;
-    let sides = [
-        (tasks_words, describe(&ui, &namespace, &name, tasks).await?),
+
+    let [(tasks, tasks_label), (activities, activities_label)] = TYPES;
+    let queues_by_type = [
+        (tasks_label, describe(&ui, &namespace, &name, tasks).await?),
         (
-            activities_words,
+            activities_label,
             describe(&ui, &namespace, &name, activities).await?,
         ),
     ];
     let workers = workers(&ui, &namespace, equals("TaskQueue", &name)).await;
     let limits = queue_limits::read(&ui, &namespace, &name).await;
+
     let body = html! {
         div.title {
             nav.crumbs aria-label="Breadcrumb" { a href=(links.page("task-queues")) { "Task queues" } }
@@ -238,14 +252,19 @@ pub async fn page(
             a href=(links.activities(&equals("TaskQueue", &name))) { "Its standalone activities" }
         }
         div #queue data-region {
-            div.columns { @for (words, side) in &sides { (self::side(words, side)) } }
+            div.columns { @for (label, queue) in &queues_by_type { (type_panel(label, queue)) } }
             @if !workers.is_empty() { h2 { "Workers" } (workers_table(&links, &workers)) }
             @if let Some(limits) = &limits { (queue_limits::usage(limits)) }
         }
         @if let Some(limits) = &limits { (queue_limits::form(&links, &context, limits)) }
     };
-    let seen = print(&sides[0].1, &sides[1].1, &limits.unwrap_or_default());
-    let events = Some(live::address(
+
+    let seen = fingerprint(
+        &queues_by_type[0].1,
+        &queues_by_type[1].1,
+        &limits.unwrap_or_default(),
+    );
+    let events = Some(live::stream_url(
         &format!("{}/events", links.task_queue(&name)),
         seen,
     ));
@@ -255,31 +274,33 @@ pub async fn page(
         title: &name,
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
-fn side(words: &str, side: &DescribeTaskQueueResponse) -> Markup {
-    let stats = side.stats.unwrap_or_default();
+/// The statistics and pollers of one type of a queue.
+fn type_panel(label: &str, queue: &DescribeTaskQueueResponse) -> Markup {
+    let stats = queue.stats.unwrap_or_default();
     let fact = |name: &str, value: String| html! { div { dt { (name) } dd { (value) } } };
+
     html! {
         section.panel {
-            h2 { (words) }
+            h2 { (label) }
             dl.facts {
                 (fact("Backlog", count(stats.approximate_backlog_count)))
                 (fact("Backlog age", span_of(stats.approximate_backlog_age.as_ref()).unwrap_or("–".into())))
                 (fact("Add rate", rate(stats.tasks_add_rate)))
                 (fact("Dispatch rate", rate(stats.tasks_dispatch_rate)))
-                @if let Some(limit) = &side.effective_rate_limit {
+                @if let Some(limit) = &queue.effective_rate_limit {
                     @if limit.requests_per_second > 0.0 { (fact("Rate limit", format!("{}/s", limit.requests_per_second))) }
                 }
             }
-            @if stats.approximate_backlog_count > 0 && side.pollers.is_empty() {
+            @if stats.approximate_backlog_count > 0 && queue.pollers.is_empty() {
                 p.bad { "Tasks are waiting, but no worker is polling." }
             }
             h3 { "Pollers" }
-            @if side.pollers.is_empty() { p.muted { "No worker has polled in the last few minutes." } }
+            @if queue.pollers.is_empty() { p.muted { "No worker has polled in the last few minutes." } }
             ul.plain {
-                @for poller in &side.pollers {
+                @for poller in &queue.pollers {
                     li { span.mono { (poller.identity) } " " span.muted { "polled " (time_of(poller.last_access_time.as_ref())) } }
                 }
             }
@@ -294,7 +315,10 @@ pub async fn events(
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     live::changes(&seen, move || {
-        let (ui, namespace, name) = (ui.clone(), namespace.clone(), name.clone());
+        let ui = ui.clone();
+        let namespace = namespace.clone();
+        let name = name.clone();
+
         async move {
             let tasks = describe(&ui, &namespace, &name, TaskQueueType::Workflow)
                 .await
@@ -302,25 +326,23 @@ pub async fn events(
             let activities = describe(&ui, &namespace, &name, TaskQueueType::Activity)
                 .await
                 .ok()?;
-            print(
-                &tasks,
-                &activities,
-                &queue_limits::read(&ui, &namespace, &name)
-                    .await
-                    .unwrap_or_default(),
-            )
+            let limits = queue_limits::read(&ui, &namespace, &name)
+                .await
+                .unwrap_or_default();
+            fingerprint(&tasks, &activities, &limits)
         }
     })
 }
 
-fn print(
+/// The fingerprint of a queue's page. The rotations keep equal parts from canceling each other out.
+fn fingerprint(
     tasks: &DescribeTaskQueueResponse,
     activities: &DescribeTaskQueueResponse,
     limits: &TaskQueueLimits,
-) -> live::Print {
+) -> live::Fingerprint {
     Some(
-        live::print(limits)?.rotate_left(2)
-            ^ live::print(tasks)?.rotate_left(1)
-            ^ live::print(activities)?,
+        live::fingerprint(limits)?.rotate_left(2)
+            ^ live::fingerprint(tasks)?.rotate_left(1)
+            ^ live::fingerprint(activities)?,
     )
 }

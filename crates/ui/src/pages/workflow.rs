@@ -1,6 +1,6 @@
-//! One run: what it is, the picture of its history, its events, and what can be done with it.
+//! The page of one run: its summary, timeline, events and actions.
 //!
-//! Events come in pages, so a long history costs no more than a short one. The picture is of the page at hand.
+//! Events come in pages, so a long history costs no more than a short one. The timeline covers the current page only.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{actions, activities, execution};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, nanos, time, time_of};
@@ -43,7 +43,7 @@ use event_list::EventList;
 pub use head::Head;
 use unpolled::UnpolledQueues;
 
-/// Each costs a page of events.
+/// How many children can be unfolded in the timeline. Each costs a request for a page of events.
 const UNFOLDED_MAX: usize = 10;
 
 /// The query parameters of the page's address.
@@ -52,12 +52,13 @@ pub struct PageQuery {
     /// `compact`, `full` or `json`.
     #[serde(default)]
     pub view: String,
+    /// The page token in URL-safe base64; empty for the first page.
     #[serde(default)]
     pub token: String,
     /// `new`: newest events first.
     #[serde(default)]
     pub order: String,
-    /// What was just done, by name.
+    /// The name of the action that led here; see [`actions::done`].
     #[serde(default)]
     pub done: String,
     /// The filter of the timeline.
@@ -69,13 +70,13 @@ pub struct PageQuery {
     /// The run ids of unfolded children, separated by dots, the latest first.
     #[serde(default)]
     pub unfold: String,
-    /// The number of a run of a document.
+    /// The index of the run that a document shows; empty for all its runs.
     #[serde(default)]
     pub run: String,
 }
 
 impl PageQuery {
-    /// What links and forms carry on.
+    /// The parameters that links and forms preserve: all but `done`.
     pub fn pairs(&self) -> [(&str, &str); 7] {
         let Self {
             view,
@@ -98,24 +99,25 @@ impl PageQuery {
         ]
     }
 
+    /// The run ids of the children that are unfolded in the timeline.
     pub fn unfolded(&self) -> impl Iterator<Item = &str> {
         self.unfold.split_terminator('.').take(UNFOLDED_MAX)
     }
 }
 
-/// The parts of a run's address.
+/// The path parameters of a run's page: namespace, workflow id and run id, before [`unsegment`].
 pub type Run = (String, String, String);
 
-/// A run and where it is shown.
+/// Identifies the run that a page is about.
 #[derive(serde::Deserialize)]
 #[serde(from = "Run")]
-pub struct RunAddress {
+pub struct RunRef {
     pub namespace: String,
     pub workflow_id: String,
     pub run_id: String,
 }
 
-impl From<Run> for RunAddress {
+impl From<Run> for RunRef {
     fn from((namespace, workflow_id, run_id): Run) -> Self {
         Self {
             namespace: unsegment(namespace),
@@ -125,7 +127,7 @@ impl From<Run> for RunAddress {
     }
 }
 
-impl RunAddress {
+impl RunRef {
     pub fn links<'a>(&'a self, ui: &'a Ui) -> Links<'a> {
         Links {
             base: &ui.config.public_path,
@@ -133,6 +135,7 @@ impl RunAddress {
         }
     }
 
+    /// The URL of the run's page.
     pub fn address(&self, ui: &Ui) -> String {
         self.links(ui).run(&self.workflow_id, &self.run_id)
     }
@@ -142,76 +145,97 @@ impl RunAddress {
             namespace: self.namespace.clone(),
             execution: Some(execution(&self.workflow_id, &self.run_id)),
         };
-        ask(ui.api.workflows().describe_workflow_execution(request)).await
+        with_timeout(ui.api.workflows().describe_workflow_execution(request)).await
     }
 }
 
-/// The latest run of a workflow.
+/// Redirects to the page of a workflow's latest run.
 pub async fn latest(
     State(ui): State<Arc<Ui>>,
     Path((namespace, workflow)): Path<(String, String)>,
 ) -> Result<Redirect, Problem> {
-    let mut shown = RunAddress::from((namespace, workflow, String::new()));
-    let info = shown
+    let mut run_ref = RunRef::from((namespace, workflow, String::new()));
+    let info = run_ref
         .describe(&ui)
         .await?
         .workflow_execution_info
         .unwrap_or_default();
-    shown.run_id = info.execution.unwrap_or_default().run_id;
-    Ok(Redirect::to(&shown.address(&ui)))
+    run_ref.run_id = info.execution.unwrap_or_default().run_id;
+    Ok(Redirect::to(&run_ref.address(&ui)))
 }
 
-/// The page.
+/// The history tab of a run. A run that the cluster no longer has is looked up in the archival store.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
-    Query(asked): Query<PageQuery>,
+    Path(run_ref): Path<RunRef>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let token = URL_SAFE_NO_PAD
-        .decode(&asked.token)
+        .decode(&params.token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
-    let described = match shown.describe(&ui).await {
-        Err(missing) if missing.status == StatusCode::NOT_FOUND => {
-            return archived::page(&ui, &shown, &asked, token.into(), &context).await;
+    let described = match run_ref.describe(&ui).await {
+        Err(problem) if problem.status == StatusCode::NOT_FOUND => {
+            return archived::page(&ui, &run_ref, &params, token.into(), &context).await;
         }
         described => described?,
     };
-    let newest = asked.order == "new";
-    let run = execution(&shown.workflow_id, &shown.run_id);
-    let history = Page::read(&ui.api, &shown.namespace, run, token.into(), newest).await?;
+
+    let is_newest_first = params.order == "new";
+    let run = execution(&run_ref.workflow_id, &run_ref.run_id);
+    let history = Page::read(
+        &ui.api,
+        &run_ref.namespace,
+        run,
+        token.into(),
+        is_newest_first,
+    )
+    .await?;
     let head = Head {
         ui: &ui,
-        shown: &shown,
+        run_ref: &run_ref,
         described: &described,
         context: &context,
     };
-    let unpolled = UnpolledQueues::of(&ui, &shown.namespace, &described).await;
-    let picture = drawn(&ui, timeline(&history, &described, newest), &asked).await;
+    let unpolled = UnpolledQueues::of(&ui, &run_ref.namespace, &described).await;
+    let event_list = EventList {
+        address: &run_ref.address(&ui),
+        params: &params,
+        history: &history,
+        reset: Some(context.missing_role("ResetWorkflowExecution", &run_ref.namespace)),
+    };
+    let timeline_section = render_timeline(
+        &ui,
+        timeline(&history, &described, is_newest_first),
+        &params,
+    )
+    .await;
+
     let body = html! {
-        (unpolled.markup(&shown.links(&ui)))
-        (head.markup("history", actions::done(&asked.done)))
+        (unpolled.markup(&run_ref.links(&ui)))
+        (head.markup("history", actions::done(&params.done)))
         (metadata::section(&head))
         (head.outcome(&history))
         (super::nexus::linked(&ui, &history))
         (pending(&head))
-        (picture)
-        section data-region #history { (EventList { address: &shown.address(&ui), asked: &asked, history: &history, reset: Some(context.lacks("ResetWorkflowExecution", &shown.namespace)) }.markup()) }
+        (timeline_section)
+        section data-region #history { (event_list.markup()) }
         (head.dialogs(&history))
     };
+
     let events = head.is_running().then(|| {
-        live::address(
-            &format!("{}/events", shown.address(&ui)),
-            unpolled.print(&described),
+        live::stream_url(
+            &format!("{}/events", run_ref.address(&ui)),
+            unpolled.fingerprint(&described),
         )
     });
     let shell = Shell {
         section: Section::Workflows,
-        namespace: Some(&shown.namespace),
-        title: &shown.workflow_id,
+        namespace: Some(&run_ref.namespace),
+        title: &run_ref.workflow_id,
         events,
     };
-    Ok(shell.answer(&ui, &context, body).await)
+    Ok(shell.respond(&ui, &context, body).await)
 }
 
 /// The event stream that tells the browser when the run changes.
@@ -220,14 +244,15 @@ pub async fn events(
     Path(run): Path<Run>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let shown = Arc::new(RunAddress::from(run));
+    let run_ref = Arc::new(RunRef::from(run));
     live::changes(&seen, move || {
-        let (ui, shown) = (ui.clone(), shown.clone());
+        let ui = ui.clone();
+        let run_ref = run_ref.clone();
         async move {
-            let described = shown.describe(&ui).await.ok()?;
-            UnpolledQueues::of(&ui, &shown.namespace, &described)
+            let described = run_ref.describe(&ui).await.ok()?;
+            UnpolledQueues::of(&ui, &run_ref.namespace, &described)
                 .await
-                .print(&described)
+                .fingerprint(&described)
         }
     })
 }
@@ -235,23 +260,25 @@ pub async fn events(
 /// The whole history as proto JSON, as `temporal workflow show -o json` writes it and replayers read it.
 pub async fn download(
     State(ui): State<Arc<Ui>>,
-    Path(shown): Path<RunAddress>,
+    Path(run_ref): Path<RunRef>,
 ) -> Result<Response, Problem> {
     let mut text = String::from("{\"events\":[");
-    let (mut token, mut first) = (Bytes::new(), true);
+    let mut token = Bytes::new();
+    let mut is_first = true;
     loop {
-        let run = execution(&shown.workflow_id, &shown.run_id);
-        let page = Page::read(&ui.api, &shown.namespace, run, token, false).await?;
+        let run = execution(&run_ref.workflow_id, &run_ref.run_id);
+        let page = Page::read(&ui.api, &run_ref.namespace, run, token, false).await?;
         for event in &page.events {
-            text += if first { "\n" } else { ",\n" };
+            text += if is_first { "\n" } else { ",\n" };
             text += &printable_json(&event.json.to_string());
-            first = false;
+            is_first = false;
         }
         if page.next.is_empty() {
             break;
         }
         token = page.next;
     }
+
     text += "\n]}\n";
     let headers = [
         (CONTENT_TYPE, "application/json"),
@@ -260,43 +287,47 @@ pub async fn download(
     Ok((headers, Body::from(text)).into_response())
 }
 
+/// Builds the timeline of the current page of events.
 fn timeline(
     history: &Page,
     described: &DescribeWorkflowExecutionResponse,
-    newest: bool,
+    is_newest_first: bool,
 ) -> Timeline {
     let info = described
         .workflow_execution_info
         .clone()
         .unwrap_or_default();
-    // A page in the middle ends with its last event; the last one with the run, or now.
-    let last = if newest {
+
+    // The timeline ends with the page's latest event if later pages follow, and otherwise when the run closed, or now.
+    let latest_event = if is_newest_first {
         history.events.first()
     } else {
         history.events.last()
     };
-    let is_whole = history.next.is_empty() || newest;
-    let closed = info.close_time.as_ref().map_or_else(format::now, nanos);
-    let until = if is_whole {
-        closed
+    let reaches_end = history.next.is_empty() || is_newest_first;
+    let run_end = info.close_time.as_ref().map_or_else(format::now, nanos);
+    let until = if reaches_end {
+        run_end
     } else {
-        last.map_or(closed, |event| event.at)
+        latest_event.map_or(run_end, |event| event.at)
     };
+
     let mut events = history.events.clone();
     events.sort_by_key(|event| event.id);
     Timeline::of(&events, &described.pending_activities, until)
 }
 
-async fn drawn(ui: &Ui, mut picture: Timeline, asked: &PageQuery) -> Markup {
-    picture.unfold(&ui.api, asked).await;
+/// Renders a timeline with its filter, after fetching the children that the user has unfolded.
+async fn render_timeline(ui: &Ui, mut timeline: Timeline, params: &PageQuery) -> Markup {
+    timeline.unfold(&ui.api, params).await;
     let place = Place {
         base: Some(&ui.config.public_path),
         events: "",
     };
-    html! { section #timeline { (timeline::filter(asked)) div data-region #picture { (picture.markup(asked, place)) } } }
+    html! { section #timeline { (timeline::filter(params)) div data-region #picture { (timeline.markup(params, place)) } } }
 }
 
-/// The pending activities and Nexus operations, which are what people look for when a run is stuck.
+/// The pending activities and Nexus operations, which are what users look for when a run is stuck.
 fn pending(head: &Head<'_>) -> Markup {
     let activities = &head.described.pending_activities;
     html! {
@@ -317,16 +348,18 @@ fn pending(head: &Head<'_>) -> Markup {
     }
 }
 
+/// The table row of a pending activity. `links` are its action buttons.
 fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
-    let state = format::enum_words(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_");
-    let next = activity
+    let state = format::enum_label(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_");
+    let next_attempt = activity
         .next_attempt_schedule_time
         .as_ref()
         .or(activity.scheduled_time.as_ref());
-    let most = match activity.maximum_attempts {
+    let attempt_limit = match activity.maximum_attempts {
         0 => String::new(),
-        most => format!(" of {most}"),
+        attempt_limit => format!(" of {attempt_limit}"),
     };
+
     html! {
         tr {
             td {
@@ -338,11 +371,11 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
                 @if let Some(at) = &activity.last_started_time { br; span.muted { "started " (time_of(Some(at))) } }
                 @if let Some(at) = &activity.last_heartbeat_time { br; span.muted { "heartbeat " (time_of(Some(at))) } }
             }
-            td.number data-label="Attempt" { (activity.attempt) (most) }
+            td.number data-label="Attempt" { (activity.attempt) (attempt_limit) }
             td data-label="Next attempt" {
-                @if activity.last_started_time.is_none() || activity.next_attempt_schedule_time.is_some() { (time(next.map(nanos))) }
-                @if let Some(pause) = format::span_of(activity.current_retry_interval.as_ref()) {
-                    br; span.muted { "pause " (pause) }
+                @if activity.last_started_time.is_none() || activity.next_attempt_schedule_time.is_some() { (time(next_attempt.map(nanos))) }
+                @if let Some(backoff) = format::span_of(activity.current_retry_interval.as_ref()) {
+                    br; span.muted { "pause " (backoff) }
                 }
             }
             td.failure {
@@ -365,7 +398,7 @@ fn pending_row(activity: &PendingActivityInfo, links: &Markup) -> Markup {
     }
 }
 
-/// Whether a status means that the run goes on.
+/// Whether a run with this status has not closed yet.
 pub fn is_open(status: WorkflowExecutionStatus) -> bool {
     matches!(
         status,

@@ -1,8 +1,8 @@
-//! Recent workflows: the list, its filter, and how many there are of each status.
+//! The list of recent workflows, its filter, and the counts by status.
 //!
-//! What was clicked together is one filter in the address, so every view is a link. A sort that the server does not do itself is
-//! done on the page at hand, and said so. Counting visits every row that matches; where that takes long, the page comes first and the
-//! numbers after it.
+//! Every click that narrows the list becomes part of the filter in the URL, so every view can be linked to. If the
+//! server cannot sort by a column, the current page is sorted here, and a note says so. Counting visits every matching
+//! row; if that is slow, the page is sent first and fetches the counts afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use serde::Deserialize;
 
 use super::columns::{self, Columns};
 use super::{STATUSES, status};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::context::RequestContext;
 use crate::format::{self, count, nanos, span, time_of};
 use crate::link::{Links, Segment, parameters};
@@ -33,16 +33,16 @@ use crate::shell::{Section, Shell};
 use crate::{Ui, live, query};
 
 /// Rows on a page.
-pub const PAGE: i32 = 100;
+pub const PAGE_SIZE: i32 = 100;
 /// If the counts take longer than this, the page is sent without them, and asks for them afterwards.
-const COUNTS_WITHIN: Duration = Duration::from_millis(80);
+const COUNTS_TIMEOUT: Duration = Duration::from_millis(80);
 const STATUS_FIELD: &str = "ExecutionStatus";
 
-/// Views that everybody has: name, and filter.
+/// The predefined views, each with its name and its filter.
 const VIEWS: [(&str, &str); 6] = [
     ("All", ""),
     ("Running", "ExecutionStatus = 'Running'"),
-    ("Stuck on an activity", super::STUCK),
+    ("Stuck on an activity", super::STUCK_FILTER),
     (
         "Failed or timed out",
         "ExecutionStatus IN ('Failed', 'TimedOut', 'Terminated')",
@@ -54,39 +54,42 @@ const VIEWS: [(&str, &str); 6] = [
 /// The query parameters of the page's address.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct PageQuery {
+    /// The filter.
     #[serde(default)]
     pub query: String,
     /// A column, with `-` before it for descending.
     #[serde(default)]
     pub sort: String,
+    /// The page token in URL-safe base64; empty for the first page.
     #[serde(default)]
     pub token: String,
-    /// Terms to add to the filter, from buttons in the list.
+    /// Values that buttons in the list set in the filter. An empty one removes the field's term.
     status: Option<String>,
     r#type: Option<String>,
     queue: Option<String>,
 }
 
 impl PageQuery {
-    /// The filter with what was clicked, if something was.
-    fn clicked(&self) -> Option<String> {
+    /// The filter after applying the buttons that were clicked; `None` if there were none.
+    fn filter_after_clicks(&self) -> Option<String> {
         let clicks = [
             (STATUS_FIELD, &self.status),
             ("WorkflowType", &self.r#type),
             ("TaskQueue", &self.queue),
         ];
-        let mut clicks = clicks
-            .into_iter()
-            .filter_map(|(field, value)| Some((field, value.as_ref()?)))
-            .peekable();
-        clicks.peek()?;
-        Some(clicks.fold(
-            self.query.clone(),
-            |filter, (field, value)| match value.as_str() {
-                "" => query::without(&filter, field),
-                value => query::with(&filter, field, value),
-            },
-        ))
+
+        let mut changed: Option<String> = None;
+        for (field, value) in clicks {
+            let Some(value) = value else {
+                continue;
+            };
+            let filter = changed.as_deref().unwrap_or(&self.query);
+            changed = Some(match value.as_str() {
+                "" => query::without(filter, field),
+                value => query::with(filter, field, value),
+            });
+        }
+        changed
     }
 }
 
@@ -94,14 +97,17 @@ impl PageQuery {
 #[derive(Clone, Debug, Default)]
 pub struct Rows {
     pub rows: Vec<WorkflowExecutionInfo>,
+    /// The token of the next page; empty at the end.
     pub next: Bytes,
-    /// Whether only this page is in the order that was asked for.
+    /// Whether only this page was sorted, because the server could not sort the whole list.
     sorted_here: bool,
 }
 
-/// The columns that sort: name in the address, in the query language, and what to compare.
-type Key = fn(&WorkflowExecutionInfo) -> (i64, String);
-const COLUMNS: [(&str, &str, Key); 6] = [
+/// Extracts what a column is sorted by. A column uses either the number or the text.
+type SortKey = fn(&WorkflowExecutionInfo) -> (i64, String);
+
+/// The sortable columns, each with its name in the URL, its name in the query language, and its sort key.
+const COLUMNS: [(&str, &str, SortKey); 6] = [
     ("status", STATUS_FIELD, |row| {
         (i64::from(row.status), String::new())
     }),
@@ -116,31 +122,30 @@ const COLUMNS: [(&str, &str, Key); 6] = [
         (row.start_time.as_ref().map_or(0, nanos), String::new())
     }),
     ("took", "ExecutionDuration", |row| {
-        (took(row).0, String::new())
+        (duration_ns(row), String::new())
     }),
 ];
 
-/// How long a run has taken so far, and whether it is closed.
-fn took(row: &WorkflowExecutionInfo) -> (i64, bool) {
-    let begun = row
+/// How long a run took, or has taken so far if it is open.
+fn duration_ns(row: &WorkflowExecutionInfo) -> i64 {
+    let started = row
         .execution_time
         .as_ref()
         .or(row.start_time.as_ref())
         .map_or(0, nanos);
-    let ended = row.close_time.as_ref().map(nanos);
-    (
-        ended
-            .unwrap_or_else(format::now)
-            .saturating_sub(begun)
-            .max(0),
-        ended.is_some(),
-    )
+    let ended = row.close_time.as_ref().map_or_else(format::now, nanos);
+    ended.saturating_sub(started).max(0)
 }
 
-/// Lists a page.
-pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Result<Rows, Problem> {
+/// Fetches a page of at most `size` rows, in the requested order if possible.
+pub async fn list(
+    ui: &Ui,
+    namespace: &str,
+    params: &PageQuery,
+    size: i32,
+) -> Result<Rows, Problem> {
     let token = URL_SAFE_NO_PAD
-        .decode(&asked.token)
+        .decode(&params.token)
         .map_err(|_| Problem::invalid("The page's URL is incomplete."))?;
     let request = |query: String| ListWorkflowExecutionsRequest {
         namespace: namespace.to_owned(),
@@ -148,18 +153,22 @@ pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Res
         next_page_token: token.clone().into(),
         query,
     };
-    let (descends, name) = match asked.sort.strip_prefix('-') {
+
+    let (is_descending, name) = match params.sort.strip_prefix('-') {
         Some(name) => (true, name),
-        None => (false, asked.sort.as_str()),
+        None => (false, params.sort.as_str()),
     };
-    let column = COLUMNS.iter().find(|(known, ..)| *known == name);
+    let column = COLUMNS.iter().find(|(candidate, ..)| *candidate == name);
+
+    // Let the server sort. If it refuses, fetch the page in the default order and sort only that.
     if let Some((_, field, ..)) = column {
-        let direction = if descends { "DESC" } else { "ASC" };
-        let ordered = format!("{} ORDER BY {field} {direction}", asked.query);
-        if let Ok(page) = ask(ui
-            .api
-            .workflows()
-            .list_workflow_executions(request(ordered)))
+        let direction = if is_descending { "DESC" } else { "ASC" };
+        let ordered = format!("{} ORDER BY {field} {direction}", params.query);
+        if let Ok(page) = with_timeout(
+            ui.api
+                .workflows()
+                .list_workflow_executions(request(ordered)),
+        )
         .await
         {
             return Ok(Rows {
@@ -169,15 +178,17 @@ pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Res
             });
         }
     }
-    let page = ask(ui
-        .api
-        .workflows()
-        .list_workflow_executions(request(asked.query.clone())))
+
+    let page = with_timeout(
+        ui.api
+            .workflows()
+            .list_workflow_executions(request(params.query.clone())),
+    )
     .await?;
     let mut rows = page.executions;
     if let Some((.., key)) = column {
         rows.sort_by_cached_key(key);
-        if descends {
+        if is_descending {
             rows.reverse();
         }
     }
@@ -188,7 +199,7 @@ pub async fn list(ui: &Ui, namespace: &str, asked: &PageQuery, size: i32) -> Res
     })
 }
 
-/// How many rows there are of each status, whatever status the filter asks for.
+/// Counts the matching runs by status, ignoring the filter's own term for the status.
 async fn counts_of(ui: &Ui, namespace: &str, filter: &str) -> Result<Vec<(String, i64)>, Problem> {
     let query = format!(
         "{} GROUP BY {STATUS_FIELD}",
@@ -198,20 +209,21 @@ async fn counts_of(ui: &Ui, namespace: &str, filter: &str) -> Result<Vec<(String
         namespace: namespace.to_owned(),
         query: query.trim().to_owned(),
     };
-    let counted = ask(ui.api.workflows().count_workflow_executions(request)).await?;
-    let named = counted.groups.into_iter().filter_map(|group| {
+
+    let response = with_timeout(ui.api.workflows().count_workflow_executions(request)).await?;
+    let counts = response.groups.into_iter().filter_map(|group| {
         let name: String = serde_json::from_slice(&group.group_values.first()?.data).ok()?;
         Some((name, group.count))
     });
-    Ok(named.collect())
+    Ok(counts.collect())
 }
 
-/// The page.
+/// The list of workflows. After a click on a status, type or queue, it redirects to the URL with the new filter.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
-    Query(given): Query<columns::Parameters>,
+    Query(params): Query<PageQuery>,
+    Query(raw_params): Query<columns::Parameters>,
     headers: HeaderMap,
     context: RequestContext,
 ) -> Result<Response, Problem> {
@@ -219,94 +231,108 @@ pub async fn page(
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    let columns = Columns::of(&given, &headers)?;
-    if let Some(filter) = asked.clicked() {
-        let address = columns.address(&links, &[("query", &filter), ("sort", &asked.sort)]);
+    let columns = Columns::of(&raw_params, &headers)?;
+
+    if let Some(filter) = params.filter_after_clicks() {
+        let address = columns.address(&links, &[("query", &filter), ("sort", &params.sort)]);
         return Ok(Redirect::to(&address).into_response());
     }
-    let counting = tokio::time::timeout(COUNTS_WITHIN, counts_of(&ui, &namespace, &asked.query));
-    let (rows, counts) = (list(&ui, &namespace, &asked, PAGE).await, counting.await);
+
+    // The timeout of the counts already runs while the rows are fetched.
+    let counting = tokio::time::timeout(COUNTS_TIMEOUT, counts_of(&ui, &namespace, &params.query));
+    let rows = list(&ui, &namespace, &params, PAGE_SIZE).await;
+    let counts = counting.await;
     let (rows, error) = match rows {
         Ok(rows) => (rows, None),
-        // A filter that does not parse is corrected where it was typed.
+        // An invalid filter is reported beside its field instead of on an error page.
         Err(problem) if problem.status == axum::http::StatusCode::BAD_REQUEST => {
             (Rows::default(), Some(problem))
         }
         Err(problem) => return Err(problem),
     };
-    let (custom, system) = attributes(&ui, &namespace).await;
-    let words = [custom.as_slice(), system.as_slice()].concat().join(" ");
+
+    let SearchAttributeNames { custom, system } = search_attribute_names(&ui, &namespace).await;
+    let completions = [custom.as_slice(), system.as_slice()].concat().join(" ");
     let view = View {
         links: &links,
-        asked: &asked,
+        params: &params,
         columns: &columns,
-        words: &words,
+        completions: &completions,
     };
-    let lack = context.lacks("StartWorkflowExecution", &namespace);
+    let missing_role = context.missing_role("StartWorkflowExecution", &namespace);
+
     let body = html! {
         div.head {
             h1 { "Recent workflows" }
             div.acts {
                 button type="button" popovertarget="columns" { "Columns" }
-                (button(&lack, &links.page("new-workflow"), "", &html! { "Start workflow" }))
+                (button(&missing_role, &links.page("new-workflow"), "", &html! { "Start workflow" }))
             }
         }
-        (note(&[lack]))
+        (note(&[missing_role]))
         (view.filter(error.as_ref()))
         @if error.is_none() { (view.chips(counts.ok().and_then(Result::ok).as_deref())) }
         div #rows data-region {
             @if error.is_none() { (view.table(&rows)) (view.pager(&rows)) }
         }
-        (columns.dialog(&links, &custom, &[("query", &asked.query), ("sort", &asked.sort)]))
+        (columns.dialog(&links, &custom, &[("query", &params.query), ("sort", &params.sort)]))
     };
+
     let events =
-        links.page("events") + &parameters(&[("query", &asked.query), ("token", &asked.token)]);
+        links.page("events") + &parameters(&[("query", &params.query), ("token", &params.token)]);
     let events = error
         .is_none()
-        .then(|| live::address(&events, print(&rows.rows)));
+        .then(|| live::stream_url(&events, fingerprint(&rows.rows)));
     let shell = Shell {
         section: Section::Workflows,
         namespace: Some(&namespace),
         title: "Recent workflows",
         events,
     };
-    let mut answer = shell.answer(&ui, &context, body).await;
+    let mut response = shell.respond(&ui, &context, body).await;
     if let Some(problem) = error {
-        *answer.status_mut() = problem.status;
+        *response.status_mut() = problem.status;
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The names of a namespace's custom and system attributes; empty if they cannot be read, since the page works without them.
-async fn attributes(ui: &Ui, namespace: &str) -> (Vec<String>, Vec<String>) {
+/// The names of a namespace's search attributes.
+struct SearchAttributeNames {
+    custom: Vec<String>,
+    system: Vec<String>,
+}
+
+/// Fetches the names of the search attributes; none if that fails, since the page works without them.
+async fn search_attribute_names(ui: &Ui, namespace: &str) -> SearchAttributeNames {
     let request = ListSearchAttributesRequest {
         namespace: namespace.to_owned(),
     };
-    let listed = ask(ui.api.operator().list_search_attributes(request))
+    let listed = with_timeout(ui.api.operator().list_search_attributes(request))
         .await
         .unwrap_or_default();
-    (
-        listed.custom_attributes.into_keys().collect(),
-        listed.system_attributes.into_keys().collect(),
-    )
+
+    SearchAttributeNames {
+        custom: listed.custom_attributes.into_keys().collect(),
+        system: listed.system_attributes.into_keys().collect(),
+    }
 }
 
-/// The chips alone, for a page that came without numbers.
+/// The status chips as an HTML fragment, for a page that was sent without the counts.
 pub async fn counts(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
 ) -> Result<Markup, Problem> {
     let links = Links {
         base: &ui.config.public_path,
         namespace: &namespace,
     };
-    let counts = counts_of(&ui, &namespace, &asked.query).await?;
+    let counts = counts_of(&ui, &namespace, &params.query).await?;
     Ok(View {
         links: &links,
-        asked: &asked,
+        params: &params,
         columns: &Columns::default(),
-        words: "",
+        completions: "",
     }
     .chips(Some(&counts)))
 }
@@ -315,64 +341,67 @@ pub async fn counts(
 pub async fn events(
     State(ui): State<Arc<Ui>>,
     Path(Segment(namespace)): Path<Segment>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
     let token: Bytes = URL_SAFE_NO_PAD
-        .decode(&asked.token)
+        .decode(&params.token)
         .unwrap_or_default()
         .into();
     live::changes(&seen, move || {
-        let (ui, token) = (ui.clone(), token.clone());
-        let (namespace, query) = (namespace.clone(), asked.query.clone());
+        let ui = ui.clone();
+        let token = token.clone();
+        let namespace = namespace.clone();
+        let query = params.query.clone();
+
         async move {
             let request = ListWorkflowExecutionsRequest {
                 namespace,
-                page_size: PAGE,
+                page_size: PAGE_SIZE,
                 next_page_token: token,
                 query,
             };
-            print(
-                &ask(ui.api.workflows().list_workflow_executions(request))
-                    .await
-                    .ok()?
-                    .executions,
-            )
+            let page = with_timeout(ui.api.workflows().list_workflow_executions(request))
+                .await
+                .ok()?;
+            fingerprint(&page.executions)
         }
     })
 }
 
 /// A hash of the rows that does not depend on their order.
-fn print(rows: &[WorkflowExecutionInfo]) -> live::Print {
+fn fingerprint(rows: &[WorkflowExecutionInfo]) -> live::Fingerprint {
     rows.iter()
-        .map(live::print)
-        .try_fold(0, |all: u64, one| Some(all.wrapping_add(one?)))
+        .map(live::fingerprint)
+        .try_fold(0, |sum: u64, row| Some(sum.wrapping_add(row?)))
 }
 
 /// Everything that the list's markup is made from.
 struct View<'a> {
     links: &'a Links<'a>,
-    asked: &'a PageQuery,
+    params: &'a PageQuery,
     columns: &'a Columns,
-    /// What a filter may name, for completion.
-    words: &'a str,
+    /// The names of the search attributes, separated by spaces, with which the script completes a filter.
+    completions: &'a str,
 }
 
 impl View<'_> {
+    /// The filter field with the menus beside it, and the error if the filter is invalid.
     fn filter(&self, error: Option<&Problem>) -> Markup {
-        let query = &self.asked.query;
+        let query = &self.params.query;
         let export = |format| {
             self.links.page("export") + &parameters(&[("format", format), ("query", query)])
         };
+
         html! {
             form.filter #filter method="get" action=(self.links.page("workflows")) role="search" {
                 label.sr for="query" { "Filter" }
                 div.field {
                     input.mono #query type="search" name="query" value=(query) spellcheck="false" autocomplete="off"
                         autocapitalize="off" placeholder="WorkflowType = 'Order' AND StartTime > '2026-01-01T00:00:00Z'"
-                        data-words=(self.words) aria-invalid=[error.map(|_| "true")] aria-describedby=[error.map(|_| "query-error")];
+                        data-words=(self.completions) aria-invalid=[error.map(|_| "true")] aria-describedby=[error.map(|_| "query-error")];
                 }
-                @if !self.asked.sort.is_empty() { input type="hidden" name="sort" value=(self.asked.sort); }
+                @if !self.params.sort.is_empty() { input type="hidden" name="sort" value=(self.params.sort); }
                 (self.columns.hidden_fields())
                 button.primary { "Filter" }
                 details.menu #views data-namespace=(self.links.namespace) {
@@ -398,34 +427,36 @@ impl View<'_> {
 
     /// The server's error text, and the part of the filter that it names.
     fn error(&self, error: &Problem) -> Markup {
-        let place = place(&error.message, &self.asked.query);
+        let error_position = error_position(&error.message, &self.params.query);
         html! {
             div.parse-error #query-error role="alert" {
                 p { (error.message) }
-                @if let Some(place) = place { pre { (self.asked.query) "\n" (" ".repeat(place)) "▲" } }
+                @if let Some(position) = error_position { pre { (self.params.query) "\n" (" ".repeat(position)) "▲" } }
             }
         }
     }
 
+    /// A filter button for each status, with its count. Without `counts`, the page's script fetches them.
     fn chips(&self, counts: Option<&[(String, i64)]>) -> Markup {
-        let chosen = query::value(&self.asked.query, STATUS_FIELD);
-        let of = |name: &str| {
-            let found = counts?.iter().find(|(known, _)| known == name);
-            Some(found.map_or(0, |(_, number)| *number))
+        let chosen = query::value(&self.params.query, STATUS_FIELD);
+        let count_of = |name: &str| {
+            let entry = counts?.iter().find(|(candidate, _)| candidate == name);
+            Some(entry.map_or(0, |(_, number)| *number))
         };
-        let all = counts.map(|counts| counts.iter().map(|(_, number)| number).sum::<i64>());
+        let total = counts.map(|counts| counts.iter().map(|(_, number)| number).sum::<i64>());
         let number = |number: Option<i64>| html! { b { (number.map_or("…".into(), count)) } };
-        let late = self.links.page("counts") + &parameters(&[("query", &self.asked.query)]);
+        let counts_url = self.links.page("counts") + &parameters(&[("query", &self.params.query)]);
+
         html! {
-            div.chips #chips data-region role="group" aria-label="Statuses" data-late=[counts.is_none().then_some(late)] {
-                button.chip form="filter" name="status" value="" aria-pressed=(chosen.is_none()) { "All " (number(all)) }
-                @for (_, name, words, class) in STATUSES {
+            div.chips #chips data-region role="group" aria-label="Statuses" data-late=[counts.is_none().then_some(counts_url)] {
+                button.chip form="filter" name="status" value="" aria-pressed=(chosen.is_none()) { "All " (number(total)) }
+                @for (_, name, label, class) in STATUSES {
                     @let is_chosen = chosen.as_deref() == Some(name);
                     // Rare statuses are shown only if there are such runs.
-                    @if is_chosen || of(name) != Some(0) || matches!(name, "Running" | "Completed" | "Failed") {
+                    @if is_chosen || count_of(name) != Some(0) || matches!(name, "Running" | "Completed" | "Failed") {
                         button class={ "chip st " (class) } form="filter" name="status"
                             value=(if is_chosen { "" } else { name }) aria-pressed=(is_chosen) {
-                            i.dot {} (words) " " (number(of(name)))
+                            i.dot {} (label) " " (number(count_of(name)))
                         }
                     }
                 }
@@ -435,7 +466,7 @@ impl View<'_> {
 
     fn table(&self, rows: &Rows) -> Markup {
         html! {
-            @if rows.rows.is_empty() { (self.nothing()) } @else {
+            @if rows.rows.is_empty() { (self.empty_state()) } @else {
                 div.added-columns[self.columns.added().next().is_some()] { table.list.workflows {
                     caption.sr { "Workflow executions" }
                     thead { tr {
@@ -446,19 +477,22 @@ impl View<'_> {
                     } }
                     tbody { @for row in &rows.rows { (self.row(row)) } }
                 } }
-                @if rows.sorted_here && (!rows.next.is_empty() || !self.asked.token.is_empty()) {
+                @if rows.sorted_here && (!rows.next.is_empty() || !self.params.token.is_empty()) {
                     p.muted.note { "Sorted within this page." }
                 }
             }
         }
     }
 
-    fn heading(&self, name: &str, words: &str) -> Markup {
-        let sort = self.asked.sort.as_str();
-        let (ascending, descending) = (sort == name, sort.strip_prefix('-') == Some(name));
-        let times = matches!(name, "start" | "took");
+    /// The heading of a sortable column, which links to the next sort order.
+    fn heading(&self, name: &str, label: &str) -> Markup {
+        let sort = self.params.sort.as_str();
+        let ascending = sort == name;
+        let descending = sort.strip_prefix('-') == Some(name);
+        let is_time_column = matches!(name, "start" | "took");
+
         // The first click sorts in the more common direction, the second in the other, the third not at all.
-        let next = match (times, ascending, descending) {
+        let next_sort = match (is_time_column, ascending, descending) {
             (false, false, false) | (true, false, true) => name.to_owned(),
             (true, false, false) | (false, true, _) => format!("-{name}"),
             _ => String::new(),
@@ -468,10 +502,12 @@ impl View<'_> {
             (_, true) => Some("descending"),
             _ => None,
         };
-        let address = self
-            .columns
-            .address(self.links, &[("query", &self.asked.query), ("sort", &next)]);
-        html! { th scope="col" class={ "c-" (name) } aria-sort=[order] { a href=(address) { (words) } } }
+
+        let address = self.columns.address(
+            self.links,
+            &[("query", &self.params.query), ("sort", &next_sort)],
+        );
+        html! { th scope="col" class={ "c-" (name) } aria-sort=[order] { a href=(address) { (label) } } }
     }
 
     fn row(&self, row: &WorkflowExecutionInfo) -> Markup {
@@ -481,8 +517,10 @@ impl View<'_> {
             .as_ref()
             .map(|kind| kind.name.as_str())
             .unwrap_or_default();
-        let (took, is_over) = took(row);
+        let duration = span(duration_ns(row));
+        let is_closed = row.close_time.is_some();
         let shows = |name: &str| self.columns.shows(name);
+
         html! {
             tr {
                 @let failing = super::failing(row.search_attributes.as_ref()).filter(|_| row.status() == super::Status::Running);
@@ -491,7 +529,7 @@ impl View<'_> {
                 @if shows("WorkflowType") { td.c-type { button.word form="filter" name="type" value=(kind) { (kind) } } }
                 @if shows("TaskQueue") { td.c-queue { button.word form="filter" name="queue" value=(row.task_queue) { (row.task_queue) } } }
                 @if shows("StartTime") { td.c-start { (time_of(row.start_time.as_ref())) } }
-                @if shows("ExecutionDuration") { td.c-took { @if is_over { (span(took)) } @else { span.muted title="so far" { (span(took)) } } } }
+                @if shows("ExecutionDuration") { td.c-took { @if is_closed { (duration) } @else { span.muted title="so far" { (duration) } } } }
                 @for name in self.columns.added() {
                     td.c-added data-label=(columns::heading(name)) { (columns::cell(self.links, row, name)) }
                 }
@@ -499,10 +537,11 @@ impl View<'_> {
         }
     }
 
-    fn nothing(&self) -> Markup {
+    /// What is shown instead of an empty table.
+    fn empty_state(&self) -> Markup {
         html! {
             div.nothing {
-                @if self.asked.query.is_empty() && self.asked.token.is_empty() {
+                @if self.params.query.is_empty() && self.params.token.is_empty() {
                     p { "No workflows yet." }
                     p.muted { "Start one here, with any Temporal SDK or with " code { "temporal workflow start" } "; it appears here at once." }
                 } @else {
@@ -514,44 +553,51 @@ impl View<'_> {
     }
 
     fn pager(&self, rows: &Rows) -> Markup {
-        let to = |token: &str| {
+        let page_url = |token: &str| {
             let pairs = [
-                ("query", self.asked.query.as_str()),
-                ("sort", &self.asked.sort),
+                ("query", self.params.query.as_str()),
+                ("sort", &self.params.sort),
                 ("token", token),
             ];
             self.columns.address(self.links, &pairs)
         };
         html! {
             nav.pager aria-label="Pages" {
-                @if !self.asked.token.is_empty() { a href=(to("")) rel="first" { "First page" } }
+                @if !self.params.token.is_empty() { a href=(page_url("")) rel="first" { "First page" } }
                 @if !rows.next.is_empty() {
-                    a #next rel="next" href=(to(&URL_SAFE_NO_PAD.encode(&rows.next))) { "Older →" }
+                    a #next rel="next" href=(page_url(&URL_SAFE_NO_PAD.encode(&rows.next))) { "Older →" }
                 }
             }
         }
     }
 }
 
-/// Where in a filter an error is. Positions in the server's texts count from the beginning of a statement before the filter, and are
-/// a little behind the word that `near` names; so that word is looked for around there.
-fn place(message: &str, filter: &str) -> Option<usize> {
-    const BEFORE: usize = "select * from table1 where ".len() + 1;
+/// The column in `filter` that a syntax error's `message` refers to; `None` if a marker cannot be aligned with it.
+///
+/// The server's position counts from the start of a statement that precedes the filter, and lies a little behind the
+/// word that the message names after `near`. So the nearest occurrence of that word is chosen.
+fn error_position(message: &str, filter: &str) -> Option<usize> {
+    const STATEMENT_PREFIX_LENGTH: usize = "select * from table1 where ".len() + 1;
     const LINE_MAX: usize = 300;
+
     let rest = message.split("syntax error at position ").nth(1)?;
     let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
-    let end = digits.parse::<usize>().ok()?.checked_sub(BEFORE)?;
+    let end = digits
+        .parse::<usize>()
+        .ok()?
+        .checked_sub(STATEMENT_PREFIX_LENGTH)?;
     if !filter.is_ascii() || filter.len() > LINE_MAX || filter.contains('\n') {
         return None;
     }
+
     let word = rest
         .split_once("near '")
         .and_then(|(_, word)| word.strip_suffix('\''))
         .unwrap_or_default();
     let word = word.to_ascii_lowercase();
     let lower = filter.to_ascii_lowercase();
-    let found = lower.match_indices(&word).map(|(at, _)| at);
-    let nearest = found
+    let occurrences = lower.match_indices(&word).map(|(at, _)| at);
+    let nearest = occurrences
         .filter(|_| !word.is_empty())
         .min_by_key(|at| end.abs_diff(at + word.len()));
     Some(nearest.unwrap_or_else(|| end.saturating_sub(2).min(filter.len())))
@@ -563,41 +609,41 @@ mod tests {
 
     #[test]
     fn an_error_points_at_its_word() {
-        let place = |position: &str, filter: &str| {
-            place(
+        let error_position = |position: &str, filter: &str| {
+            error_position(
                 &format!("malformed SQL query: syntax error at position {position}"),
                 filter,
             )
         };
         assert_eq!(
-            place("51 near 'xor'", "CustomIntField = 1 XOR CustomIntField = 2"),
+            error_position("51 near 'xor'", "CustomIntField = 1 XOR CustomIntField = 2"),
             Some(19)
         );
         assert_eq!(
-            place("54 near 'xor'", "WorkflowType = 'Order' XOR a"),
+            error_position("54 near 'xor'", "WorkflowType = 'Order' XOR a"),
             Some(23)
         );
-        assert_eq!(place("46", "CustomIntField == 1"), Some(16));
-        assert_eq!(place("3", "A"), None);
-        assert_eq!(super::place("something else", "A"), None);
+        assert_eq!(error_position("46", "CustomIntField == 1"), Some(16));
+        assert_eq!(error_position("3", "A"), None);
+        assert_eq!(super::error_position("something else", "A"), None);
     }
 
     #[test]
     fn clicks_change_the_filter() {
-        let asked = PageQuery {
+        let params = PageQuery {
             query: "ExecutionStatus = 'Failed'".into(),
             status: Some("Running".into()),
             ..PageQuery::default()
         };
         assert_eq!(
-            asked.clicked().as_deref(),
+            params.filter_after_clicks().as_deref(),
             Some("ExecutionStatus = 'Running'")
         );
         let all = PageQuery {
             status: Some(String::new()),
-            ..asked.clone()
+            ..params.clone()
         };
-        assert_eq!(all.clicked().as_deref(), Some(""));
-        assert_eq!(PageQuery::default().clicked(), None);
+        assert_eq!(all.filter_after_clicks().as_deref(), Some(""));
+        assert_eq!(PageQuery::default().filter_after_clicks(), None);
     }
 }

@@ -1,4 +1,4 @@
-//! A timeline as markup, with its filter and legend. What the reader chooses is part of the page's address.
+//! Rendering of a timeline with its filter and legend. The user's choices are query parameters of the page's URL.
 
 use maud::{Markup, html};
 
@@ -12,64 +12,68 @@ use crate::pages::workflow::PageQuery;
 const ROWS_MAX: usize = 200;
 /// How many marks are drawn on one row.
 const MARKS_MAX: usize = 400;
+/// How many spans of a row are described for screen readers.
+const DESCRIBED_SPANS_MAX: usize = 10;
 /// How many folds are shaded.
 const FOLDS_MAX: usize = 40;
-/// Lines that divide the time.
+/// Into how many parts the grid lines divide the time axis.
 const TICKS: u32 = 4;
 const ROW_HEIGHT: f64 = 22.0;
 
+/// What all rows of a timeline are rendered with.
 struct Drawing<'a> {
     scale: Scale,
-    asked: &'a PageQuery,
+    params: &'a PageQuery,
     place: Place<'a>,
 }
 
 /// The page that a timeline is on.
 #[derive(Clone, Copy, Default)]
 pub struct Place<'a> {
-    /// The public path. None if there is no server that has other workflows.
+    /// The public path; `None` for a document, which cannot link to other workflows.
     pub base: Option<&'a str>,
-    /// The address of the list of events; empty for this page.
+    /// The URL of the page that lists the events; empty if it is this page.
     pub events: &'a str,
 }
 
-/// The form that chooses rows. It is outside the live region, so that what is being typed stays.
-pub fn filter(asked: &PageQuery) -> Markup {
+/// The form that filters rows. It belongs outside the live region, so that an update does not discard typed text.
+pub fn filter(params: &PageQuery) -> Markup {
     html! {
         form.bar-line.rows method="get" action="#timeline" {
             h2 { "Timeline" }
-            @for (name, value) in asked.pairs().into_iter().filter(|(name, value)| *name != "rows" && !value.is_empty()) {
+            @for (name, value) in params.pairs().into_iter().filter(|(name, value)| *name != "rows" && !value.is_empty()) {
                 input type="hidden" name=(name) value=(value);
             }
-            input.right type="search" name="rows" value=(asked.rows) aria-label="Filter the timeline" autocomplete="off"
+            input.right type="search" name="rows" value=(params.rows) aria-label="Filter the timeline" autocomplete="off"
                 placeholder="A name, or: failed, pending";
             button { "Filter" }
         }
     }
 }
 
-fn address(asked: &PageQuery) -> String {
+/// The relative URL of this page's timeline with other parameters.
+fn address(params: &PageQuery) -> String {
     format!(
         "?{}#timeline",
-        parameters(&asked.pairs()).trim_start_matches('?')
+        parameters(&params.pairs()).trim_start_matches('?')
     )
 }
 
 impl Row {
+    /// Whether a lowercase filter is the row's state (`failed`, `pending`) or occurs in one of its texts.
     fn matches(&self, filter: &str) -> bool {
-        let is_bad = self
+        let has_failed = self
             .spans
             .iter()
-            .any(|it| it.bad || it.phase == Phase::Backoff)
-            || self.marks.iter().any(|it| it.bad);
-        let states = [
-            (is_bad, "failed"),
-            (self.spans.iter().any(|it| it.to.is_none()), "pending"),
-        ];
+            .any(|span| span.is_failure || span.phase == Phase::Backoff)
+            || self.marks.iter().any(|mark| mark.is_failure);
+        let is_pending = self.spans.iter().any(|span| span.to.is_none());
+        let states = [(has_failed, "failed"), (is_pending, "pending")];
+
         let summary = self
             .summary
             .as_ref()
-            .map(|it| it.line())
+            .map(|summary| summary.line())
             .unwrap_or_default();
         let marks = self.marks.iter().map(|mark| mark.title.as_str());
         let mut texts = [self.kind, &self.label, &self.note, &summary]
@@ -80,26 +84,31 @@ impl Row {
 }
 
 impl Timeline {
-    /// The picture.
-    pub fn markup(&self, asked: &PageQuery, place: Place<'_>) -> Markup {
-        let filter = asked.rows.trim().to_lowercase();
+    /// Renders the rows that match the filter, the time axis and the legend.
+    pub fn markup(&self, params: &PageQuery, place: Place<'_>) -> Markup {
+        let filter = params.rows.trim().to_lowercase();
         let rows: Vec<&Row> = self
             .rows
             .iter()
             .filter(|row| row.matches(&filter))
             .collect();
+
         let mut drawing = Drawing {
             scale: self.scale(),
-            asked,
+            params,
             place,
         };
-        let (has_idle_time, is_folded) = (!drawing.scale.folds.is_empty(), asked.idle.is_empty());
-        drawing.scale.folds.retain(|_| is_folded);
-        let (idle, switch) = if is_folded {
+        let has_idle_time = !drawing.scale.folds.is_empty();
+        let is_folded = params.idle.is_empty();
+        if !is_folded {
+            drawing.scale.folds.clear();
+        }
+        let (toggled_idle, toggle_label) = if is_folded {
             ("show", "Show idle time to scale")
         } else {
             ("", "Fold idle time")
         };
+
         html! {
             table.timeline {
                 caption.sr { "What ran when. Each row also has a text description." }
@@ -112,11 +121,12 @@ impl Timeline {
                 (legend())
                 @if self.rows.iter().any(|row| !row.faults.is_empty()) { li { b.bad { "▼ " } "injected fault" } }
                 @if has_idle_time && is_folded { (sample("fold", "idle time, folded")) }
-                @if has_idle_time { li { a href=(address(&PageQuery { idle: idle.into(), ..asked.clone() })) { (switch) } } }
+                @if has_idle_time { li { a href=(address(&PageQuery { idle: toggled_idle.into(), ..params.clone() })) { (toggle_label) } } }
             }
         }
     }
 
+    /// The time axis, with the long periods folded in which nothing happened.
     fn scale(&self) -> Scale {
         let mut busy = Vec::new();
         for row in &self.rows {
@@ -126,16 +136,16 @@ impl Timeline {
                     .chain(&row.faults)
                     .map(|mark| mark.at..mark.at),
             );
+
+            // Only a span on a worker is busy throughout. Of any other, just the two ends must stay outside folds.
             for part in &row.spans {
                 let end = part.to.unwrap_or(self.to);
-                busy.extend([
-                    part.from..if part.phase == Phase::Worker {
-                        end
-                    } else {
-                        part.from
-                    },
-                    end..end,
-                ]);
+                let busy_until = if part.phase == Phase::Worker {
+                    end
+                } else {
+                    part.from
+                };
+                busy.extend([part.from..busy_until, end..end]);
             }
         }
         Scale::of(self.from..self.to, busy)
@@ -143,6 +153,7 @@ impl Timeline {
 }
 
 impl Drawing<'_> {
+    /// The heading of a row, with its links.
     fn label(&self, row: &Row) -> Markup {
         let name = html! { @match &row.summary { Some(summary) => (summary.label()), None => (row.label) } };
         let linked = row.linked.as_ref().zip(self.place.base);
@@ -157,21 +168,26 @@ impl Drawing<'_> {
         }
     }
 
+    /// The link that unfolds or folds the rows of the child `run_id`.
     fn toggle(&self, run_id: &str, row: &Row) -> Markup {
-        let is_open = self.asked.unfolded().any(|it| it == run_id);
-        let others = self.asked.unfolded().filter(|it| *it != run_id);
+        let is_open = self.params.unfolded().any(|unfolded| unfolded == run_id);
+        let others = self
+            .params
+            .unfolded()
+            .filter(|unfolded| *unfolded != run_id);
         let unfold = (!is_open)
             .then_some(run_id)
             .into_iter()
             .chain(others)
             .collect::<Vec<_>>()
             .join(".");
+
         let (verb, sign) = if is_open {
             ("Fold ", "▾")
         } else {
             ("Unfold ", "▸")
         };
-        html! { a.icon.unfold href=(address(&PageQuery { unfold, ..self.asked.clone() })) aria-label={ (verb) (row.label) } { (sign) } }
+        html! { a.icon.unfold href=(address(&PageQuery { unfold, ..self.params.clone() })) aria-label={ (verb) (row.label) } { (sign) } }
     }
 
     fn axis(&self) -> Markup {
@@ -189,14 +205,14 @@ impl Drawing<'_> {
     }
 
     fn row(&self, row: &Row) -> Markup {
-        let words = self.words(row);
+        let description = self.description(row);
         html! {
             tr {
                 th scope="row" class=(row.kind) title={ @if let Some(summary) = &row.summary { (summary.short_line()) ": " } (row.label) } {
                     (self.label(row))
                 }
                 td {
-                    svg width="100%" height=(ROW_HEIGHT) role="img" aria-label=(words) {
+                    svg width="100%" height=(ROW_HEIGHT) role="img" aria-label=(description) {
                         @for tick in 0..=TICKS {
                             @let x = percent(f64::from(tick) * 100.0 / f64::from(TICKS));
                             line.grid x1=(x) x2=(x) y1="0" y2=(ROW_HEIGHT) {}
@@ -210,7 +226,7 @@ impl Drawing<'_> {
                             text.fault x=(self.x(fault.at)) y="12" text-anchor="middle" { "▼" title { (fault.title) } }
                         }
                         @for mark in row.marks.iter().take(MARKS_MAX) {
-                            circle class={ "mark" @if mark.bad { " bad" } } cx=(self.x(mark.at)) cy=(ROW_HEIGHT / 2.0) r="4" {
+                            circle class={ "mark" @if mark.is_failure { " bad" } } cx=(self.x(mark.at)) cy=(ROW_HEIGHT / 2.0) r="4" {
                                 title { (mark.title) " at " (rfc3339(mark.at)) }
                             }
                         }
@@ -225,13 +241,14 @@ impl Drawing<'_> {
         let class = format!(
             "bar {}{}{}",
             part.phase.class(),
-            if part.bad { " bad" } else { "" },
+            if part.is_failure { " bad" } else { "" },
             if part.to.is_none() { " open" } else { "" }
         );
+
         html! {
             rect class=(class) x=(self.x(part.from)) width=(percent(self.scale.share(end) - self.scale.share(part.from)))
                 y="5" height=(ROW_HEIGHT - 10.0) rx="2" {
-                title { (part.phase.words()) ", " (span(end - part.from)) @if part.to.is_none() { " so far" } }
+                title { (part.phase.label()) ", " (span(end - part.from)) @if part.to.is_none() { " so far" } }
             }
             // A span without a length is still drawn.
             line class=(class) x1=(self.x(part.from)) x2=(self.x(part.from)) y1="5" y2=(ROW_HEIGHT - 5.0) {}
@@ -239,14 +256,14 @@ impl Drawing<'_> {
     }
 
     /// A row as text, for screen readers.
-    fn words(&self, row: &Row) -> String {
+    fn description(&self, row: &Row) -> String {
         let parts: Vec<String> = row
             .spans
             .iter()
-            .take(MARKS_MAX / 40)
+            .take(DESCRIBED_SPANS_MAX)
             .map(|part| {
                 let end = part.to.unwrap_or(self.scale.whole.end);
-                let state = if part.bad {
+                let state = if part.is_failure {
                     ", unsuccessful"
                 } else if part.to.is_none() {
                     ", still running"
@@ -255,12 +272,13 @@ impl Drawing<'_> {
                 };
                 format!(
                     "{} for {} from {}{state}",
-                    part.phase.words(),
+                    part.phase.label(),
                     span(end - part.from),
                     span(part.from - self.scale.whole.start)
                 )
             })
             .collect();
+
         if parts.is_empty() {
             format!("{} times", row.marks.len())
         } else {
@@ -268,6 +286,7 @@ impl Drawing<'_> {
         }
     }
 
+    /// The horizontal position of a time, as an SVG percentage.
     fn x(&self, at: i64) -> String {
         percent(self.scale.share(at))
     }
@@ -286,12 +305,13 @@ fn legend() -> Markup {
         (Phase::Child, "child workflow"),
     ];
     html! {
-        @for (phase, words) in phases { (sample(&format!("bar {}", phase.class()), words)) }
+        @for (phase, label) in phases { (sample(&format!("bar {}", phase.class()), label)) }
         (sample("bar bad", "failed, timed out or canceled"))
         li { svg width="10" height="10" aria-hidden="true" { circle.mark cx="5" cy="5" r="4" {} } "signal, update or marker" }
     }
 }
 
-fn sample(class: &str, words: &str) -> Markup {
-    html! { li { svg width="14" height="10" aria-hidden="true" { rect class=(class) width="14" height="10" rx="2" {} } (words) } }
+/// An entry of the legend: a box with the CSS class, and its meaning.
+fn sample(class: &str, label: &str) -> Markup {
+    html! { li { svg width="14" height="10" aria-hidden="true" { rect class=(class) width="14" height="10" rx="2" {} } (label) } }
 }

@@ -3,9 +3,9 @@
 use super::*;
 
 /// Another node may change the access settings at the same time.
-const TRIES: usize = 4;
+const ATTEMPTS_MAX: usize = 4;
 
-/// The secret of a link.
+/// The secret of a login link, from its URL or from the confirmation form.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct LinkSecret {
@@ -13,12 +13,13 @@ pub struct LinkSecret {
 }
 
 impl LinkSecret {
-    fn is_of(&self, link: &LoginLink) -> bool {
+    /// Whether this is the secret of `link`, and the link has not expired.
+    fn opens(&self, link: &LoginLink) -> bool {
         *link.hash == hash_of_secret(&self.secret) && now() < Timestamp::from_nanos(link.until_ns)
     }
 }
 
-fn used() -> Problem {
+fn used_or_expired() -> Problem {
     Problem::unauthenticated(
         "This link was already used or has expired. The command mainstay ui login prints another.",
     )
@@ -28,24 +29,26 @@ fn used() -> Problem {
 pub async fn confirm(
     State(ui): State<Arc<Ui>>,
     context: RequestContext,
-    Query(given): Query<LinkSecret>,
+    Query(secret): Query<LinkSecret>,
 ) -> Result<Response, Problem> {
     let links = auth(&ui)?.settings().login_links;
     let link = links
         .iter()
-        .find(|link| given.is_of(link))
-        .ok_or_else(|| audited(&ui, used()))?;
+        .find(|link| secret.opens(link))
+        .ok_or_else(|| audited(&ui, used_or_expired()))?;
+
     let body = html! {
         section.panel.narrow.login {
             h1 { "Log in as " (link.name) "?" }
             p.muted { "The link works once. Continue only if you requested it yourself." }
             form method="post" action={ (ui.config.public_path) "/login/link" } {
                 (csrf_field(&context))
-                input type="hidden" name="secret" value=(given.secret);
+                input type="hidden" name="secret" value=(secret.secret);
                 div.buttons { button.primary { "Log in" } }
             }
         }
     };
+
     let shell = Shell {
         section: Section::None,
         namespace: None,
@@ -59,25 +62,28 @@ pub async fn confirm(
 pub async fn by_link(
     State(ui): State<Arc<Ui>>,
     Extension(Host(host)): Extension<Host>,
-    Form(given): Form<LinkSecret>,
+    Form(secret): Form<LinkSecret>,
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
-    let mut failure = String::new();
-    for _ in 0..TRIES {
+    let mut last_error = String::new();
+
+    // The link's removal is persisted before the session starts. That is a compare-and-swap, so a link works only once.
+    for _ in 0..ATTEMPTS_MAX {
         let mut settings = auth.settings();
-        let place = settings
+        let index = settings
             .login_links
             .iter()
-            .position(|link| given.is_of(link))
-            .ok_or_else(|| audited(&ui, used()))?;
-        let link = settings.login_links.remove(place);
+            .position(|link| secret.opens(link))
+            .ok_or_else(|| audited(&ui, used_or_expired()))?;
+        let link = settings.login_links.remove(index);
         match auth.store(settings).await {
-            Ok(()) => return begin(&ui, &host, &session(auth, &link)?, "").await,
-            Err(problem) => failure = problem,
+            Ok(()) => return start_session(&ui, &host, &session(auth, &link)?, "").await,
+            Err(problem) => last_error = problem,
         }
     }
+
     Err(Problem::unavailable(format!(
-        "Login is unavailable: {failure}"
+        "Login is unavailable: {last_error}"
     )))
 }
 
@@ -96,6 +102,7 @@ fn session(auth: &dyn AuthBackend, link: &LoginLink) -> Result<Session, Problem>
             .filter(|until| *until != 0)
             .map(Timestamp::from_nanos),
     };
+
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session = Session::begin(&caller, csrf_token.0, now());
     // Bootstrap admin keys have no row in the cluster.

@@ -28,11 +28,11 @@ fn redirect_uri(ui: &Ui, auth: &dyn AuthBackend, host: &str) -> String {
 }
 
 /// The cookie name of a login in progress.
-fn name(auth: &dyn AuthBackend, host: &str, state: &str) -> String {
+fn cookie_name(auth: &dyn AuthBackend, host: &str, state: &str) -> String {
     sessions::name(auth, host, &format!("login-{state}"))
 }
 
-/// Only the log gets the reason: it may name internal hosts.
+/// Logs why a login failed, and returns a problem without the reason, which may name internal hosts.
 fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
     match error {
         AuthError::Rejected(reason) => {
@@ -50,13 +50,10 @@ fn report(auth: &dyn AuthBackend, error: AuthError) -> Problem {
 
 /// A display name, since the subject is often an opaque id.
 fn display_name(claims: &Claims) -> &str {
-    let names = ["preferred_username", "email", "name"]
+    let mut names = ["preferred_username", "email", "name"]
         .into_iter()
         .filter_map(|name| claims.get(name)?.as_str());
-    names
-        .into_iter()
-        .find(|name| !name.is_empty())
-        .unwrap_or_default()
+    names.find(|name| !name.is_empty()).unwrap_or_default()
 }
 
 /// Redirects the browser to the identity provider.
@@ -70,13 +67,15 @@ pub async fn begin_login(
     let request = provider(auth)?
         .begin_login(&redirect_uri(&ui, auth, &host), to, now())
         .await
-        .map_err(|why| report(auth, why))?;
+        .map_err(|error| report(auth, error))?;
+
+    // The server stores nothing about a login in progress. The browser holds it in an encrypted cookie.
     let pending = sessions::sealed(auth, Purpose::Login, &request.pending).await?;
     let mut response = Redirect::to(&request.address).into_response();
     sessions::set(
         auth,
         response.headers_mut(),
-        &name(auth, &host, &request.state),
+        &cookie_name(auth, &host, &request.state),
         &pending,
         Some(LOGIN_TIMEOUT_S),
     );
@@ -91,14 +90,17 @@ pub async fn finish_login(
     Query(callback): Query<Callback>,
 ) -> Result<Response, Problem> {
     let auth = auth(&ui)?;
-    let name = name(auth, &host, &callback.state);
-    let pending = cookie(&headers, &name)
+
+    // Only the browser that began this login has the cookie for its `state`.
+    let cookie_name = cookie_name(auth, &host, &callback.state);
+    let pending = cookie(&headers, &cookie_name)
         .and_then(|text| sessions::unseal::<PendingLogin>(auth, Purpose::Login, text));
     let pending = pending.filter(|pending| !pending.is_expired(now()));
     let pending = pending.ok_or_else(|| {
         let message = "This login took longer than 15 minutes, was already completed, or began in another browser.";
         audited(&ui, Problem::unauthenticated(message))
     })?;
+
     if !callback.error.is_empty() {
         auth.login_failed(
             &format!("the identity provider returned {:?}", callback.error),
@@ -108,6 +110,7 @@ pub async fn finish_login(
             "The identity provider did not log you in.",
         ));
     }
+
     let finished = provider(auth)?
         .finish_login(
             &pending,
@@ -116,14 +119,15 @@ pub async fn finish_login(
             now(),
         )
         .await;
-    let claims = finished.map_err(|why| report(auth, why))?;
+    let claims = finished.map_err(|error| report(auth, error))?;
     let caller = auth
         .caller_from_claims(&claims)
-        .map_err(|why| report(auth, why))?;
+        .map_err(|error| report(auth, error))?;
+
     let csrf_token = CsrfToken::random().ok_or_else(Problem::no_randomness)?;
     let session =
         Session::begin(&caller, csrf_token.0, now()).with_display_name(display_name(&claims));
-    let mut response = begin(&ui, &host, &session, &pending.to).await?;
-    sessions::set(auth, response.headers_mut(), &name, "", Some(0));
+    let mut response = start_session(&ui, &host, &session, &pending.to).await?;
+    sessions::set(auth, response.headers_mut(), &cookie_name, "", Some(0));
     Ok(response)
 }

@@ -1,11 +1,11 @@
-//! A run that has left the cluster. Only its history says what it was.
+//! The page of an archived run. It can no longer be described, so everything on the page comes from its history.
 
 use axum::response::Response;
 use bytes::Bytes;
 use maud::html;
 
 use super::event_list::EventList;
-use super::{Head, PageQuery, RunAddress};
+use super::{Head, PageQuery, RunRef};
 use crate::Ui;
 use crate::context::RequestContext;
 use crate::events::Page;
@@ -14,39 +14,43 @@ use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::timeline::Timeline;
 
+/// Renders the read-only page. It fails with "not found" if archival does not have the run either.
 pub async fn page(
     ui: &Ui,
-    shown: &RunAddress,
-    asked: &PageQuery,
+    run_ref: &RunRef,
+    params: &PageQuery,
     token: Bytes,
     context: &RequestContext,
 ) -> Result<Response, Problem> {
     let history = Page::read(
         &ui.api,
-        &shown.namespace,
-        execution(&shown.workflow_id, &shown.run_id),
+        &run_ref.namespace,
+        execution(&run_ref.workflow_id, &run_ref.run_id),
         token,
         false,
     )
     .await?;
     let until = history.events.last().map_or(0, |event| event.at);
-    let picture = super::drawn(ui, Timeline::of(&history.events, &[], until), asked).await;
+    let timeline =
+        super::render_timeline(ui, Timeline::of(&history.events, &[], until), params).await;
+
     let body = html! {
         div.title {
-            nav.crumbs aria-label="Breadcrumb" { a href=(shown.links(ui).page("archived")) { "Archived workflows" } }
-            h1.mono { (shown.workflow_id) }
+            nav.crumbs aria-label="Breadcrumb" { a href=(run_ref.links(ui).page("archived")) { "Archived workflows" } }
+            h1.mono { (run_ref.workflow_id) }
             span.tag { "archived" }
         }
-        p.muted { "Run " span.mono { (shown.run_id) } " is past its retention, and can only be read." }
-        (Head { ui, shown, described: &Default::default(), context }.outcome(&history))
-        (picture)
-        section #history { (EventList { address: &shown.address(ui), asked, history: &history, reset: None }.markup()) }
+        p.muted { "Run " span.mono { (run_ref.run_id) } " is past its retention, and can only be read." }
+        (Head { ui, run_ref, described: &Default::default(), context }.outcome(&history))
+        (timeline)
+        section #history { (EventList { address: &run_ref.address(ui), params, history: &history, reset: None }.markup()) }
     };
+
     let shell = Shell {
         section: Section::Workflows,
-        namespace: Some(&shown.namespace),
-        title: &shown.workflow_id,
+        namespace: Some(&run_ref.namespace),
+        title: &run_ref.workflow_id,
         events: None,
     };
-    Ok(shell.answer(ui, context, body).await)
+    Ok(shell.respond(ui, context, body).await)
 }

@@ -1,4 +1,4 @@
-//! Histories without a server: a file, or the runs of a test report side by side.
+//! Shows histories without a cluster: a single file, or the runs of a test report side by side.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use super::PageQuery;
 use super::event_list::{DOCUMENT, EventList};
 use crate::context::RequestContext;
-use crate::events::{Event, PAGE, Page};
+use crate::events::{Event, PAGE_SIZE, Page};
 use crate::problem::Problem;
 use crate::shell::{Section, Shell};
 use crate::timeline::{self, Place, Timeline};
@@ -21,11 +21,11 @@ use crate::{Ui, json};
 /// What a web interface shows instead of a cluster.
 #[derive(Debug, Default)]
 pub struct Document {
-    /// Its heading.
+    /// The page's heading.
     pub title: String,
-    /// Labels and texts below it.
+    /// The labels and texts that are listed below the heading.
     pub facts: Vec<(String, String)>,
-    /// Those of one column follow each other.
+    /// The histories. Runs of the same column must be adjacent.
     pub runs: Vec<DocumentRun>,
 }
 
@@ -34,77 +34,82 @@ pub struct Document {
 pub struct DocumentRun {
     /// The heading of its column.
     pub column: &'static str,
-    /// Its own.
+    /// The run's title within its column.
     pub title: String,
-    /// Encoded.
+    /// The encoded `HistoryEvent`s.
     pub events: Vec<Bytes>,
-    /// Event ids and explanations.
+    /// The injected faults, each with the id of the event that it is drawn at and an explanation.
     pub faults: Vec<(i64, String)>,
 }
 
 impl DocumentRun {
+    /// The page of events that begins at the index `from`. Its token is the index of the next page, in decimal.
     fn page(&self, from: usize) -> Page {
         let events = self
             .events
             .iter()
             .skip(from)
-            .take(PAGE as usize)
+            .take(PAGE_SIZE as usize)
             .filter_map(|event| Event::read(event))
             .collect();
         let next =
-            Some(from.saturating_add(PAGE as usize)).filter(|next| *next < self.events.len());
+            Some(from.saturating_add(PAGE_SIZE as usize)).filter(|next| *next < self.events.len());
         Page {
             events,
             next: next.map(|next| next.to_string().into()).unwrap_or_default(),
         }
     }
 
-    /// The timeline of a page, and how the run ended. `events`: where those are listed.
-    fn markup(&self, page: &Page, asked: &PageQuery, events: &str) -> Markup {
-        let mut picture = Timeline::of(&page.events, &[], 0);
+    /// Renders the timeline of a page, and how the run ended. `events` is the URL of the event list; empty for this
+    /// page.
+    fn markup(&self, page: &Page, params: &PageQuery, events: &str) -> Markup {
+        let mut timeline = Timeline::of(&page.events, &[], 0);
         for (id, title) in &self.faults {
-            page.events
-                .iter()
-                .filter(|event| event.id == *id)
-                .for_each(|event| picture.mark_fault(event, title));
+            for event in page.events.iter().filter(|event| event.id == *id) {
+                timeline.mark_fault(event, title);
+            }
         }
+
         html! {
-            (picture.markup(asked, Place { base: None, events }))
+            (timeline.markup(params, Place { base: None, events }))
             @if !page.next.is_empty() { p.muted { "The timeline has " (page.events.len()) " of " (self.events.len()) " events." } }
             @if let Some(last) = self.events.last().and_then(|event| Event::read(event)) {
-                p { "Last event: " b.bad[last.is_bad()] { (last.name()) } " " (last.subject()) }
+                p { "Last event: " b.bad[last.is_failure()] { (last.name()) } " " (last.subject()) }
                 @for value in ["result", "input"].iter().filter_map(|name| last.attributes.get(name)) { (json::any(value)) }
             }
         }
     }
 }
 
+/// The document's only page: its single run, the run that the URL selects, or all runs side by side.
 pub async fn page(
     State(ui): State<Arc<Ui>>,
-    Query(asked): Query<PageQuery>,
+    Query(params): Query<PageQuery>,
     context: RequestContext,
 ) -> Result<Response, Problem> {
     let document = ui.config.document.clone().unwrap_or_default();
     let runs = match &document.runs[..] {
-        [only] => one(only, &asked)?,
-        all if asked.run.is_empty() => side_by_side(all, &asked),
+        [only] => single_run(only, &params)?,
+        all if params.run.is_empty() => side_by_side(all, &params),
         all => {
-            let run = asked
+            let run = params
                 .run
                 .parse()
                 .ok()
                 .and_then(|number: usize| all.get(number));
             let run = run.ok_or_else(|| Problem::not_found("The report has no such run."))?;
-            html! { p { (run.column) ": " (run.title) " · " a href=(DOCUMENT) { "All runs" } } (one(run, &asked)?) }
+            html! { p { (run.column) ": " (run.title) " · " a href=(DOCUMENT) { "All runs" } } (single_run(run, &params)?) }
         }
     };
+
     let body = html! {
         div.title { h1 { (document.title) } }
         @if !document.facts.is_empty() {
             section.summary { dl.fields { @for (label, text) in &document.facts { dt { (label) } dd { (text) } } } }
         }
-        section #timeline { (timeline::filter(&asked)) (runs) }
+        section #timeline { (timeline::filter(&params)) (runs) }
     };
+
     Ok(Shell {
         section: Section::None,
         namespace: None,
@@ -114,22 +119,27 @@ pub async fn page(
     .page(&ui, &context, &[], &body))
 }
 
-fn one(run: &DocumentRun, asked: &PageQuery) -> Result<Markup, Problem> {
-    let from = URL_SAFE_NO_PAD
-        .decode(&asked.token)
-        .ok()
-        .and_then(|from| str::from_utf8(&from).ok()?.parse().ok());
-    let from = from
-        .or(asked.token.is_empty().then_some(0))
-        .ok_or_else(|| Problem::invalid("The page's URL is incomplete."))?;
+/// Renders the timeline and the event list of one run.
+fn single_run(run: &DocumentRun, params: &PageQuery) -> Result<Markup, Problem> {
+    let from = if params.token.is_empty() {
+        Some(0)
+    } else {
+        URL_SAFE_NO_PAD
+            .decode(&params.token)
+            .ok()
+            .and_then(|from| str::from_utf8(&from).ok()?.parse().ok())
+    };
+    let from = from.ok_or_else(|| Problem::invalid("The page's URL is incomplete."))?;
+
     let history = run.page(from);
     Ok(html! {
-        (run.markup(&history, asked, ""))
-        section #history { (EventList { address: DOCUMENT, asked, history: &history, reset: None }.markup()) }
+        (run.markup(&history, params, ""))
+        section #history { (EventList { address: DOCUMENT, params, history: &history, reset: None }.markup()) }
     })
 }
 
-fn side_by_side(runs: &[DocumentRun], asked: &PageQuery) -> Markup {
+/// Renders the timelines of the first pages of all runs, in their columns.
+fn side_by_side(runs: &[DocumentRun], params: &PageQuery) -> Markup {
     let numbered: Vec<_> = runs.iter().enumerate().collect();
     html! {
         div.columns.compared {
@@ -139,7 +149,7 @@ fn side_by_side(runs: &[DocumentRun], asked: &PageQuery) -> Markup {
                     @for (number, run) in column {
                         @let events = format!("{DOCUMENT}?run={number}");
                         p { @if column.len() > 1 { (run.title) " · " } a href=(events) { (run.events.len()) " events" } }
-                        (run.markup(&run.page(0), asked, &events))
+                        (run.markup(&run.page(0), params, &events))
                     }
                 }
             }

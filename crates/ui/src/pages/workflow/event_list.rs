@@ -11,43 +11,50 @@ use crate::events::{Event, Page};
 use crate::format::{span, time};
 use crate::json;
 use crate::link::parameters;
-use crate::rights::Lack;
+use crate::rights::MissingRole;
 
 /// The address of a run that is shown from a file.
 pub const DOCUMENT: &str = "/";
 
-/// The events of a page.
+/// Renders a page of events, with the controls for view, order and paging.
 pub struct EventList<'a> {
-    /// Of the run's page.
+    /// The URL of the run's page.
     pub address: &'a str,
-    pub asked: &'a PageQuery,
+    pub params: &'a PageQuery,
     pub history: &'a Page,
-    /// What is missing to reset the run. None if the cluster does not have it.
-    pub reset: Option<Lack>,
+    /// The role that the user lacks to reset the run. The outer `None` is for an archived run or a document, which can
+    /// neither be reset nor listed newest first.
+    pub reset: Option<MissingRole>,
 }
 
 impl EventList<'_> {
+    /// The URL of this list with another view, order or page.
     fn address(&self, view: &str, order: &str, token: &str) -> String {
-        let asked = PageQuery {
+        let params = PageQuery {
             view: view.into(),
             order: order.into(),
             token: token.into(),
-            ..self.asked.clone()
+            ..self.params.clone()
         };
-        self.address.to_owned() + &parameters(&asked.pairs()) + "#history"
+        self.address.to_owned() + &parameters(&params.pairs()) + "#history"
     }
 
     pub fn markup(&self) -> Markup {
-        let view = match self.asked.view.as_str() {
-            known @ ("full" | "json") => known,
+        let view = match self.params.view.as_str() {
+            candidate @ ("full" | "json") => candidate,
             _ => "",
         };
-        let order = if self.asked.order == "new" { "new" } else { "" };
-        let tab = |name: &str, words| {
+        let order = if self.params.order == "new" {
+            "new"
+        } else {
+            ""
+        };
+        let tab = |name: &str, label| {
             html! {
-                a href=(self.address(name, order, &self.asked.token)) aria-current=[(view == name).then_some("true")] { (words) }
+                a href=(self.address(name, order, &self.params.token)) aria-current=[(view == name).then_some("true")] { (label) }
             }
         };
+
         html! {
             div.bar-line {
                 h2 { "Events" }
@@ -65,7 +72,7 @@ impl EventList<'_> {
                 _ => (self.compact()),
             }
             nav.pager aria-label="Pages of events" {
-                @if !self.asked.token.is_empty() { a href=(self.address(view, order, "")) { "First page" } }
+                @if !self.params.token.is_empty() { a href=(self.address(view, order, "")) { "First page" } }
                 @if !self.history.next.is_empty() {
                     a rel="next" href=(self.address(view, order, &URL_SAFE_NO_PAD.encode(&self.history.next))) {
                         @if order.is_empty() { "Later events →" } @else { "Earlier events →" }
@@ -75,7 +82,7 @@ impl EventList<'_> {
         }
     }
 
-    /// One row for a group of events, as those of one activity.
+    /// The compact view: one row for each group of events, such as those of one activity.
     fn compact(&self) -> Markup {
         html! {
             ol.events {
@@ -86,25 +93,27 @@ impl EventList<'_> {
         }
     }
 
+    /// The row of a group, which expands to its events. `first` is the group's earliest event.
     fn group(&self, first: &Event, group: &[&Event]) -> Markup {
         let last = group
             .iter()
             .copied()
             .max_by_key(|event| event.id)
             .unwrap_or(first);
-        let what = if first.is_workflow_task() {
+        let title = if first.is_workflow_task() {
             "Workflow task".into()
         } else {
             first.name()
         };
+
         html! {
             li.quiet[first.is_workflow_task()] id={ "e" (first.id) } {
                 details {
                     summary {
                         span.number { (first.id) @if last.id != first.id { "–" (last.id) } }
-                        span.what.bad[last.is_bad()] {
-                            @if group.len() > 1 && !first.is_workflow_task() { (beginning(&what)) } @else { (what) }
-                            @if last.id != first.id { " " span.end { (ending(last)) } }
+                        span.what.bad[last.is_failure()] {
+                            @if group.len() > 1 && !first.is_workflow_task() { (group_title(&title)) } @else { (title) }
+                            @if last.id != first.id { " " span.end { (outcome_label(last)) } }
                         }
                         span.subject { (first.subject()) @if let Some(summary) = first.summary() { " · " (summary.label()) } }
                         span.took { @if last.id != first.id { (span(last.at - first.at)) } }
@@ -116,10 +125,11 @@ impl EventList<'_> {
         }
     }
 
-    fn event(&self, event: &Event, named: bool) -> Markup {
+    /// The attributes of one event.
+    fn event(&self, event: &Event, has_heading: bool) -> Markup {
         html! {
             div.event {
-                @if named { h3 { (event.id) " " (event.name()) " " (time(Some(event.at))) } }
+                @if has_heading { h3 { (event.id) " " (event.name()) " " (time(Some(event.at))) } }
                 (self.reset_button(event))
                 (json::fields(&event.attributes))
                 @if let Value::Object(_) = json::at(&event.json, &["userMetadata"]) { (json::fields(json::at(&event.json, &["userMetadata"]))) }
@@ -127,19 +137,20 @@ impl EventList<'_> {
         }
     }
 
-    /// A run goes back to a workflow task; the dialog asks for a reason and says what it means.
+    /// The buttons that open the dialogs for a reset or a fork, on events that end a workflow task.
     fn reset_button(&self, event: &Event) -> Markup {
-        let Some(lack) = &self.reset else {
+        let Some(missing_role) = &self.reset else {
             return html! {};
         };
         html! {
             @if event.is_reset_point() && event.kind != EventType::WorkflowTaskStarted {
-                button.small type="button" popovertarget="reset" data-reset=(event.id) disabled[lack.is_some()] title=[lack] { "Reset to here" }
+                button.small type="button" popovertarget="reset" data-reset=(event.id) disabled[missing_role.is_some()] title=[missing_role] { "Reset to here" }
                 " " button.small type="button" popovertarget="fork" data-fork=(event.id) { "Fork here" }
             }
         }
     }
 
+    /// The full view: one row for each event.
     fn full(&self) -> Markup {
         html! {
             ol.events.full {
@@ -147,7 +158,7 @@ impl EventList<'_> {
                     li id={ "e" (event.id) } {
                         div.line {
                             span.number { (event.id) }
-                            span class={ "what" @if event.is_bad() { " bad" } } { (event.name()) }
+                            span class={ "what" @if event.is_failure() { " bad" } } { (event.name()) }
                             span.subject { (event.subject()) }
                             (time(Some(event.at)))
                         }
@@ -158,6 +169,7 @@ impl EventList<'_> {
         }
     }
 
+    /// The JSON view: each event as indented proto JSON.
     fn json(&self) -> Markup {
         html! {
             div.json {
@@ -169,8 +181,8 @@ impl EventList<'_> {
     }
 }
 
-/// `Activity task scheduled` as `Activity`.
-fn beginning(name: &str) -> &str {
+/// The title of a group, from the name of its first event: `Activity task scheduled` becomes `Activity`.
+fn group_title(name: &str) -> &str {
     match name {
         "Activity task scheduled" => "Activity",
         "Timer started" => "Timer",
@@ -181,11 +193,11 @@ fn beginning(name: &str) -> &str {
     }
 }
 
-/// How a group ended, in a word: `completed`, `timed out`.
-fn ending(event: &Event) -> String {
+/// The state of a group, from the name of its last event: `completed`, `timed out`.
+fn outcome_label(event: &Event) -> String {
     let name = event.name();
-    let words: Vec<&str> = name.split(' ').collect();
-    match words.as_slice() {
+    let name_parts: Vec<&str> = name.split(' ').collect();
+    match name_parts.as_slice() {
         [.., "timed", "out"] => "timed out".into(),
         [.., last] => (*last).to_owned(),
         [] => String::new(),

@@ -1,21 +1,21 @@
-//! The top of a run's pages: what it is, where it belongs, tabs, and the dialogs of its actions.
+//! The parts that all tabs of a run share: title, summary, tab bar, and the buttons and dialogs of its actions.
 
 use mainstay_api::temporal::common::v1::WorkflowExecution;
 use mainstay_api::temporal::workflowservice::v1::DescribeWorkflowExecutionResponse;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{RunAddress, is_open};
+use super::{RunRef, is_open};
 use crate::context::RequestContext;
 use crate::events::Page;
 use crate::format::{self, bytes, count, nanos, span, span_of, time_of};
 use crate::input::Input;
 use crate::json::{self, at, text};
 use crate::pages::{csrf_field, status};
-use crate::rights::{Lack, note};
+use crate::rights::{MissingRole, note};
 use crate::{Ui, payload};
 
-/// What each dialog calls in the end.
+/// The gRPC method that each action calls, which decides the role that it needs.
 const METHODS: [(&str, &str); 7] = [
     ("signal", "SignalWorkflowExecution"),
     ("update", "UpdateWorkflowExecution"),
@@ -26,15 +26,16 @@ const METHODS: [(&str, &str); 7] = [
     ("delete", "DeleteWorkflowExecution"),
 ];
 
-/// What the top of a page needs.
+/// Renders the parts that all tabs of a run share.
 pub struct Head<'a> {
     pub ui: &'a Ui,
-    pub shown: &'a RunAddress,
+    pub run_ref: &'a RunRef,
     pub described: &'a DescribeWorkflowExecutionResponse,
     pub context: &'a RequestContext,
 }
 
 impl Head<'_> {
+    /// Whether the run is open, which includes a paused one.
     pub fn is_running(&self) -> bool {
         self.described
             .workflow_execution_info
@@ -42,27 +43,28 @@ impl Head<'_> {
             .is_some_and(|info| is_open(info.status()))
     }
 
-    /// Title, summary and tabs. `done` is a word about what was just done.
+    /// The title, summary and tab bar, with `tab` highlighted. `done` confirms the action that led here.
     pub fn markup(&self, tab: &str, done: Option<&str>) -> Markup {
         let info = self
             .described
             .workflow_execution_info
             .clone()
             .unwrap_or_default();
-        let address = self.shown.address(self.ui);
+        let address = self.run_ref.address(self.ui);
         let children = self.described.pending_children.len();
-        let link = |name: &str, path: &str, words: Markup| {
+        let link = |name: &str, path: &str, label: Markup| {
             html! {
-                a href={ (address) (path) } aria-current=[(tab == name).then_some("page")] { (words) }
+                a href={ (address) (path) } aria-current=[(tab == name).then_some("page")] { (label) }
             }
         };
+
         html! {
             @if let Some(done) = done { p.done role="status" { (done) } }
             div.title #summary-title data-region {
-                nav.crumbs aria-label="Breadcrumb" { a href=(self.shown.links(self.ui).workflows("")) { "Workflows" } }
-                h1.mono { (self.shown.workflow_id) }
+                nav.crumbs aria-label="Breadcrumb" { a href=(self.run_ref.links(self.ui).workflows("")) { "Workflows" } }
+                h1.mono { (self.run_ref.workflow_id) }
                 (status(info.status()))
-                @if self.described.workflow_extended_info.as_ref().is_some_and(|more| more.cancel_requested) && self.is_running() {
+                @if self.described.workflow_extended_info.as_ref().is_some_and(|extended_info| extended_info.cancel_requested) && self.is_running() {
                     span.tag { "cancellation requested" }
                 }
             }
@@ -81,27 +83,32 @@ impl Head<'_> {
         self.described
             .workflow_extended_info
             .as_ref()
-            .is_some_and(|more| more.pause_info.is_some())
+            .is_some_and(|extended_info| extended_info.pause_info.is_some())
             && self.is_running()
     }
 
-    /// What is missing for a dialog's action.
-    fn lack(&self, action: &str) -> Lack {
+    /// The role that the user lacks for an action. `None` also for an action that is not in [`METHODS`].
+    fn missing_role(&self, action: &str) -> MissingRole {
         let method = METHODS
             .iter()
-            .find(|(known, _)| *known == action)
+            .find(|(candidate, _)| *candidate == action)
             .map(|(_, method)| *method)?;
-        self.context.lacks(method, &self.shown.namespace)
+        self.context.missing_role(method, &self.run_ref.namespace)
     }
 
+    /// The buttons that open the dialogs.
     fn buttons(&self) -> Markup {
-        let button = |name: &str, words: &str, class: &str| {
-            let lack = self.lack(name);
+        let button = |name: &str, label: &str, class: &str| {
+            let missing_role = self.missing_role(name);
             html! {
-                button type="button" class=(class) popovertarget=(name) disabled[lack.is_some()] title=[&lack] { (words) }
+                button type="button" class=(class) popovertarget=(name) disabled[missing_role.is_some()] title=[&missing_role] { (label) }
             }
         };
-        let lacks: Vec<Lack> = METHODS.iter().map(|(name, _)| self.lack(name)).collect();
+        let missing_roles: Vec<MissingRole> = METHODS
+            .iter()
+            .map(|(name, _)| self.missing_role(name))
+            .collect();
+
         html! {
             div.actions {
                 @if self.is_running() {
@@ -112,63 +119,67 @@ impl Head<'_> {
                 (button("reset", "Reset", "")) (button("fork", "Fork", ""))
                 (button("delete", "Delete", "danger"))
             }
-            (note(&lacks))
+            (note(&missing_roles))
         }
     }
 
+    /// The run's properties, memo and search attributes.
     fn facts(&self) -> Markup {
         let info = self
             .described
             .workflow_execution_info
             .clone()
             .unwrap_or_default();
-        let more = self
+        let extended_info = self
             .described
             .workflow_extended_info
             .clone()
             .unwrap_or_default();
         let config = self.described.execution_config.clone().unwrap_or_default();
-        let links = self.shown.links(self.ui);
+        let links = self.run_ref.links(self.ui);
+
         let ended = info.close_time.as_ref().map_or_else(format::now, nanos);
-        let begun = info.start_time.as_ref().map_or(ended, nanos);
-        let run = |other: &WorkflowExecution| {
+        let started = info.start_time.as_ref().map_or(ended, nanos);
+        let workflow_link = |other: &WorkflowExecution| {
             html! {
                 a.mono href=(links.run(&other.workflow_id, &other.run_id)) { (other.workflow_id) }
             }
         };
-        let own = |run_id: &str| html! { a.mono href=(links.run(&self.shown.workflow_id, run_id)) { (run_id) } };
+        let run_id_link = |run_id: &str| html! { a.mono href=(links.run(&self.run_ref.workflow_id, run_id)) { (run_id) } };
         let root = info
             .root_execution
             .clone()
-            .filter(|root| root.workflow_id != self.shown.workflow_id);
+            .filter(|root| root.workflow_id != self.run_ref.workflow_id);
+
         html! {
             dl.facts {
                 (fact("Type", &html! { (info.r#type.clone().unwrap_or_default().name) }))
                 (fact("Task queue", &html! { a href=(links.task_queue(&info.task_queue)) { (info.task_queue) } }))
-                div.wide { dt { "Run" } dd.mono { (self.shown.run_id) } }
+                div.wide { dt { "Run" } dd.mono { (self.run_ref.run_id) } }
                 (fact("Started", &time_of(info.start_time.as_ref())))
                 @if info.close_time.is_some() { (fact("Closed", &time_of(info.close_time.as_ref()))) }
-                (fact("Duration", &html! { (span(ended - begun)) @if info.close_time.is_none() { span.muted { " so far" } } }))
+                (fact("Duration", &html! { (span(ended - started)) @if info.close_time.is_none() { span.muted { " so far" } } }))
                 (fact("History", &html! { (count(info.history_length)) " events, " (bytes(info.history_size_bytes)) }))
-                @if let Some(parent) = &info.parent_execution { (fact("Parent", &run(parent))) }
-                @if let Some(root) = &root { (fact("Root", &run(root))) }
-                @if !info.first_run_id.is_empty() && info.first_run_id != self.shown.run_id {
-                    div.wide { dt { "First run" } dd { (own(&info.first_run_id)) } }
+                @if let Some(parent) = &info.parent_execution { (fact("Parent", &workflow_link(parent))) }
+                @if let Some(root) = &root { (fact("Root", &workflow_link(root))) }
+                @if !info.first_run_id.is_empty() && info.first_run_id != self.run_ref.run_id {
+                    div.wide { dt { "First run" } dd { (run_id_link(&info.first_run_id)) } }
                 }
-                @if !more.reset_run_id.is_empty() { div.wide { dt { "Reset to run" } dd { (own(&more.reset_run_id)) } } }
+                @if !extended_info.reset_run_id.is_empty() { div.wide { dt { "Reset to run" } dd { (run_id_link(&extended_info.reset_run_id)) } } }
                 @if let Some(limit) = span_of(config.workflow_run_timeout.as_ref()) { (fact("Run timeout", &html! { (limit) })) }
                 @if let Some(limit) = span_of(config.workflow_execution_timeout.as_ref()) { (fact("Time-out", &html! { (limit) })) }
                 @for (name, value) in info.memo.iter().flat_map(|memo| &memo.fields) {
                     (fact(name, &html! { span.kind { "memo " } (payload::of(value).markup()) }))
                 }
-                @for (name, value) in info.search_attributes.iter().flat_map(|all| &all.indexed_fields).filter(|(name, _)| *name != "BuildIds") {
+                @for (name, value) in info.search_attributes.iter().flat_map(|attributes| &attributes.indexed_fields).filter(|(name, _)| *name != "BuildIds") {
                     (fact(name, &html! { (payload::of(value).line()) }))
                 }
             }
         }
     }
 
-    /// What went in and what came out, where the page has these events; and the runs before and after.
+    /// The run's input and its result or failure, if their events are on this page, and links to the previous and next
+    /// run.
     pub fn outcome(&self, history: &Page) -> Markup {
         let first = history.events.iter().find(|event| event.id == 1);
         let last = history
@@ -181,9 +192,10 @@ impl Head<'_> {
                     && event.id > 1
                     && !self.is_running()
             });
-        let own = |run_id: &str| {
+
+        let run_id_link = |run_id: &str| {
             html! {
-                a.mono href=(self.shown.links(self.ui).run(&self.shown.workflow_id, run_id)) { (run_id) }
+                a.mono href=(self.run_ref.links(self.ui).run(&self.run_ref.workflow_id, run_id)) { (run_id) }
             }
         };
         let previous = first
@@ -196,10 +208,11 @@ impl Head<'_> {
             last.map(|event| at(&event.attributes, &[name]))
                 .unwrap_or(&Value::Null)
         };
+
         html! {
             section.io #outcome data-region {
-                @if !previous.is_empty() { p { "Previous run " (own(previous)) } }
-                @if !next.is_empty() { p { "Next run " (own(next)) } }
+                @if !previous.is_empty() { p { "Previous run " (run_id_link(previous)) } }
+                @if !next.is_empty() { p { "Next run " (run_id_link(next)) } }
                 div.columns {
                     div { h2 { "Input" } (values(first.map(|event| at(&event.attributes, &["input"])).unwrap_or(&Value::Null), first.is_some())) }
                     div {
@@ -219,7 +232,7 @@ impl Head<'_> {
 
     /// One dialog for each action. They open without scripts, too.
     pub fn dialogs(&self, history: &Page) -> Markup {
-        let points: Vec<_> = history
+        let reset_points: Vec<_> = history
             .events
             .iter()
             .filter(|event| event.is_reset_point() && event.name().ends_with("completed"))
@@ -228,6 +241,7 @@ impl Head<'_> {
             codec: &self.context.codec,
             ..Input::default()
         };
+
         html! {
             (self.dialog("signal", "Send a signal", "", html! {
                 label { "Name" input name="name" required autocomplete="off"; }
@@ -246,14 +260,14 @@ impl Head<'_> {
             (self.dialog("reset", "Reset to an event?",
                 "This run ends. A new one begins with the history up to the chosen event and continues from there.", html! {
                 label { "Event" input type="number" name="event" required min="1" list="reset-points"
-                    value=[points.first().map(|event| event.id)]; }
-                datalist #reset-points { @for event in points.iter().take(200) { option value=(event.id) { (event.name()) } } }
+                    value=[reset_points.first().map(|event| event.id)]; }
+                datalist #reset-points { @for event in reset_points.iter().take(200) { option value=(event.id) { (event.name()) } } }
                 label.check { input type="checkbox" name="reapply" value="1" checked; "Reapply later signals and updates" }
                 label { "Reason" input name="reason" required autocomplete="off"; }
             }, "Reset"))
             (self.dialog("fork", "Fork at an event?",
                 "A paused copy with the history up to the chosen event appears in another namespace, where you need the role admin. This run does not change.", html! {
-                label { "Event" input type="number" name="event" required min="1" value=[points.first().map(|event| event.id)]; }
+                label { "Event" input type="number" name="event" required min="1" value=[reset_points.first().map(|event| event.id)]; }
                 label { "Namespace" input name="namespace" required autocomplete="off"; }
                 label.check { input type="checkbox" name="reapply" value="1"; "Deliver later signals" }
             }, "Fork"))
@@ -262,6 +276,7 @@ impl Head<'_> {
         }
     }
 
+    /// The dialog whose form posts to `action`. It is left out if the user lacks the role.
     fn dialog(
         &self,
         action: &str,
@@ -270,21 +285,22 @@ impl Head<'_> {
         fields: Markup,
         button: &str,
     ) -> Markup {
-        let danger = matches!(action, "terminate" | "delete");
-        if self.lack(action).is_some() {
+        let is_dangerous = matches!(action, "terminate" | "delete");
+        if self.missing_role(action).is_some() {
             return html! {};
         }
+
         html! {
             dialog id=(action) popover aria-labelledby={ (action) "-title" } {
-                form method="post" action={ (self.shown.address(self.ui)) "/" (action) } {
+                form method="post" action={ (self.run_ref.address(self.ui)) "/" (action) } {
                     h2 id={ (action) "-title" } { (title) }
-                    p.mono { (self.shown.workflow_id) }
+                    p.mono { (self.run_ref.workflow_id) }
                     @if !warning.is_empty() { p.muted { (warning) } }
                     (csrf_field(self.context))
                     (fields)
                     div.buttons {
                         button type="button" popovertarget=(action) popovertargetaction="hide" { "Go back" }
-                        button class=(if danger { "danger" } else { "primary" }) { (button) }
+                        button class=(if is_dangerous { "danger" } else { "primary" }) { (button) }
                     }
                 }
             }
@@ -296,11 +312,11 @@ fn fact(name: &str, value: &Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
-/// Payloads in proto JSON; `known` tells "none" from "not on this page".
-fn values(payloads: &Value, known: bool) -> Markup {
+/// Renders payloads in proto JSON. `is_event_on_page` tells missing payloads from ones that are on another page.
+fn values(payloads: &Value, is_event_on_page: bool) -> Markup {
     html! {
         @match payloads {
-            Value::Null => span.muted { (if known { "none" } else { "on another page of events" }) },
+            Value::Null => span.muted { (if is_event_on_page { "none" } else { "on another page of events" }) },
             value => div.payloads { (json::any(value)) },
         }
     }

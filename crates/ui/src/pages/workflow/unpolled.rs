@@ -17,14 +17,15 @@ use crate::{Ui, live};
 
 /// How many of a run's queues are checked.
 const QUEUES_MAX: usize = 10;
-/// The page does not wait longer for a queue, whose node may be down. It shows no warning then.
-const WITHIN: Duration = Duration::from_secs(2);
+/// How long the page waits for a queue, whose node may be down. After a timeout it shows no warning.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queues without pollers in which a run has tasks.
 #[derive(Debug, Default)]
 pub struct UnpolledQueues(Vec<(TaskQueueType, String)>);
 
 impl UnpolledQueues {
+    /// Checks concurrently which of the queues that the run waits for have no pollers.
     pub async fn of(
         ui: &Ui,
         namespace: &str,
@@ -34,22 +35,25 @@ impl UnpolledQueues {
         if ui.api.is_held() {
             return Self::default();
         }
-        let mut asked = Vec::new();
-        for (kind, name) in waiting(described).into_iter().take(QUEUES_MAX) {
-            asked.push(async move {
-                let queue =
-                    tokio::time::timeout(WITHIN, task_queues::describe(ui, namespace, &name, kind))
-                        .await;
+
+        let mut checks = Vec::new();
+        for (kind, name) in waiting_queues(described).into_iter().take(QUEUES_MAX) {
+            checks.push(async move {
+                let queue = tokio::time::timeout(
+                    DESCRIBE_TIMEOUT,
+                    task_queues::describe(ui, namespace, &name, kind),
+                )
+                .await;
                 matches!(queue, Ok(Ok(queue)) if queue.pollers.is_empty()).then_some((kind, name))
             });
         }
-        Self(join_all(asked).await.into_iter().flatten().collect())
+        Self(join_all(checks).await.into_iter().flatten().collect())
     }
 
-    /// A hash of the run and this warning.
-    pub fn print(&self, described: &DescribeWorkflowExecutionResponse) -> live::Print {
+    /// A fingerprint that changes when the run or this warning does.
+    pub fn fingerprint(&self, described: &DescribeWorkflowExecutionResponse) -> live::Fingerprint {
         let mut hasher = DefaultHasher::new();
-        (live::print(described)?, &self.0).hash(&mut hasher);
+        (live::fingerprint(described)?, &self.0).hash(&mut hasher);
         Some(hasher.finish())
     }
 
@@ -69,20 +73,28 @@ impl UnpolledQueues {
 }
 
 /// The queues of the tasks that no worker has started.
-fn waiting(described: &DescribeWorkflowExecutionResponse) -> BTreeSet<(TaskQueueType, String)> {
+fn waiting_queues(
+    described: &DescribeWorkflowExecutionResponse,
+) -> BTreeSet<(TaskQueueType, String)> {
     let info = described.workflow_execution_info.as_ref();
     let Some(info) = info.filter(|info| info.status() == WorkflowExecutionStatus::Running) else {
         return BTreeSet::new();
     };
-    let task = described.pending_workflow_task.iter();
-    let task = task.filter(|task| task.state() == PendingWorkflowTaskState::Scheduled);
+
+    let workflow_task = described
+        .pending_workflow_task
+        .iter()
+        .filter(|task| task.state() == PendingWorkflowTaskState::Scheduled);
+
     let activities = described
         .pending_activities
         .iter()
         .filter(|activity| activity.state() == PendingActivityState::Scheduled)
         .filter_map(|activity| activity.activity_options.as_ref()?.task_queue.as_ref())
         .map(|queue| (TaskQueueType::Activity, queue.name.clone()));
-    task.map(|_| (TaskQueueType::Workflow, info.task_queue.clone()))
+
+    workflow_task
+        .map(|_| (TaskQueueType::Workflow, info.task_queue.clone()))
         .chain(activities)
         .collect()
 }
