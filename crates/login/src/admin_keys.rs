@@ -3,9 +3,9 @@
 use mainstay_access::{ApiKey, Caller, CallerKind, is_api_key};
 
 /// The name of a key that the file does not name.
-const NAME: &str = "admin-key";
+const DEFAULT_NAME: &str = "admin-key";
 
-/// The keys of a file.
+/// The admin keys of a file, each as the hash of its secret and its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdminKeys(Vec<(Vec<u8>, String)>);
 
@@ -16,46 +16,53 @@ impl AdminKeys {
     /// If a line is malformed. The error does not quote it, since it may hold a key.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut keys = Vec::new();
-        for (at, line) in text.lines().enumerate() {
+        for (index, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default().trim();
-            let (hash, name) = line.split_once(char::is_whitespace).unwrap_or((line, NAME));
+            let (hash, name) = line
+                .split_once(char::is_whitespace)
+                .unwrap_or((line, DEFAULT_NAME));
             if line.is_empty() {
                 continue;
             }
-            let wrong = |what: &str| format!("line {}: {what}", at + 1);
+
+            let line_error = |message: &str| format!("line {}: {message}", index + 1);
             if is_api_key(hash) {
-                return Err(wrong(
+                return Err(line_error(
                     "this is a key, and only its hash belongs here: mainstay auth hash prints it",
                 ));
             }
-            let hash = read_hash(hash)
-                .ok_or_else(|| wrong("this is not a hash as printed by mainstay auth hash"))?;
+            let hash = parse_hash(hash)
+                .ok_or_else(|| line_error("this is not a hash as printed by mainstay auth hash"))?;
             keys.push((hash, name.trim().to_owned()));
         }
         Ok(Self(keys))
     }
 
-    /// The caller for a key that the file lists.
+    /// The admin caller for a key; `None` if the file does not list it.
     #[must_use]
     pub fn caller(&self, key: &ApiKey) -> Option<Caller> {
         // No early exit, so the timing does not reveal which entry matched.
-        let found = self.0.iter().fold(
-            None,
-            |found, (hash, name)| if key.matches(hash) { Some(name) } else { found },
-        );
-        found.map(|name| Caller {
+        let matched_name = self.0.iter().fold(None, |matched_name, (hash, name)| {
+            if key.matches(hash) {
+                Some(name)
+            } else {
+                matched_name
+            }
+        });
+        matched_name.map(|name| Caller {
             key_id: key.id().to_owned(),
             ..Caller::admin(CallerKind::Key, name)
         })
     }
 }
 
-fn read_hash(text: &str) -> Option<Vec<u8>> {
+/// Decodes a hash of 32 bytes from hexadecimal.
+fn parse_hash(text: &str) -> Option<Vec<u8>> {
     if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
     (0..32)
-        .map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok())
+        .map(|index| u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok())
         .collect()
 }
 
@@ -81,7 +88,10 @@ mod tests {
             hash(&other).to_uppercase()
         );
         let keys = AdminKeys::parse(&text).unwrap();
-        let caller = |key| keys.caller(key).map(|found| (found.name, found.key_id));
+        let caller = |key| {
+            keys.caller(key)
+                .map(|matched_name| (matched_name.name, matched_name.key_id))
+        };
         assert_eq!(caller(&one), Some(("admin-key".into(), one.id().into())));
         assert_eq!(
             caller(&other),
@@ -93,10 +103,10 @@ mod tests {
     #[test]
     fn an_error_does_not_quote_a_key() {
         let key = ApiKey::new([1, 2, 3]).reveal();
-        let wrong = AdminKeys::parse(&format!("\n{key}")).unwrap_err();
+        let line_error = AdminKeys::parse(&format!("\n{key}")).unwrap_err();
         assert!(
-            wrong.starts_with("line 2: this is a key") && !wrong.contains(&key),
-            "{wrong}"
+            line_error.starts_with("line 2: this is a key") && !line_error.contains(&key),
+            "{line_error}"
         );
         assert!(
             AdminKeys::parse("abc")

@@ -17,7 +17,7 @@ use crate::key_sources::KeySources;
 use crate::tokens::{Permissions, Token, subject};
 
 /// The default JWKS refresh interval.
-const REFRESH: Duration = Duration::from_secs(600);
+const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,12 +30,13 @@ pub struct InvalidSetting {
 
 /// Authenticates tokens and certificates. Its configuration can be reloaded while it is in use.
 pub struct Login {
-    setup: RwLock<Arc<Setup>>,
+    config: RwLock<Arc<Config>>,
     admin_keys: RwLock<AdminKeys>,
     epoch: Arc<Epoch>,
 }
 
-struct Setup {
+/// The rules and JWT settings in effect, which a reload replaces as a whole.
+struct Config {
     rules: Rules,
     audience: Option<String>,
     issuers: Vec<String>,
@@ -43,25 +44,29 @@ struct Setup {
     keys: KeySources,
 }
 
-impl Setup {
+impl Config {
+    /// Validates the settings. JWKS sources that `previous` has too keep their cached keys.
     fn new(
         rules: Rules,
         jwt: &JwtSettings,
         epoch: &Arc<Epoch>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<Self, InvalidSetting> {
-        let wrong = |name| move |text| InvalidSetting { name, text };
-        let form = jwt.permissions_regex.as_deref();
-        let permissions = Permissions::new(jwt.permissions_claim.as_deref(), form)
-            .map_err(wrong("permissions_regex"))?;
-        let fetcher = Fetcher::new(jwt.ca.as_deref().map(Path::new)).map_err(wrong("ca"))?;
+        let invalid_setting = |name| move |text| InvalidSetting { name, text };
+        let regex = jwt.permissions_regex.as_deref();
+        let permissions = Permissions::new(jwt.permissions_claim.as_deref(), regex)
+            .map_err(invalid_setting("permissions_regex"))?;
+        let fetcher =
+            Fetcher::new(jwt.ca.as_deref().map(Path::new)).map_err(invalid_setting("ca"))?;
+
         let refresh = jwt
             .refresh
             .filter(|span| *span > Duration::ZERO)
-            .unwrap_or(REFRESH);
-        let before = before.map(|setup| &setup.keys);
-        let keys = KeySources::new(&jwt.key_sources, fetcher, refresh, epoch, before)
-            .map_err(wrong("key_sources"))?;
+            .unwrap_or(DEFAULT_REFRESH_INTERVAL);
+        let previous = previous.map(|config| &config.keys);
+        let keys = KeySources::new(&jwt.key_sources, fetcher, refresh, epoch, previous)
+            .map_err(invalid_setting("key_sources"))?;
+
         Ok(Self {
             rules,
             audience: jwt.audience.clone(),
@@ -79,9 +84,9 @@ impl Login {
     /// If a setting cannot be used.
     pub fn new(rules: Rules, jwt: &JwtSettings) -> Result<Self, InvalidSetting> {
         let epoch = Arc::default();
-        let setup = RwLock::new(Arc::new(Setup::new(rules, jwt, &epoch, None)?));
+        let config = RwLock::new(Arc::new(Config::new(rules, jwt, &epoch, None)?));
         Ok(Self {
-            setup,
+            config,
             admin_keys: RwLock::default(),
             epoch,
         })
@@ -101,37 +106,38 @@ impl Login {
     /// # Errors
     /// If a setting is invalid; the old configuration then stays in effect.
     pub fn replace(&self, rules: Rules, jwt: &JwtSettings) -> Result<(), InvalidSetting> {
-        let before = self.setup();
-        let setup = Setup::new(rules, jwt, &self.epoch, Some(&before))?;
-        *self.setup.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(setup);
+        let previous = self.config();
+        let config = Config::new(rules, jwt, &self.epoch, Some(&previous))?;
+        *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
         self.epoch.raise();
         Ok(())
     }
 
     /// Refreshes the JWKS sources that are due. Call it every few seconds.
     pub async fn refresh(&self, now: Timestamp) {
-        self.setup().keys.refresh(now).await;
+        self.config().keys.refresh(now).await;
     }
 
     /// Warnings about insecure settings and failing JWKS sources.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        let setup = self.setup();
-        let open = setup.keys.insecure_urls();
-        let mut warnings: Vec<String> = open
+        let config = self.config();
+        let insecure_urls = config.keys.insecure_urls();
+        let mut warnings: Vec<String> = insecure_urls
             .map(|source| {
                 format!("{source} is not encrypted: a man in the middle could substitute signing keys; use https:")
             })
             .collect();
-        warnings.extend(setup.keys.problems());
-        if setup.audience.is_none() && !setup.keys.is_empty() {
+        warnings.extend(config.keys.problems());
+
+        if config.audience.is_none() && !config.keys.is_empty() {
             warnings.push(
                 "no audience is set, so every token of the identity provider is accepted, even one issued for another \
                  service; set --jwt-audience"
                     .into(),
             );
         }
-        if setup.issuers.is_empty() && !setup.keys.is_empty() {
+        if config.issuers.is_empty() && !config.keys.is_empty() {
             warnings.push(
                 "no issuer is set, so a token of another tenant of the identity provider is accepted if the same keys \
                  sign it; set --jwt-issuer to the iss claim of your tokens"
@@ -141,20 +147,23 @@ impl Login {
         warnings
     }
 
-    /// Maps verified claims to a caller, who may have no role.
+    /// Maps verified claims to a caller, who may have no role. `until` is when the caller's credentials expire.
     ///
     /// # Errors
     /// If they have no subject.
     pub fn caller(&self, claims: &Claims, until: Option<Timestamp>) -> Result<Caller, AuthError> {
-        let setup = self.setup();
+        let config = self.config();
         let name = subject(claims)?.to_owned();
-        let (mut grants, remarks) = setup.permissions.read(claims);
-        remarks
-            .iter()
-            .for_each(|remark| tracing::warn!(caller = name, "{remark}"));
-        let verdicts = setup.rules.explain_claims(claims);
+
+        let (mut grants, remarks) = config.permissions.read(claims);
+        for remark in &remarks {
+            tracing::warn!(caller = name, "{remark}");
+        }
+
+        let verdicts = config.rules.explain_claims(claims);
         log_remarks(&name, &verdicts);
         grants.extend(sum(&verdicts));
+
         Ok(Caller {
             kind: CallerKind::Jwt,
             name,
@@ -164,8 +173,9 @@ impl Login {
         })
     }
 
-    fn setup(&self) -> Arc<Setup> {
-        self.setup
+    /// A snapshot of the configuration, so that no lock is held across a fetch.
+    fn config(&self) -> Arc<Config> {
+        self.config
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -183,31 +193,34 @@ impl Login {
         caller.ok_or_else(|| rejected(format!("there is no API key with the id {}", key.id())))
     }
 
+    /// Authenticates a bearer token, which is an admin key or a JWT.
     async fn authenticate(&self, text: &str, now: Timestamp) -> Result<Caller, AuthError> {
         if is_api_key(text) {
             return self.authenticate_admin_key(text);
         }
-        let setup = self.setup();
-        if setup.keys.is_empty() {
+
+        let config = self.config();
+        if config.keys.is_empty() {
             return Err(AuthError::Rejected(
                 "JWTs are not accepted: no --jwt-key-source is set".into(),
             ));
         }
+
         let token = Token::read(text)?;
         // Check the claims first, so that a token that can never be valid triggers no JWKS fetch.
-        let until = token.check_claims(setup.audience.as_deref(), now)?;
-        token.check_issuer(&setup.issuers)?;
-        token.check_signature(&setup.keys, now).await?;
+        let until = token.check_claims(config.audience.as_deref(), now)?;
+        token.check_issuer(&config.issuers)?;
+        token.check_signature(&config.keys, now).await?;
         self.caller(&token.claims, Some(until))
     }
 }
 
+/// Logs the warnings that the rules produced for a caller, each with the line of its rule.
 fn log_remarks(caller: &str, verdicts: &[Verdict<'_>]) {
     for verdict in verdicts {
-        verdict
-            .remarks
-            .iter()
-            .for_each(|remark| tracing::warn!(caller, rule = verdict.line, "{remark}"));
+        for remark in &verdict.remarks {
+            tracing::warn!(caller, rule = verdict.line, "{remark}");
+        }
     }
 }
 
@@ -231,20 +244,23 @@ impl Authenticator for Login {
     }
 
     fn certificate(&self, certificate: &Certificate) -> Option<Caller> {
-        let setup = self.setup();
-        let verdicts = setup.rules.explain_certificate(certificate);
+        let config = self.config();
+        let verdicts = config.rules.explain_certificate(certificate);
         let name = name_of(certificate);
         log_remarks(&name, &verdicts);
+
         let grants = sum(&verdicts);
-        let until = Some(certificate.not_after);
-        let caller = Caller {
+        // A certificate without any role does not authenticate its holder.
+        if grants.is_empty() {
+            return None;
+        }
+        Some(Caller {
             kind: CallerKind::Certificate,
             name,
             key_id: String::new(),
             grants,
-            until,
-        };
-        (!caller.grants.is_empty()).then_some(caller)
+            until: Some(certificate.not_after),
+        })
     }
 
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {

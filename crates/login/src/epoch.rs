@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// Shared by the rules, the admin keys and the JWKS sources.
+/// Counts changes of what authentication depends on: the rules, the admin keys and the JWKS sources.
 #[derive(Debug, Default)]
 pub struct Epoch {
     count: AtomicU64,

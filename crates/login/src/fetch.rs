@@ -15,7 +15,7 @@ use mainstay_runtime::http_client::{HttpClient, HttpError};
 
 /// Timeout of a request, including DNS, handshakes and redirects.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum response size.
+/// The size limit of a response or file, in bytes.
 const SIZE_MAX: usize = 1 << 20;
 /// Maximum number of redirects.
 const REDIRECTS_MAX: usize = 3;
@@ -49,6 +49,7 @@ impl Address {
         let Some(path) = text.strip_prefix("file:") else {
             return Web::parse(text).map(Self::Web);
         };
+
         let path = path
             .strip_prefix("//localhost")
             .or_else(|| path.strip_prefix("//"))
@@ -58,6 +59,7 @@ impl Address {
                 "{text} needs an absolute path, as in file:///etc/mainstay/keys.json"
             ));
         }
+
         let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
         Ok(Self::File(PathBuf::from(path.into_owned())))
     }
@@ -81,6 +83,7 @@ impl Web {
                 ));
             }
         };
+
         let Some(authority) = uri.authority() else {
             return Err(format!("{text:?} has no host"));
         };
@@ -91,6 +94,7 @@ impl Web {
                 authority.host()
             ));
         }
+
         let host = authority.host().to_owned();
         Ok(Self { uri, host, has_tls })
     }
@@ -109,15 +113,16 @@ impl Web {
                 .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
     }
 
-    /// Resolves a redirect. A downgrade from HTTPS is an error.
+    /// Resolves the `Location` of a redirect, which is a URL or an absolute path. A downgrade from HTTPS is an error.
     fn redirected(&self, location: &str) -> Result<Self, Problem> {
-        let next = match location.strip_prefix('/') {
-            Some(_) if !location.starts_with("//") => {
-                let scheme = if self.has_tls { "https" } else { "http" };
-                Self::parse(&format!("{scheme}://{}{location}", self.host_and_port()))?
-            }
-            _ => Self::parse(location)?,
+        let is_path = location.starts_with('/') && !location.starts_with("//");
+        let next = if is_path {
+            let scheme = if self.has_tls { "https" } else { "http" };
+            Self::parse(&format!("{scheme}://{}{location}", self.host_and_port()))?
+        } else {
+            Self::parse(location)?
         };
+
         if self.has_tls && !next.has_tls {
             return Err(format!(
                 "{} redirects to an unencrypted URL, {}",
@@ -144,7 +149,7 @@ impl std::fmt::Display for Web {
 #[derive(Clone)]
 pub struct Fetcher {
     client: Arc<dyn HttpClient>,
-    /// Without the proxy, if the environment names one.
+    /// A fallback client that bypasses the proxy; `None` if the environment names no proxy.
     direct: Option<Arc<dyn HttpClient>>,
 }
 
@@ -154,12 +159,12 @@ impl Fetcher {
     /// # Errors
     /// If the file cannot be used.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Problem> {
-        // Requests are minutes apart.
         let options = Options {
             ca_file: ca_file.map(Path::to_owned),
             ..Options::default()
         };
-        let names = [
+
+        let proxy_variables = [
             "HTTPS_PROXY",
             "https_proxy",
             "HTTP_PROXY",
@@ -167,15 +172,18 @@ impl Fetcher {
             "ALL_PROXY",
             "all_proxy",
         ];
-        let has_proxy = names.iter().any(|name| std::env::var_os(name).is_some());
-        let direct = has_proxy
-            .then(|| {
-                Client::new(Options {
-                    ignores_proxy: true,
-                    ..options.clone()
-                })
-            })
-            .transpose()?;
+        let has_proxy = proxy_variables
+            .iter()
+            .any(|name| std::env::var_os(name).is_some());
+        let direct = if has_proxy {
+            Some(Client::new(Options {
+                ignores_proxy: true,
+                ..options.clone()
+            })?)
+        } else {
+            None
+        };
+
         Ok(Self {
             client: Arc::new(Client::new(options)?),
             direct: direct.map(|client| Arc::new(client) as _),
@@ -188,27 +196,30 @@ impl Fetcher {
     /// On any status but 200, an oversized response or a timeout.
     pub async fn get(&self, address: &Address) -> Result<Bytes, Problem> {
         let web = match address {
-            Address::File(path) => return read(path),
+            Address::File(path) => return read_file(path),
             Address::Web(web) => web,
         };
-        let all = async {
-            let mut at = web.clone();
+
+        let follow_redirects = async {
+            let mut current = web.clone();
             for _ in 0..=REDIRECTS_MAX {
-                let response = self.exchange(&at, Request::get("/"), Bytes::new()).await?;
+                let response = self
+                    .exchange(&current, Request::get("/"), Bytes::new())
+                    .await?;
                 match (
                     response.status(),
                     response.headers().get(LOCATION).map(|text| text.to_str()),
                 ) {
                     (StatusCode::OK, _) => return Ok(response.into_body()),
                     (status, Some(Ok(location))) if status.is_redirection() => {
-                        at = at.redirected(location)?
+                        current = current.redirected(location)?
                     }
-                    (status, _) => return Err(format!("{at} returned {status}")),
+                    (status, _) => return Err(format!("{current} returned {status}")),
                 }
             }
             Err(format!("{web} redirects too many times"))
         };
-        with_timeout(web, all).await
+        with_timeout(web, follow_redirects).await
     }
 
     /// Sends a request to `web` and returns the response, whatever its status.
@@ -224,6 +235,7 @@ impl Fetcher {
         with_timeout(web, self.exchange(web, request, body.into())).await
     }
 
+    /// Sends one request to `web`, which replaces the request's URI. It has no timeout and follows no redirects.
     async fn exchange(
         &self,
         web: &Web,
@@ -236,18 +248,23 @@ impl Fetcher {
             .body(body);
         let request =
             request.map_err(|error| format!("the request for {web} is invalid: {error}"))?;
+
         let mut response = self.client.send(request.clone(), SIZE_MAX).await;
-        // Release 0.1.1 used no proxy, and that of its environment may not reach the provider.
-        if let (Err(HttpError::Transport(why)), Some(direct), false) =
-            (&response, &self.direct, web.is_loopback())
-            && let Ok(answer) = direct.send(request, SIZE_MAX).await
+
+        // The proxy may be unable to reach the provider. Release 0.1.1 ignored proxies, so a direct attempt keeps such
+        // a setup working after an upgrade.
+        if let Err(HttpError::Transport(why)) = &response
+            && let Some(direct) = &self.direct
+            && !web.is_loopback()
+            && let Ok(direct_response) = direct.send(request, SIZE_MAX).await
         {
             tracing::warn!(
                 component = "auth",
                 "{web} is reached only without the proxy ({why}); add its host to NO_PROXY"
             );
-            response = Ok(answer);
+            response = Ok(direct_response);
         }
+
         response.map_err(|error| match error {
             HttpError::TooLarge => format!("{web} sent an invalid response: it is larger than {} MiB", SIZE_MAX >> 20),
             HttpError::Transport(why) if why.contains("UnknownIssuer") => {
@@ -262,7 +279,7 @@ async fn with_timeout<T>(
     web: &Web,
     response: impl Future<Output = Result<T, Problem>>,
 ) -> Result<T, Problem> {
-    let late = |_| {
+    let timed_out = |_| {
         Err(format!(
             "{web} did not respond within {} s",
             TIMEOUT.as_secs()
@@ -270,20 +287,22 @@ async fn with_timeout<T>(
     };
     tokio::time::timeout(TIMEOUT, response)
         .await
-        .unwrap_or_else(late)
+        .unwrap_or_else(timed_out)
 }
 
-fn read(path: &Path) -> Result<Bytes, Problem> {
-    let failed = |error| format!("{} cannot be read: {error}", path.display());
+/// Reads a regular file of at most [`SIZE_MAX`] bytes.
+fn read_file(path: &Path) -> Result<Bytes, Problem> {
+    let unreadable = |error| format!("{} cannot be read: {error}", path.display());
     // Reading a FIFO or a device could block forever.
-    if !std::fs::metadata(path).map_err(failed)?.is_file() {
+    if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
         return Err(format!("{} is not a regular file", path.display()));
     }
+
     let mut content = Vec::new();
-    let file = std::fs::File::open(path).map_err(failed)?;
+    let file = std::fs::File::open(path).map_err(unreadable)?;
     file.take(SIZE_MAX as u64 + 1)
         .read_to_end(&mut content)
-        .map_err(failed)?;
+        .map_err(unreadable)?;
     match content.len() {
         ..=SIZE_MAX => Ok(content.into()),
         _ => Err(format!(

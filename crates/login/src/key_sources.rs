@@ -1,6 +1,7 @@
 //! JWKS cache: the public keys with which identity providers sign their tokens.
 //!
-//! A source that fails keeps its last keys, so an outage of the provider locks out nobody who already has a token.
+//! A source that fails keeps its last keys, so clients that already have a token are not locked out by an outage of the
+//! provider.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,16 +21,17 @@ use crate::fetch::{Address, Fetcher, Problem};
 
 /// Minimum interval between fetches of a source, however many unknown key ids arrive.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// Keys used per source. Providers have a handful.
+/// How many keys of a source are used. Providers have a handful.
 const KEYS_MAX: usize = 100;
 /// Capacity of the negative cache of key ids.
-const MISSING_MAX: usize = 1_000;
+const MISSING_KEY_IDS_MAX: usize = 1_000;
 
 /// The parts of a JWS that signature verification needs.
 pub(crate) struct SignedMessage<'a> {
     /// The `kid` header, if present.
     pub key: Option<&'a str>,
     pub algorithm: Algorithm,
+    /// The signed text: the token's header and claims, as they were encoded.
     pub message: &'a str,
     pub signature: &'a str,
 }
@@ -54,16 +56,17 @@ struct Key {
 pub struct KeySources {
     sources: Vec<Arc<Source>>,
     fetcher: Fetcher,
-    /// The refresh interval.
-    refresh: Duration,
+    refresh_interval: Duration,
     /// Single flight: held while fetching for an unknown key id, so concurrent callers share one fetch.
     fetching: tokio::sync::Mutex<()>,
     /// Negative cache of key ids that no source had. Their tokens are rejected without another fetch.
-    missing: Mutex<BTreeSet<String>>,
+    missing_key_ids: Mutex<BTreeSet<String>>,
 }
 
+/// One JWKS document and its cached keys.
 struct Source {
-    text: String,
+    /// The URL as it was configured.
+    url: String,
     address: Address,
     /// Raised when keys change.
     epoch: Arc<Epoch>,
@@ -77,11 +80,19 @@ struct SourceState {
     keys: Option<Arc<Vec<Key>>>,
     /// The document that the keys were parsed from.
     content: bytes::Bytes,
-    tried: Option<Timestamp>,
-    /// The last successful fetch.
-    fetched: Option<Timestamp>,
+    /// When the last fetch began.
+    last_attempt: Option<Timestamp>,
+    /// When the last successful fetch began.
+    last_success: Option<Timestamp>,
     /// The error of the last fetch, if it failed.
     problem: Option<Problem>,
+}
+
+impl SourceState {
+    /// Whether the last fetch succeeded. One that is still running or was cancelled has not.
+    fn has_last_fetch_succeeded(&self) -> bool {
+        self.last_success.is_some() && self.last_success == self.last_attempt
+    }
 }
 
 /// Parses a JWKS. Keys that are not for signatures, or of an unsupported type, are skipped.
@@ -90,6 +101,7 @@ fn parse_jwks(content: &[u8]) -> Result<Vec<Key>, Problem> {
     struct Set {
         keys: Vec<Value>,
     }
+
     let set: Set = serde_json::from_slice(content)
         .map_err(|error| format!("is not a JWKS document: {error}"))?;
     let keys = set
@@ -118,6 +130,7 @@ fn normalized(mut key: Value) -> Value {
         let Ok(bytes) = URL_SAFE_NO_PAD.decode(url_safe) else {
             continue;
         };
+
         let zeros = if is_integer {
             bytes.iter().take_while(|byte| **byte == 0).count()
         } else {
@@ -128,10 +141,12 @@ fn normalized(mut key: Value) -> Value {
     key
 }
 
+/// Converts a JWK to a verification key; `None` if it is unsupported or not for signatures.
+///
 /// The key's type decides the allowed algorithms. Trusting the token's `alg` would allow algorithm confusion, such as
 /// using a public key as an HMAC secret.
 fn parse_jwk(key: &Jwk) -> Option<Key> {
-    let all: &[Algorithm] = match &key.algorithm {
+    let type_algorithms: &[Algorithm] = match &key.algorithm {
         AlgorithmParameters::RSA(_) => &[
             Algorithm::RS256,
             Algorithm::RS384,
@@ -151,20 +166,21 @@ fn parse_jwk(key: &Jwk) -> Option<Key> {
         }
         _ => return None,
     };
-    if key
-        .common
-        .public_key_use
-        .as_ref()
-        .is_some_and(|purpose| *purpose != PublicKeyUse::Signature)
-    {
+
+    let key_use = key.common.public_key_use.as_ref();
+    if key_use.is_some_and(|key_use| *key_use != PublicKeyUse::Signature) {
         return None;
     }
+
+    // A key that names an algorithm allows only that one.
     let algorithms = match key.common.key_algorithm {
-        None => all,
+        None => type_algorithms,
         Some(only) => {
             let only = Algorithm::try_from(only).ok()?;
-            let at = all.iter().position(|algorithm| *algorithm == only)?;
-            &all[at..=at]
+            let index = type_algorithms
+                .iter()
+                .position(|algorithm| *algorithm == only)?;
+            &type_algorithms[index..=index]
         }
     };
     Some(Key {
@@ -175,33 +191,37 @@ fn parse_jwk(key: &Jwk) -> Option<Key> {
 }
 
 impl Source {
-    /// Fetches the keys.
+    /// Fetches the keys, and advances the epoch if they changed. A failure keeps the cached keys, and is logged unless
+    /// it repeats the previous one.
     async fn fetch(&self, fetcher: &Fetcher, now: Timestamp) {
-        lock(&self.state).tried = Some(now);
-        let read = fetcher.get(&self.address).await.and_then(|content| {
-            let keys =
-                parse_jwks(&content).map_err(|problem| format!("{} {problem}", self.text))?;
+        lock(&self.state).last_attempt = Some(now);
+        let result = fetcher.get(&self.address).await.and_then(|content| {
+            let keys = parse_jwks(&content).map_err(|problem| format!("{} {problem}", self.url))?;
             Ok((content, keys))
         });
+
         let mut state = lock(&self.state);
-        match read {
+        match result {
             Ok((content, keys)) => {
                 if state.problem.take().is_some() {
-                    tracing::info!("fetching the JWKS {} works again", self.text);
+                    tracing::info!("fetching the JWKS {} works again", self.url);
                 }
-                (state.fetched, state.tried) = (Some(now), Some(now));
+                state.last_success = Some(now);
+                state.last_attempt = Some(now);
+
                 if state.keys.is_none() || state.content != content {
-                    (state.keys, state.content) = (Some(Arc::new(keys)), content);
+                    state.keys = Some(Arc::new(keys));
+                    state.content = content;
                     self.epoch.raise();
                 }
             }
             Err(problem) => {
                 if state.problem.as_ref() != Some(&problem) {
-                    let rest = match state.keys {
+                    let consequence = match state.keys {
                         Some(_) => "the cached keys stay in use",
                         None => "no token can be verified until it succeeds",
                     };
-                    tracing::warn!("fetching the JWKS failed: {problem}; {rest}");
+                    tracing::warn!("fetching the JWKS failed: {problem}; {consequence}");
                 }
                 state.problem = Some(problem);
             }
@@ -211,63 +231,62 @@ impl Source {
     /// Whether the minimum interval since the last fetch has passed.
     fn may_fetch(&self, now: Timestamp) -> bool {
         // Setting the clock back also ends the interval.
-        lock(&self.state)
-            .tried
-            .is_none_or(|tried| now < tried || now - tried >= FETCH_INTERVAL_MIN)
+        lock(&self.state).last_attempt.is_none_or(|last_attempt| {
+            now < last_attempt || now - last_attempt >= FETCH_INTERVAL_MIN
+        })
     }
 
-    /// Whether a periodic refresh is due.
-    fn is_due(&self, now: Timestamp, refresh: Duration) -> bool {
+    /// Whether a periodic refresh is due. It always is for a file, and after a fetch that failed or was cancelled.
+    fn is_due(&self, now: Timestamp, refresh_interval: Duration) -> bool {
         let state = lock(&self.state);
-        // This includes a fetch that was cancelled.
-        let failed = state.fetched.is_none() || state.fetched != state.tried;
-        let old = state
-            .fetched
-            .is_some_and(|fetched| now < fetched || now - fetched >= refresh);
-        failed || old || matches!(self.address, Address::File(_))
+        let is_stale = state.last_success.is_some_and(|last_success| {
+            now < last_success || now - last_success >= refresh_interval
+        });
+        let is_file = matches!(self.address, Address::File(_));
+        !state.has_last_fetch_succeeded() || is_stale || is_file
     }
 }
 
 impl KeySources {
-    /// Sources for these URLs. Those that are also in `before` keep their cached keys.
+    /// Creates sources for these URLs, without fetching. Those that are also in `previous` keep their cached keys.
     ///
     /// # Errors
     /// If a URL is invalid.
     pub fn new(
         addresses: &[String],
         fetcher: Fetcher,
-        refresh: Duration,
+        refresh_interval: Duration,
         epoch: &Arc<Epoch>,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<Self, Problem> {
-        let source = |text: &String| {
-            if let Some(same) =
-                before.and_then(|before| before.sources.iter().find(|source| source.text == *text))
+        let source_for = |url: &String| {
+            if let Some(existing) = previous
+                .and_then(|previous| previous.sources.iter().find(|source| source.url == *url))
             {
-                return Ok(same.clone());
+                return Ok(existing.clone());
             }
-            let (address, epoch) = (Address::parse(text)?, epoch.clone());
             Ok(Arc::new(Source {
-                text: text.clone(),
-                address,
-                epoch,
+                url: url.clone(),
+                address: Address::parse(url)?,
+                epoch: epoch.clone(),
                 state: Mutex::default(),
             }))
         };
+
         let sources = addresses
             .iter()
-            .map(source)
+            .map(source_for)
             .collect::<Result<_, Problem>>()?;
         Ok(Self {
             sources,
             fetcher,
-            refresh,
+            refresh_interval,
             fetching: tokio::sync::Mutex::default(),
-            missing: Mutex::default(),
+            missing_key_ids: Mutex::default(),
         })
     }
 
-    /// Whether there are none.
+    /// Whether no source is configured.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sources.is_empty()
@@ -275,11 +294,11 @@ impl KeySources {
 
     /// The URLs that are open to a man in the middle.
     pub fn insecure_urls(&self) -> impl Iterator<Item = &str> {
-        let open = |source: &&Arc<Source>| matches!(&source.address, Address::Web(web) if web.is_insecure());
+        let is_insecure = |source: &&Arc<Source>| matches!(&source.address, Address::Web(web) if web.is_insecure());
         self.sources
             .iter()
-            .filter(open)
-            .map(|source| source.text.as_str())
+            .filter(is_insecure)
+            .map(|source| source.url.as_str())
     }
 
     /// The errors of sources whose last fetch failed.
@@ -295,7 +314,7 @@ impl KeySources {
         let due = self
             .sources
             .iter()
-            .filter(|source| source.may_fetch(now) && source.is_due(now, self.refresh));
+            .filter(|source| source.may_fetch(now) && source.is_due(now, self.refresh_interval));
         join_all(due.map(|source| source.fetch(&self.fetcher, now))).await;
     }
 
@@ -312,6 +331,8 @@ impl KeySources {
         if verification != Verification::UnknownKey {
             return Ok(verification);
         }
+
+        // Callers that waited for this lock find the sources just fetched, and only look at the cache again.
         let _fetching = self.fetching.lock().await;
         let fetchable: Vec<&Arc<Source>> = self
             .sources
@@ -329,28 +350,34 @@ impl KeySources {
         if verification != Verification::UnknownKey {
             return Ok(verification);
         }
+
+        // The key may be in a source that could not be read, so the token must not be rejected for good.
         for source in &self.sources {
             let state = lock(&source.state);
-            if state.fetched.is_none() || state.fetched != state.tried {
+            if !state.has_last_fetch_succeeded() {
                 // Unauthenticated clients see this text, so the URL and the cause go only to the log.
                 return Err("the identity provider's signing keys are unavailable; try again in a few seconds".into());
             }
         }
-        // A token without a key id is cached by its signature.
-        let name = signed.key.unwrap_or(signed.signature);
-        let mut missing = lock(&self.missing);
-        if !fetched_all && !missing.contains(name) {
+
+        // If the minimum interval kept a source from being fetched, the key may be newer than the cache. So the client
+        // is told to retry, unless a complete fetch has missed this key before. A token without a key id is remembered
+        // by its signature.
+        let key_id = signed.key.unwrap_or(signed.signature);
+        let mut missing_key_ids = lock(&self.missing_key_ids);
+        if !fetched_all && !missing_key_ids.contains(key_id) {
             return Err("the token's signing key was not in the last fetched JWKS; try again in a few seconds".into());
         }
-        missing.insert(name.to_owned());
-        if missing.len() > MISSING_MAX {
-            missing.pop_first();
+        missing_key_ids.insert(key_id.to_owned());
+        if missing_key_ids.len() > MISSING_KEY_IDS_MAX {
+            missing_key_ids.pop_first();
         }
         Ok(Verification::UnknownKey)
     }
 
+    /// Verifies a signature with the cached keys that have the token's key id, or with all if it names none.
     fn verify_cached(&self, signed: &SignedMessage<'_>) -> Verification {
-        let mut wrong = None;
+        let mut rejection = None;
         for source in &self.sources {
             let Some(keys) = lock(&source.state).keys.clone() else {
                 continue;
@@ -360,7 +387,7 @@ impl KeySources {
                 .filter(|key| signed.key.is_none() || key.id.as_deref() == signed.key)
             {
                 if !key.algorithms.contains(&signed.algorithm) {
-                    wrong.get_or_insert_with(|| {
+                    rejection.get_or_insert_with(|| {
                         format!(
                             "its key does not allow the algorithm {:?}",
                             signed.algorithm
@@ -368,18 +395,21 @@ impl KeySources {
                     });
                     continue;
                 }
+
                 let message = signed.message.as_bytes();
                 if crypto::verify(signed.signature, message, &key.key, signed.algorithm)
-                    .is_ok_and(|good| good)
+                    .is_ok_and(|is_valid| is_valid)
                 {
                     return Verification::Valid;
                 }
-                wrong = Some("its signature is invalid".to_owned());
+                rejection = Some("its signature is invalid".to_owned());
             }
         }
+
         // Without a key id, the right key may be one that is not cached yet.
-        wrong
-            .filter(|_| signed.key.is_some())
-            .map_or(Verification::UnknownKey, Verification::Invalid)
+        match rejection {
+            Some(reason) if signed.key.is_some() => Verification::Invalid(reason),
+            _ => Verification::UnknownKey,
+        }
     }
 }

@@ -89,8 +89,9 @@ struct DiscoveryDocument {
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
+/// The cached result of discovery.
 struct ProviderMetadata {
-    at: Timestamp,
+    fetched_at: Timestamp,
     discovery: DiscoveryDocument,
     keys: KeySources,
 }
@@ -107,6 +108,7 @@ struct TokenResponse {
 pub struct OpenId {
     settings: OpenIdSettings,
     fetcher: Fetcher,
+    /// `None` until the first successful discovery.
     provider: Mutex<Option<Arc<ProviderMetadata>>>,
 }
 
@@ -158,7 +160,10 @@ impl OpenId {
         now: Timestamp,
     ) -> Result<AuthorizationRequest, AuthError> {
         let provider = self.discover(now).await?;
-        let [state, nonce, verifier] = [random()?, random()?, random()?];
+        let state = random_token()?;
+        let nonce = random_token()?;
+        let verifier = random_token()?;
+
         let scopes = ["openid"]
             .into_iter()
             .chain(self.settings.scopes.iter().map(String::as_str));
@@ -175,11 +180,10 @@ impl OpenId {
             ),
             ("code_challenge_method", "S256"),
         ]);
-        let address = &provider.discovery.authorization_endpoint;
-        let address = format!(
-            "{address}{}{query}",
-            if address.contains('?') { '&' } else { '?' }
-        );
+        let endpoint = &provider.discovery.authorization_endpoint;
+        let separator = if endpoint.contains('?') { '&' } else { '?' };
+        let address = format!("{endpoint}{separator}{query}");
+
         Ok(AuthorizationRequest {
             address,
             state,
@@ -206,23 +210,26 @@ impl OpenId {
     ) -> Result<Claims, AuthError> {
         let provider = self.discover(now).await?;
         let tokens = self
-            .redeem(&provider.discovery, pending, redirect_uri, code)
+            .exchange_code(&provider.discovery, pending, redirect_uri, code)
             .await?;
+
+        // The ID token must be for this client, from this provider, and for this login.
         let token = Token::read(&tokens.id_token)?;
         token.check_claims(Some(&self.settings.client_id), now)?;
         let expected = [
             ("iss", &provider.discovery.issuer),
             ("nonce", &pending.nonce),
         ];
-        if let Some((name, _)) = expected
-            .into_iter()
-            .find(|(name, value)| token.claims.get(*name) != Some(&(*value).as_str().into()))
-        {
-            return Err(AuthError::Rejected(format!(
-                "the ID token belongs to another login: its {name} does not match"
-            )));
+        for (name, value) in expected {
+            if token.claims.get(name) != Some(&value.as_str().into()) {
+                return Err(AuthError::Rejected(format!(
+                    "the ID token belongs to another login: its {name} does not match"
+                )));
+            }
         }
         token.check_signature(&provider.keys, now).await?;
+
+        // The user info only adds claims, so the login succeeds without it.
         let mut userinfo = Claims::new();
         if let (Some(address), Some(access_token)) =
             (&provider.discovery.userinfo_endpoint, &tokens.access_token)
@@ -236,7 +243,7 @@ impl OpenId {
     }
 
     /// Exchanges a code for tokens. The PKCE verifier proves that we started this login.
-    async fn redeem(
+    async fn exchange_code(
         &self,
         discovery: &DiscoveryDocument,
         pending: &PendingLogin,
@@ -249,25 +256,39 @@ impl OpenId {
             ("redirect_uri", redirect_uri),
             ("code_verifier", &pending.verifier),
         ];
-        let id = &self.settings.client_id;
-        let known = discovery.token_endpoint_auth_methods_supported.as_deref();
-        let by_header =
-            known.is_none_or(|known| known.iter().any(|method| method == "client_secret_basic"));
+
+        // A provider that lists no methods supports HTTP Basic authentication, as the specification says.
+        let client_id = &self.settings.client_id;
+        let auth_methods = discovery.token_endpoint_auth_methods_supported.as_deref();
+        let uses_basic_auth = auth_methods.is_none_or(|auth_methods| {
+            auth_methods
+                .iter()
+                .any(|method| method == "client_secret_basic")
+        });
         let mut request =
             Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         match &self.settings.client_secret {
-            Some(secret) if by_header => {
-                let pair = STANDARD.encode(format!("{}:{}", encoded(id), encoded(secret)));
-                request =
-                    request.header(AUTHORIZATION, sensitive_header(&format!("Basic {pair}"))?);
+            Some(secret) if uses_basic_auth => {
+                let credentials = STANDARD.encode(format!(
+                    "{}:{}",
+                    form_encoded(client_id),
+                    form_encoded(secret)
+                ));
+                request = request.header(
+                    AUTHORIZATION,
+                    sensitive_header(&format!("Basic {credentials}"))?,
+                );
             }
-            Some(secret) => fields.extend([("client_id", id.as_str()), ("client_secret", secret)]),
-            None => fields.push(("client_id", id)),
+            Some(secret) => {
+                fields.extend([("client_id", client_id.as_str()), ("client_secret", secret)])
+            }
+            None => fields.push(("client_id", client_id)),
         }
+
         let address = &discovery.token_endpoint;
         let response = self
             .fetcher
-            .send(&web(address)?, request, form(&fields))
+            .send(&parse_url(address)?, request, form(&fields))
             .await
             .map_err(unavailable)?;
         match response.status() {
@@ -291,16 +312,19 @@ impl OpenId {
         access_token: &str,
         id_token: &Claims,
     ) -> Result<Claims, Problem> {
-        let text = |error| match error {
-            AuthError::Rejected(text) | AuthError::Unavailable(text) => text,
+        let error_text = |error| match error {
+            AuthError::Rejected(error_text) | AuthError::Unavailable(error_text) => error_text,
         };
-        let header = sensitive_header(&format!("Bearer {access_token}")).map_err(text)?;
+
+        let header = sensitive_header(&format!("Bearer {access_token}")).map_err(error_text)?;
         let request = Request::get("/").header(AUTHORIZATION, header);
         let response = self
             .fetcher
             .send(&Web::parse(address)?, request, String::new())
             .await;
-        let response = response.map_err(unavailable).map_err(text)?;
+        let response = response.map_err(unavailable).map_err(error_text)?;
+
+        // The response is not signed, so it counts only if it is about the ID token's subject.
         let claims: Claims = serde_json::from_slice(response.body()).unwrap_or_default();
         if response.status() != StatusCode::OK || claims.get("sub") != id_token.get("sub") {
             return Err(format!("{address} returned no matching user info"));
@@ -308,19 +332,20 @@ impl OpenId {
         Ok(claims)
     }
 
+    /// The provider's metadata, from the cache or else from its discovery document.
     async fn discover(&self, now: Timestamp) -> Result<Arc<ProviderMetadata>, AuthError> {
-        let before = lock(&self.provider).clone();
-        if let Some(known) = before
-            .as_ref()
-            .filter(|known| now - known.at < DISCOVERY_TTL)
+        let cached = lock(&self.provider).clone();
+        if let Some(provider) = cached
+            && now - provider.fetched_at < DISCOVERY_TTL
         {
-            return Ok(known.clone());
+            return Ok(provider);
         }
+
         let issuer = self.settings.issuer.trim_end_matches('/');
         let address = format!("{issuer}{DISCOVERY_PATH}");
         let text = self
             .fetcher
-            .get(&Address::Web(web(&address)?))
+            .get(&Address::Web(parse_url(&address)?))
             .await
             .map_err(unavailable)?;
         let discovery: DiscoveryDocument = serde_json::from_slice(&text).map_err(|error| {
@@ -329,16 +354,18 @@ impl OpenId {
             ))
         })?;
         if discovery.issuer.trim_end_matches('/') != issuer {
-            let told = &discovery.issuer;
+            let actual_issuer = &discovery.issuer;
             return Err(AuthError::Unavailable(format!(
-                "{address} gives the issuer {told}; is that what --oidc-issuer should be?"
+                "{address} gives the issuer {actual_issuer}; is that what --oidc-issuer should be?"
             )));
         }
-        let (sources, epoch) = ([discovery.jwks_uri.clone()], Arc::default());
+
+        let sources = [discovery.jwks_uri.clone()];
+        let epoch = Arc::default();
         let keys = KeySources::new(&sources, self.fetcher.clone(), DISCOVERY_TTL, &epoch, None)
             .map_err(unavailable)?;
         let provider = Arc::new(ProviderMetadata {
-            at: now,
+            fetched_at: now,
             discovery,
             keys,
         });
@@ -347,8 +374,8 @@ impl OpenId {
     }
 }
 
-/// The ID token takes precedence, but a claim that either side calls unverified is dropped, so that it is not shown as
-/// the user's name either.
+/// Merges the claims of the ID token and the user info. The ID token takes precedence, but a claim that either side
+/// calls unverified is dropped, so that it is not shown as the user's name either.
 fn merge_claims(mut id_token: Claims, mut userinfo: Claims) -> Claims {
     for (name, flag) in VERIFIABLE_CLAIMS {
         if why_unverified(&id_token, name).is_some() || why_unverified(&userinfo, name).is_some() {
@@ -361,14 +388,15 @@ fn merge_claims(mut id_token: Claims, mut userinfo: Claims) -> Claims {
     userinfo
 }
 
-fn random() -> Result<String, AuthError> {
+/// 256 random bits in URL-safe base64.
+fn random_token() -> Result<String, AuthError> {
     let bytes = new_secret().ok_or_else(|| {
         AuthError::Unavailable("the system's random number generator failed".into())
     })?;
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-fn web(address: &str) -> Result<Web, AuthError> {
+fn parse_url(address: &str) -> Result<Web, AuthError> {
     Web::parse(address).map_err(unavailable)
 }
 
@@ -379,32 +407,31 @@ fn unavailable(problem: Problem) -> AuthError {
 
 /// A header value that is marked sensitive, so that logs redact it.
 fn sensitive_header(text: &str) -> Result<HeaderValue, AuthError> {
-    let value = HeaderValue::from_str(text).map_err(|_| {
+    let mut value = HeaderValue::from_str(text).map_err(|_| {
         AuthError::Rejected(
             "a secret contains characters that are invalid in an HTTP header".into(),
         )
-    });
-    value.map(|mut value| {
-        value.set_sensitive(true);
-        value
-    })
+    })?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
+/// Encodes fields as a form body or a query string.
 fn form(fields: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new())
         .extend_pairs(fields)
         .finish()
 }
 
-fn encoded(text: &str) -> String {
+fn form_encoded(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
 /// The `error` and `error_description` of an OAuth error response.
 fn oauth_error(response: &Bytes) -> String {
-    let told: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
+    let body: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
     let text = |name: &str| {
-        told.get(name)
+        body.get(name)
             .and_then(|text| text.as_str())
             .unwrap_or_default()
             .to_owned()

@@ -14,7 +14,7 @@ use mainstay_base::{Duration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a secret.
+/// The length of a secret in bytes, which is that of an AES-256 key.
 pub const SECRET_LENGTH: usize = 32;
 /// A secret is rotated after this time.
 const ROTATE_AFTER: Duration = Duration::from_nanos(NANOS_PER_DAY);
@@ -39,6 +39,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// The associated data that binds a cookie to its purpose.
     fn name(self) -> &'static [u8] {
         match self {
             Self::Session => b"mainstay session",
@@ -55,20 +56,20 @@ pub fn new_secret() -> Option<[u8; SECRET_LENGTH]> {
     Some(secret)
 }
 
-/// Whether a secret may still encrypt. If not, it is due for rotation.
+/// Whether a secret that was created at `since` may still encrypt. If not, it is due for rotation.
 #[must_use]
 pub fn may_seal(since: Timestamp, now: Timestamp) -> bool {
     now - since < ROTATE_AFTER
 }
 
-/// Whether a secret may still decrypt.
+/// Whether a secret that was created at `since` may still decrypt.
 #[must_use]
 pub fn may_open(since: Timestamp, now: Timestamp) -> bool {
     now - since < RETIRE_AFTER
 }
 
-/// Encrypts and authenticates `content`. `None` if the secret has the wrong length or the random number generator
-/// fails.
+/// Encrypts and authenticates `content`, and returns the ciphertext followed by the nonce in URL-safe base64. `None` if
+/// the secret has the wrong length or the random number generator fails.
 #[must_use]
 pub fn seal(secret: &[u8], purpose: Purpose, content: &impl Serialize) -> Option<String> {
     let key = RandomizedNonceKey::new(&AES_256_GCM, secret).ok()?;
@@ -80,7 +81,7 @@ pub fn seal(secret: &[u8], purpose: Purpose, content: &impl Serialize) -> Option
     Some(URL_SAFE_NO_PAD.encode(sealed))
 }
 
-/// Decrypts what was sealed with this secret and purpose.
+/// Decrypts a cookie; `None` unless it was sealed with this secret and purpose.
 #[must_use]
 pub fn open<T: DeserializeOwned>(secret: &[u8], purpose: Purpose, text: &str) -> Option<T> {
     let key = RandomizedNonceKey::new(&AES_256_GCM, secret).ok()?;
@@ -96,6 +97,7 @@ pub fn open<T: DeserializeOwned>(secret: &[u8], purpose: Purpose, text: &str) ->
 /// The content of a session cookie. Nodes of different releases read it, so the field names are fixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
+    /// The name of the caller's [`CallerKind`].
     kind: String,
     name: String,
     /// The display name, if `name` is an opaque id.
@@ -106,7 +108,9 @@ pub struct Session {
     key_id: String,
     /// A prefix of the hash of the key's secret, so that the session ends when that secret is rotated out.
     key_proof: Vec<u8>,
+    /// When the user logged in, which starts the absolute timeout.
     since_ns: i64,
+    /// When the session was last used, which starts the idle timeout.
     seen_ns: i64,
     /// When the credentials expire; 0 if only the session's timeouts apply.
     until_ns: i64,
@@ -128,7 +132,7 @@ impl Session {
             kind: caller.kind.name().into(),
             name: caller.name.clone(),
             shown: String::new(),
-            grants: minimal(&caller.grants)
+            grants: without_covered(&caller.grants)
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
@@ -192,13 +196,14 @@ impl Session {
         }
     }
 
-    /// The id of the API key that it came from; empty without one.
+    /// The id of the API key with which the user logged in; empty for other logins.
     #[must_use]
     pub fn key_id(&self) -> &str {
         &self.key_id
     }
 
-    /// Whether it came from the secret with this hash.
+    /// Whether the user logged in with the API key secret that has this hash. It is true for every hash if the session
+    /// was bound to the key without one.
     #[must_use]
     pub fn came_from(&self, hash: &[u8]) -> bool {
         hash.starts_with(&self.key_proof)
@@ -213,53 +218,56 @@ impl Session {
     /// Whether the session has expired, or was revoked by ending its user's sessions from before `ended_before`.
     #[must_use]
     pub fn is_expired_or_revoked(&self, now: Timestamp, ended_before: Option<Timestamp>) -> bool {
-        let [since, seen, until] =
-            [self.since_ns, self.seen_ns, self.until_ns].map(Timestamp::from_nanos);
-        let is_old = now - since >= ABSOLUTE_TIMEOUT
-            || now - seen >= IDLE_TIMEOUT
-            || since - now > CLOCK_SKEW_MAX;
-        is_old
-            || (self.until_ns != 0 && now >= until)
-            || ended_before.is_some_and(|before| since < before)
+        let since = Timestamp::from_nanos(self.since_ns);
+        let seen = Timestamp::from_nanos(self.seen_ns);
+
+        let has_timed_out = now - since >= ABSOLUTE_TIMEOUT || now - seen >= IDLE_TIMEOUT;
+        // A node whose clock is far ahead would otherwise issue sessions that outlast the timeouts.
+        let is_from_future = since - now > CLOCK_SKEW_MAX;
+        let have_credentials_expired =
+            self.until_ns != 0 && now >= Timestamp::from_nanos(self.until_ns);
+        let is_revoked = ended_before.is_some_and(|before| since < before);
+
+        has_timed_out || is_from_future || have_credentials_expired || is_revoked
     }
 
     /// The session with a new last-used time, if the cookie is due for renewal.
     #[must_use]
     pub fn seen(&self, now: Timestamp) -> Option<Self> {
-        let due = now - Timestamp::from_nanos(self.seen_ns) >= RENEW_AFTER;
-        due.then(|| Self {
+        let is_due = now - Timestamp::from_nanos(self.seen_ns) >= RENEW_AFTER;
+        is_due.then(|| Self {
             seen_ns: now.as_nanos(),
             ..self.clone()
         })
     }
 }
 
-/// Parses a caller kind as records and responses name it.
+/// Parses a caller kind as records and responses name it. An unknown name is [`CallerKind::Anonymous`].
 #[must_use]
 pub fn kind_of(name: &str) -> CallerKind {
-    let known = [
+    let kinds = [
         CallerKind::Key,
         CallerKind::Jwt,
         CallerKind::Certificate,
         CallerKind::Local,
         CallerKind::Cluster,
     ];
-    known
+    kinds
         .into_iter()
         .find(|kind| kind.name() == name)
         .unwrap_or(CallerKind::Anonymous)
 }
 
 /// Drops grants that others cover, since a cookie has little room.
-fn minimal(grants: &[Grant]) -> Vec<&Grant> {
-    let mut kept: Vec<&Grant> = Vec::new();
+fn without_covered(grants: &[Grant]) -> Vec<&Grant> {
+    let mut uncovered: Vec<&Grant> = Vec::new();
     for grant in grants {
-        if !kept.iter().any(|other| other.covers(grant)) {
-            kept.retain(|other| !grant.covers(other));
-            kept.push(grant);
+        if !uncovered.iter().any(|other| other.covers(grant)) {
+            uncovered.retain(|other| !grant.covers(other));
+            uncovered.push(grant);
         }
     }
-    kept
+    uncovered
 }
 
 #[cfg(test)]
@@ -327,11 +335,11 @@ mod tests {
             Some(after(60)),
         );
         let session = Session::begin(&ada, "f".into(), NOW);
-        let kept = Caller {
+        let uncovered = Caller {
             grants: vec!["a:write".parse().unwrap(), "b*:read".parse().unwrap()],
             ..ada
         };
-        assert_eq!(session.caller(), kept);
+        assert_eq!(session.caller(), uncovered);
         let of_key = session.of_key("id", &[7; 32]);
         assert!(of_key.caller().grants.is_empty() && of_key.caller().key_id == "id");
         assert!(

@@ -27,10 +27,12 @@ pub struct Token<'a> {
     header: Header,
     /// The unverified claims.
     pub claims: Claims,
+    /// The signed text: the encoded header and claims.
     message: &'a str,
     signature: &'a str,
 }
 
+/// The JOSE header of a token.
 #[derive(Deserialize)]
 struct Header {
     /// Unknown algorithms, including `none`, fail to parse.
@@ -53,6 +55,8 @@ impl<'a> Token<'a> {
         if text.len() > TOKEN_MAX_BYTES {
             return rejected("the token is too long");
         }
+
+        // A JWT is `header.claims.signature`.
         let parts = text.rsplit_once('.').and_then(|(message, signature)| {
             let (header, claims) = message
                 .split_once('.')
@@ -62,9 +66,10 @@ impl<'a> Token<'a> {
         let Some((header, claims, message, signature)) = parts else {
             return rejected("the credentials are neither an API key nor a JWT");
         };
-        let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let header = decoded(header).map(|header| serde_json::from_slice::<Header>(&header));
-        let claims = decoded(claims).and_then(|claims| serde_json::from_slice(&claims).ok());
+
+        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
+        let header = decode(header).map(|header| serde_json::from_slice::<Header>(&header));
+        let claims = decode(claims).and_then(|claims| serde_json::from_slice(&claims).ok());
         match (header, claims) {
             (Some(Ok(header)), _) if SYMMETRIC_ALGORITHMS.contains(&header.alg) => rejected(
                 "the token is signed with a shared secret (HMAC); only public-key algorithms are accepted",
@@ -91,24 +96,30 @@ impl<'a> Token<'a> {
         audience: Option<&str>,
         now: Timestamp,
     ) -> Result<Timestamp, AuthError> {
+        // The outer `None` is for a missing claim, the inner one for a claim that is no number.
         let time = |name| {
-            self.claims
-                .get(name)
-                .map(|value| value.as_f64().map(|at| Timestamp::from_parts(at as i64, 0)))
+            self.claims.get(name).map(|value| {
+                value
+                    .as_f64()
+                    .map(|seconds| Timestamp::from_parts(seconds as i64, 0))
+            })
         };
+
         let until = match time("exp") {
-            Some(Some(end)) => end + LEEWAY,
+            Some(Some(expiry)) => expiry + LEEWAY,
             Some(None) => return rejected("the token's exp is not a timestamp"),
             None => return rejected("the token has no exp: it would never expire"),
         };
         if now >= until {
             return rejected("the token has expired");
         }
+
         match time("nbf") {
             None => {}
-            Some(Some(begin)) if now + LEEWAY >= begin => {}
+            Some(Some(not_before)) if now + LEEWAY >= not_before => {}
             _ => return rejected("the token is not valid yet"),
         }
+
         match audience {
             Some(audience) if !self.is_for(audience) => rejected(format!(
                 "the token has the wrong audience: its aud is not {audience:?}"
@@ -123,9 +134,12 @@ impl<'a> Token<'a> {
     /// # Errors
     /// If the token has none of these issuers.
     pub fn check_issuer(&self, issuers: &[String]) -> Result<(), AuthError> {
+        if issuers.is_empty() {
+            return Ok(());
+        }
+
         match self.claims.get("iss").and_then(Value::as_str) {
-            _ if issuers.is_empty() => Ok(()),
-            Some(issuer) if issuers.iter().any(|known| known == issuer) => Ok(()),
+            Some(issuer) if issuers.iter().any(|trusted| trusted == issuer) => Ok(()),
             Some(issuer) => {
                 let issuer: String = issuer.chars().take(QUOTED_MAX).collect();
                 rejected(format!(
@@ -136,10 +150,13 @@ impl<'a> Token<'a> {
         }
     }
 
+    /// Whether `aud`, which is a string or a list, names this audience.
     fn is_for(&self, audience: &str) -> bool {
         match self.claims.get("aud") {
-            Some(Value::Array(all)) => all.iter().any(|one| one == audience),
-            Some(one) => one == audience,
+            Some(Value::Array(audiences)) => {
+                audiences.iter().any(|candidate| candidate == audience)
+            }
+            Some(candidate) => candidate == audience,
             None => false,
         }
     }
@@ -153,12 +170,11 @@ impl<'a> Token<'a> {
         keys: &KeySources,
         now: Timestamp,
     ) -> Result<(), AuthError> {
-        let (message, signature) = (self.message, self.signature);
         let signed = SignedMessage {
             key: self.header.kid.as_deref(),
             algorithm: self.header.alg,
-            message,
-            signature,
+            message: self.message,
+            signature: self.signature,
         };
         match keys
             .check(&signed, now)
@@ -166,7 +182,9 @@ impl<'a> Token<'a> {
             .map_err(AuthError::Unavailable)?
         {
             Verification::Valid => Ok(()),
-            Verification::Invalid(why) => rejected(format!("the token failed verification: {why}")),
+            Verification::Invalid(reason) => {
+                rejected(format!("the token failed verification: {reason}"))
+            }
             Verification::UnknownKey => {
                 rejected("the token is signed with a key that no key source has")
             }
@@ -188,69 +206,79 @@ pub fn subject(claims: &Claims) -> Result<&str, AuthError> {
 /// The parser of a token's permissions claim.
 #[derive(Clone, Debug)]
 pub struct Permissions {
+    /// The name of the claim.
     claim: String,
-    form: Option<Regex>,
+    /// Splits a permission into the groups `namespace` and `role`; `None` for the format `NAMESPACE:ROLE`.
+    regex: Option<Regex>,
 }
 
 impl Permissions {
-    /// Reads permissions from `claim`. `form` is a regular expression for formats other than `NAMESPACE:ROLE`.
+    /// Reads permissions from `claim`. `regex` is a regular expression for formats other than `NAMESPACE:ROLE`.
     ///
     /// # Errors
     /// If the regular expression is invalid or lacks a group.
-    pub fn new(claim: Option<&str>, form: Option<&str>) -> Result<Self, String> {
-        let read = |text: &str| {
-            // The crate's error spans several lines, and the last one is the reason.
-            let form = Regex::new(text).map_err(|error| {
+    pub fn new(claim: Option<&str>, regex: Option<&str>) -> Result<Self, String> {
+        let compile = |text: &str| {
+            // The error of the `regex` crate spans several lines, and the last one is the reason.
+            let regex = Regex::new(text).map_err(|error| {
                 let error = error.to_string();
                 format!(
                     "{text:?} is not a regular expression: {}",
                     error.lines().last().unwrap_or_default()
                 )
             })?;
-            let has = |group| form.capture_names().flatten().any(|name| name == group);
-            if has("namespace") && has("role") {
-                return Ok(form);
+            let has_group = |group| regex.capture_names().flatten().any(|name| name == group);
+            if has_group("namespace") && has_group("role") {
+                return Ok(regex);
             }
             Err(format!(
                 "{text:?} needs the groups namespace and role, as in (?P<namespace>[^:]+):(?P<role>.+)"
             ))
         };
+
         Ok(Self {
             claim: claim.unwrap_or("permissions").to_owned(),
-            form: form.map(read).transpose()?,
+            regex: regex.map(compile).transpose()?,
         })
     }
 
     /// The grants in the claims, and a warning for each permission that is ignored.
     #[must_use]
     pub fn read(&self, claims: &Claims) -> (Vec<Grant>, Vec<String>) {
-        let (mut grants, mut remarks) = (Vec::new(), Vec::new());
-        let all = claim(claims, &self.claim).and_then(Value::as_array);
-        for permission in all.into_iter().flatten() {
-            match permission.as_str().map_or_else(
-                || Err("it is not a string".into()),
-                |text| self.read_one(text),
-            ) {
+        let mut grants = Vec::new();
+        let mut remarks = Vec::new();
+        let permissions = claim(claims, &self.claim).and_then(Value::as_array);
+
+        for permission in permissions.into_iter().flatten() {
+            let grant = match permission.as_str() {
+                Some(text) => self.parse_permission(text),
+                None => Err("it is not a string".into()),
+            };
+            match grant {
                 Ok(grant) if grants.contains(&grant) => {}
                 Ok(grant) => grants.push(grant),
-                Err(why) => remarks.push(format!("the permission {permission} is ignored: {why}")),
+                Err(reason) => {
+                    remarks.push(format!("the permission {permission} is ignored: {reason}"))
+                }
             }
         }
         (grants, remarks)
     }
 
-    /// In a token a namespace is a literal name, as in Temporal. Wildcards and `cluster` are only for rules.
-    fn read_one(&self, text: &str) -> Result<Grant, String> {
-        let (namespace, role) = match &self.form {
+    /// Parses one permission. In a token a namespace is a literal name, as in Temporal; wildcards and `cluster` are
+    /// only for rules.
+    fn parse_permission(&self, text: &str) -> Result<Grant, String> {
+        let (namespace, role) = match &self.regex {
             None => text.split_once(':').ok_or("it is not NAMESPACE:ROLE")?,
-            Some(form) => {
-                let found = form
+            Some(regex) => {
+                let captures = regex
                     .captures(text)
                     .ok_or("it does not match the permissions regex")?;
-                let group = |name| found.name(name).map_or("", |group| group.as_str());
+                let group = |name| captures.name(name).map_or("", |group| group.as_str());
                 (group("namespace"), group("role"))
             }
         };
+
         let role = Role::parse(&role.to_ascii_lowercase())
             .ok_or_else(|| format!("{role:?} is not a role"))?;
         let scope = match namespace {

@@ -1,7 +1,8 @@
-//! What operators and their tools ask a server over HTTP: its metrics, and whether it is alive and ready.
+//! The HTTP endpoints for operators and their tools: metrics, liveness and readiness.
 //!
-//! It owns the recorder behind the `metrics` facade, the list of all metrics ([`registry`]), and a few routes. It does not know what a
-//! node is (the caller implements [`Host`]), nor does it serve connections (the caller passes requests to [`answers`]).
+//! This crate owns the recorder behind the `metrics` facade, the list of all metrics ([`registry`]), and a few routes.
+//! It does not know what a node is (the caller implements [`Host`]), nor does it serve connections (the caller passes
+//! requests to [`answers`]).
 
 mod metric;
 pub mod page;

@@ -1,26 +1,26 @@
-//! What the registry says of one metric: its kind, its buckets, when it exists and where its name comes from.
+//! The registry's entry for one metric: its type, its buckets, when it is exported and where its name comes from.
 
-/// A metric.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// As it is shown.
+    /// The name in the Prometheus output.
     pub name: &'static str,
-    /// What it is, and in which unit.
+    /// Its type and unit.
     pub kind: Kind,
-    /// Names of labels.
+    /// The names of its labels.
     pub labels: &'static [&'static str],
-    /// When a server shows it.
+    /// When a server exports it.
     pub when: When,
-    /// What it means.
+    /// The help text, in the Prometheus output and in the documentation.
     pub help: &'static str,
 }
 
-/// What a metric is.
+/// The type of a metric, and for a histogram its unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only rises.
+    /// A count that only rises.
     Counter,
-    /// As it is now.
+    /// A current value.
     Gauge,
     /// A histogram of times, in seconds.
     Seconds,
@@ -30,12 +30,12 @@ pub enum Kind {
     Counts,
 }
 
-/// When a metric is shown.
+/// When a metric is exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// From the start.
     Always,
-    /// From the first time on.
+    /// After the first event that it records.
     Once,
     /// If there are other nodes.
     Cluster,
@@ -47,22 +47,22 @@ pub enum When {
     Standby,
 }
 
-/// Whose name it is.
+/// Which convention a metric's name follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Temporal's server has it, too.
+    /// Temporal's server has a metric of this name.
     Temporal,
-    /// Ours.
+    /// It is specific to Mainstay.
     Own,
-    /// Of any process.
+    /// It is one of Prometheus' standard process metrics.
     Process,
 }
 
-const SECONDS: [f64; 19] = [
+const SECONDS_BUCKETS: [f64; 19] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 25.0, 60.0, 300.0,
 ];
-const SIZES: [f64; 11] = [
+const SIZE_BUCKETS: [f64; 11] = [
     256.0,
     1_024.0,
     4_096.0,
@@ -75,7 +75,7 @@ const SIZES: [f64; 11] = [
     67_108_864.0,
     268_435_456.0,
 ];
-const COUNTS: [f64; 13] = [
+const COUNT_BUCKETS: [f64; 13] = [
     1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 50_000.0,
 ];
 
@@ -84,13 +84,14 @@ impl Kind {
     pub(crate) fn buckets(self) -> Option<&'static [f64]> {
         match self {
             Self::Counter | Self::Gauge => None,
-            Self::Seconds => Some(&SECONDS),
-            Self::Sizes => Some(&SIZES),
-            Self::Counts => Some(&COUNTS),
+            Self::Seconds => Some(&SECONDS_BUCKETS),
+            Self::Sizes => Some(&SIZE_BUCKETS),
+            Self::Counts => Some(&COUNT_BUCKETS),
         }
     }
 
-    pub(crate) fn words(self) -> &'static str {
+    /// The text in the documentation's column "type".
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
@@ -102,7 +103,8 @@ impl Kind {
 }
 
 impl When {
-    pub(crate) fn words(self) -> &'static str {
+    /// The text in the documentation's column "exported".
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Always => "always",
             Self::Once => "when it happens",
@@ -115,7 +117,7 @@ impl When {
 }
 
 impl Metric {
-    /// Whose name it is.
+    /// Which convention the name follows, by its prefix.
     #[must_use]
     pub fn origin(&self) -> Origin {
         match self.name {
@@ -126,6 +128,7 @@ impl Metric {
     }
 }
 
+/// Shorthand for an entry of the registry.
 pub(crate) const fn metric(
     name: &'static str,
     kind: Kind,

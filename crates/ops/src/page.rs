@@ -1,10 +1,11 @@
-//! `docs/using/metrics.md`, made from the registry.
+//! Generates `docs/using/metrics.md` from the registry.
 
 use std::fmt::Write;
 
 use crate::registry::{ABSENT, METRICS, Metric, Origin};
 
-const HEAD: &str = "# Prometheus metrics and health probes
+/// The text of the page before its tables of metrics.
+const INTRODUCTION: &str = "# Prometheus metrics and health probes
 
 This page is generated from `crates/ops/src/registry.rs` by `MAINSTAY_WRITE=1 cargo test -p mainstay-ops`. A test checks
 it against what a server exports under load. See also the ready-made
@@ -72,10 +73,11 @@ Later values are reported as `__other__`, sticky task queues as `__sticky__`, an
 | on a standby | at the `--metrics-address` of `mainstay standby follow` |
 ";
 
-/// The page.
+/// The whole page, as Markdown.
 #[must_use]
 pub fn page() -> String {
-    let mut text = HEAD.to_owned();
+    let mut text = INTRODUCTION.to_owned();
+
     for (title, origin) in [
         ("Temporal-compatible metrics", Origin::Temporal),
         ("Mainstay metrics", Origin::Own),
@@ -89,13 +91,15 @@ pub fn page() -> String {
             text += &row(metric);
         }
     }
+
     text += "\n## Temporal metrics that do not exist\n\n| name | reason |\n|---|---|\n";
-    for (name, why) in ABSENT {
-        let _ = writeln!(text, "| `{name}` | {why} |");
+    for (name, reason) in ABSENT {
+        let _ = writeln!(text, "| `{name}` | {reason} |");
     }
     text
 }
 
+/// A metric's row in a Markdown table.
 fn row(metric: &Metric) -> String {
     let labels = metric
         .labels
@@ -110,10 +114,11 @@ fn row(metric: &Metric) -> String {
         help,
         ..
     } = metric;
+
     format!(
         "| `{name}` | {} | {labels} | {} | {help} |\n",
-        kind.words(),
-        when.words()
+        kind.label(),
+        when.label()
     )
 }
 

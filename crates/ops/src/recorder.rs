@@ -1,4 +1,4 @@
-//! The recorder: every metric with its buckets and its help, rendered as Prometheus text.
+//! The Prometheus recorder behind the `metrics` facade, configured with the registry's buckets and help texts.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
@@ -12,24 +12,28 @@ pub struct Recorder {
     is_unprintable: fn(char) -> bool,
 }
 
-/// Makes a recorder, and makes it the process's. To be called once, before anything makes handles.
-/// `is_unprintable` says which characters of labels are shown by their number.
+/// Creates the recorder and installs it as the global one. Call it once, before any metric handle is created.
+/// Characters of labels for which `is_unprintable` holds are rendered as escape sequences.
 ///
 /// # Errors
-/// If there is one already.
+/// If a global recorder is already installed.
 pub fn install(is_unprintable: fn(char) -> bool) -> Result<Recorder, String> {
     let recorder = builder()
         .map_err(|error| error.to_string())?
         .build_recorder();
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(|error| error.to_string())?;
-    METRICS.iter().for_each(describe);
+
+    for metric in METRICS {
+        describe(metric);
+    }
     Ok(Recorder {
         handle,
         is_unprintable,
     })
 }
 
+/// A builder with the buckets of every histogram in the registry.
 fn builder() -> Result<PrometheusBuilder, BuildError> {
     let mut builder = PrometheusBuilder::new();
     for metric in METRICS {
@@ -41,8 +45,9 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
     Ok(builder)
 }
 
+/// Registers a metric's help text.
 fn describe(metric: &Metric) {
-    let (name, help) = (metric.name, metric.help);
+    let Metric { name, help, .. } = *metric;
     match metric.kind {
         Kind::Counter => describe_counter!(name, Unit::Count, help),
         Kind::Gauge => describe_gauge!(name, Unit::Count, help),
@@ -55,25 +60,28 @@ impl Recorder {
     #[must_use]
     pub fn render(&self) -> String {
         let page = self.handle.render();
-        // Line ends in labels are escaped already.
-        let is_escaped = |c: char| c != '\n' && (self.is_unprintable)(c);
-        if !page.contains(is_escaped) {
+
+        // The exporter escapes line ends in labels, so those that remain end the lines of the format.
+        let needs_escape = |c: char| c != '\n' && (self.is_unprintable)(c);
+        if !page.contains(needs_escape) {
             return page;
         }
-        let mut shown = String::with_capacity(page.len());
+
+        let mut escaped = String::with_capacity(page.len());
         for c in page.chars() {
-            if is_escaped(c) {
-                // The format knows no such escapes, so their backslash is escaped in turn.
-                shown.push('\\');
-                shown.extend(c.escape_default());
+            if needs_escape(c) {
+                // The Prometheus format has no such escape sequences, so their backslash is escaped in turn.
+                escaped.push('\\');
+                escaped.extend(c.escape_default());
             } else {
-                shown.push(c);
+                escaped.push(c);
             }
         }
-        shown
+        escaped
     }
 
-    /// Sorts new samples into the buckets of their histograms. Call it every few seconds: otherwise samples pile up while nobody scrapes.
+    /// Sorts new samples into the buckets of their histograms. Call it every few seconds: without scrapes, samples
+    /// would pile up.
     pub fn upkeep(&self) {
         self.handle.run_upkeep();
     }

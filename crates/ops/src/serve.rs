@@ -1,7 +1,7 @@
 //! The routes: `/metrics`, `/livez`, `/readyz`, `/readyz/shards`, `/healthz`, `/version`.
 //!
-//! `/livez` says ok as long as the process answers; `/readyz` says whether the node can do its work. `/healthz` is an older name of it.
-//! `/readyz/shards` also demands that every shard is available.
+//! `/livez` succeeds as long as the process responds. `/readyz` tells whether the node can serve requests, and
+//! `/healthz` is an alias of it. `/readyz/shards` also requires that every shard is available.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,12 +19,12 @@ use tower_service::Service;
 use crate::process;
 use crate::recorder::Recorder;
 
-/// How often samples are sorted into histograms, also if nobody scrapes.
-const UPKEEP_EVERY: Duration = Duration::from_secs(5);
+/// How often samples are sorted into histograms, whether or not there are scrapes.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The node behind the routes, as far as they need it.
+/// What the routes need from the server.
 pub trait Host: Send + Sync + 'static {
     /// Sets the gauges that are only set for a scrape. May block for some milliseconds.
     fn measure(&self);
@@ -32,59 +32,61 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the server can do its work now.
     fn readiness(&self) -> Pin<Box<dyn Future<Output = Readiness> + Send + '_>>;
 
-    /// Whether each Raft group can be used through this server. That has no part in its readiness.
+    /// Whether each Raft group can be used through this server. Only `/readyz/shards` fails if one cannot.
     fn groups(&self) -> Vec<Check> {
         Vec::new()
     }
 
-    /// What runs.
+    /// The versions that `/version` reports.
     fn version(&self) -> Version;
 
-    /// Whether whoever sent these headers may see the metrics. Probes are for everybody.
+    /// Authorizes a scrape by its request headers. Probes need no authorization.
     fn admit<'a>(&'a self, _: &'a HeaderMap) -> Admission<'a> {
         Box::pin(async { Ok(()) })
     }
 }
 
-/// Nothing, or a refusal with its reason, on its way.
+/// The future of an authorization. A denial has the HTTP status and the reason.
 pub type Admission<'a> =
     Pin<Box<dyn Future<Output = Result<(), (StatusCode, String)>> + Send + 'a>>;
 
 /// Whether a server can do its work, and why not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// Everything that was checked.
+    /// All checks, passed or not. The server is ready if none has a problem.
     pub checks: Vec<Check>,
 }
 
-/// One thing that was checked.
+/// The result of one readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What.
+    /// What was checked.
     pub name: String,
-    /// What is wrong with it; none if nothing is.
+    /// Why the check failed; `None` if it passed.
     pub problem: Option<String>,
 }
 
-/// What runs.
+/// The versions of the running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Mainstay's own.
+    /// Mainstay's version.
     pub version: &'static str,
-    /// Of the Temporal server whose API it speaks.
+    /// The version of the Temporal server whose API Mainstay implements.
     pub server_version: &'static str,
 }
 
+/// The state that all handlers share.
 #[derive(Clone)]
 struct Ops {
     recorder: Recorder,
     host: Arc<dyn Host>,
 }
 
-/// An answer on its way.
+/// The future of a response to a scrape or a probe.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// The function that answers scrapes and probes; the caller serves the connections, and runs [`keep_up`] beside it.
+/// Returns the handler of scrapes and probes, and records the start of the process. The caller serves the connections,
+/// and runs [`keep_up`] beside them.
 pub fn answers<B>(
     recorder: Recorder,
     host: Arc<dyn Host>,
@@ -94,16 +96,18 @@ where
     B::Error: Into<axum::BoxError>,
 {
     let version = host.version();
-    process::started(version.version, version.server_version);
+    process::record_start(version.version, version.server_version);
+
     let router = routes()
         .into_iter()
-        .fold(Router::new(), |router, (path, answer)| {
-            router.route(path, answer)
+        .fold(Router::new(), |router, (path, handler)| {
+            router.route(path, handler)
         });
     let router = router.with_state(Ops { recorder, host });
+
     move |request| {
-        let answered = router.clone().call(request);
-        Box::pin(async { answered.await.unwrap_or_else(|never| match never {}) })
+        let response = router.clone().call(request);
+        Box::pin(async { response.await.unwrap_or_else(|never| match never {}) })
     }
 }
 
@@ -127,9 +131,9 @@ pub fn paths() -> Vec<&'static str> {
 /// Sorts samples into histograms for as long as the process runs.
 pub async fn keep_up(recorder: Recorder) {
     loop {
-        tokio::time::sleep(UPKEEP_EVERY).await;
+        tokio::time::sleep(UPKEEP_INTERVAL).await;
         let recorder = recorder.clone();
-        // Not on an async worker, since it may take long.
+        // This may take long, so it must not block an async worker thread.
         let _ = tokio::task::spawn_blocking(move || recorder.upkeep()).await;
     }
 }
@@ -138,6 +142,7 @@ async fn metrics(State(ops): State<Ops>, headers: HeaderMap) -> Response {
     if let Err((status, reason)) = ops.host.admit(&headers).await {
         return text(status, &format!("{reason}\n"));
     }
+
     match scrape(ops.recorder, ops.host).await {
         Some(body) => ([(header::CONTENT_TYPE, PROMETHEUS)], body).into_response(),
         None => text(
@@ -147,7 +152,7 @@ async fn metrics(State(ops): State<Ops>, headers: HeaderMap) -> Response {
     }
 }
 
-/// The metrics as they are now, for a caller who may see them; none if measuring panicked.
+/// Measures and renders the metrics; `None` if that panicked. The caller must have authorized the scrape.
 pub async fn scrape(recorder: Recorder, host: Arc<dyn Host>) -> Option<String> {
     let rendered = tokio::task::spawn_blocking(move || {
         host.measure();
@@ -157,20 +162,22 @@ pub async fn scrape(recorder: Recorder, host: Arc<dyn Host>) -> Option<String> {
     rendered.await.ok()
 }
 
+/// The handler of `/readyz` and `/healthz`.
 async fn ready(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {
     let required = ops.host.readiness().await.checks;
     let is_verbose = is_verbose(query);
 
-    // Whoever asks for the details is also told of the shards.
+    // A verbose response also lists the Raft groups, although they do not decide its status.
     let mut informative = if is_verbose {
         ops.host.groups()
     } else {
         Vec::new()
     };
     informative.retain(|group| required.iter().all(|check| check.name != group.name));
-    verdict(&required, &informative, is_verbose)
+    probe_response(&required, &informative, is_verbose)
 }
 
+/// The handler of `/readyz/shards`. A group that is also a readiness check gets one line, which fails if either does.
 async fn shards_available(State(ops): State<Ops>, RawQuery(query): RawQuery) -> Response {
     let mut required = ops.host.readiness().await.checks;
     for group in ops.host.groups() {
@@ -179,9 +186,10 @@ async fn shards_available(State(ops): State<Ops>, RawQuery(query): RawQuery) -> 
             None => required.push(group),
         }
     }
-    verdict(&required, &[], is_verbose(query))
+    probe_response(&required, &[], is_verbose(query))
 }
 
+/// Whether the query string has the parameter `verbose`, with or without a value.
 fn is_verbose(query: Option<String>) -> bool {
     query.is_some_and(|query| {
         query
@@ -191,7 +199,7 @@ fn is_verbose(query: Option<String>) -> bool {
 }
 
 /// The response of a probe. Only the `required` checks decide its status.
-fn verdict(required: &[Check], informative: &[Check], is_verbose: bool) -> Response {
+fn probe_response(required: &[Check], informative: &[Check], is_verbose: bool) -> Response {
     let is_ready = required.iter().all(|check| check.problem.is_none());
     let (status, summary) = if is_ready {
         (StatusCode::OK, "ready\n")
@@ -225,7 +233,7 @@ async fn version_of(State(ops): State<Ops>) -> Response {
 }
 
 impl Version {
-    /// What `/version` answers.
+    /// The body of the response to `/version`.
     #[must_use]
     pub fn json(&self) -> String {
         let Self {
@@ -238,6 +246,7 @@ impl Version {
     }
 }
 
+/// A plain-text response that must not be cached.
 fn text(status: StatusCode, body: &str) -> Response {
     let headers = [
         (header::CONTENT_TYPE, TEXT),
@@ -261,7 +270,7 @@ mod tests {
         assert_eq!(lines(&checks, '-', false), "[-] b: no leader\n");
         assert_eq!(lines(&checks, '-', true), "[+] a ok\n[-] b: no leader\n");
 
-        let status = |required, informative| verdict(required, informative, true).status();
+        let status = |required, informative| probe_response(required, informative, true).status();
         assert_eq!(status(&checks, &[]), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(status(&[], &checks), StatusCode::OK);
     }

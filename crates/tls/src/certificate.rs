@@ -29,17 +29,19 @@ pub struct CertificateInfo {
 /// If the file has none, or one is malformed.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateInfo>, Problem> {
     let chain = files::certificates(path)?;
-    let read = chain
+    let parsed = chain
         .iter()
-        .map(read_one)
+        .map(parse_certificate)
         .collect::<Option<Vec<CertificateInfo>>>();
-    read.ok_or_else(|| format!("{} contains a malformed certificate", path.display()))
+    parsed.ok_or_else(|| format!("{} contains a malformed certificate", path.display()))
 }
 
-pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
+/// Parses a DER certificate without verifying it; `None` if it is malformed.
+pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
     let text =
         |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().ok().map(str::to_owned);
+
     let mut subject = Certificate {
         common_name: parsed
             .subject()
@@ -51,14 +53,15 @@ pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
             .iter_organization()
             .filter_map(text)
             .collect(),
-        not_after: at(parsed.validity().not_after.timestamp()),
+        not_after: timestamp(parsed.validity().not_after.timestamp()),
         fingerprint: digest(&SHA256, parsed.public_key().raw)
             .as_ref()
             .try_into()
             .ok()?,
         ..Certificate::default()
     };
-    let names =
+
+    let alternative_names =
         parsed
             .extensions()
             .iter()
@@ -66,17 +69,18 @@ pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
                 ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
                 _ => None,
             });
-    for name in names.into_iter().flatten() {
+    for name in alternative_names.into_iter().flatten() {
         match name {
             GeneralName::DNSName(dns) => subject.dns_names.push((*dns).to_owned()),
             GeneralName::URI(uri) => subject.uris.push((*uri).to_owned()),
-            GeneralName::IPAddress(bytes) => subject.addresses.extend(address(bytes)),
+            GeneralName::IPAddress(bytes) => subject.addresses.extend(ip_address(bytes)),
             _ => {}
         }
     }
+
     Some(CertificateInfo {
         subject,
-        not_before: at(parsed.validity().not_before.timestamp()),
+        not_before: timestamp(parsed.validity().not_before.timestamp()),
         issuer: parsed
             .issuer()
             .iter_common_name()
@@ -86,11 +90,12 @@ pub(crate) fn read_one(der: &CertificateDer<'_>) -> Option<CertificateInfo> {
     })
 }
 
-fn at(seconds: i64) -> Timestamp {
+fn timestamp(seconds: i64) -> Timestamp {
     Timestamp::from_nanos(seconds.saturating_mul(1_000_000_000))
 }
 
-fn address(bytes: &[u8]) -> Option<String> {
+/// Formats the IPv4 or IPv6 address of a subject alternative name.
+fn ip_address(bytes: &[u8]) -> Option<String> {
     let address = match bytes.len() {
         4 => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         _ => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),

@@ -10,7 +10,7 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error};
 
-use crate::certificate::read_one;
+use crate::certificate::parse_certificate;
 use crate::{Problem, files, provider, rejection};
 
 /// The role in which a certificate is presented.
@@ -29,21 +29,26 @@ pub enum Side {
 /// If verification fails, or a file cannot be read.
 pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> Result<(), Problem> {
     let chain = files::certificates(certificate)?;
-    let unreadable = || format!("{} contains a malformed certificate", certificate.display());
-    let (leaf, intermediates) = chain.split_first().ok_or_else(unreadable)?;
-    let info = read_one(leaf).ok_or_else(unreadable)?;
+    let malformed = || format!("{} contains a malformed certificate", certificate.display());
+    let (leaf, intermediates) = chain.split_first().ok_or_else(malformed)?;
+    let info = parse_certificate(leaf).ok_or_else(malformed)?;
+
+    // Verifying at a time within the leaf's validity period is what ignores that period.
     let seconds = |at: mainstay_base::Timestamp| u64::try_from(at.to_parts().0).unwrap_or_default();
-    let (begin, end) = (seconds(info.not_before), seconds(info.subject.not_after));
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs().min(end).max(begin)));
+    let not_before = seconds(info.not_before);
+    let not_after = seconds(info.subject.not_after);
+    let clamped = now.as_secs().min(not_after).max(not_before);
+    let at = UnixTime::since_unix_epoch(Duration::from_secs(clamped));
+
     let roots = Arc::new(files::trust_store(ca_file)?);
     let unusable =
         |error: rustls::client::VerifierBuilderError| format!("{}: {error}", ca_file.display());
-    let found = match side {
+    let verification = match side {
         Side::Server => {
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
                 .build()
                 .map_err(unusable)?;
-            // Any name will do: the name is verified last, and a mismatch is accepted below.
+            // Any name will do: the name is verified last, and `explain` accepts a mismatch.
             let any_name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
             verifier
                 .verify_server_cert(leaf, intermediates, &any_name, &[], at)
@@ -58,8 +63,21 @@ pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> R
                 .map(drop)
         }
     };
-    let (certificate, ca_file) = (certificate.display(), ca_file.display());
-    match found {
+
+    explain(verification, certificate, ca_file, side)
+}
+
+/// Turns the result of a verification into a message for the operator. A name mismatch counts as success.
+fn explain(
+    verification: Result<(), Error>,
+    certificate: &Path,
+    ca_file: &Path,
+    side: Side,
+) -> Result<(), Problem> {
+    let certificate = certificate.display();
+    let ca_file = ca_file.display();
+
+    match verification {
         Ok(())
         | Err(Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -79,7 +97,7 @@ pub fn check(certificate: &Path, ca_file: &Path, side: Side, now: Duration) -> R
                 "{certificate} may not be used by {side}: its extended key usage does not allow it"
             ))
         }
-        // The leaf is valid at that time.
+        // The leaf is valid at the time that was chosen, so it is an intermediate that has expired.
         Err(Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => Err(format!(

@@ -64,23 +64,29 @@ impl Client {
             Some(path) => files::trust_store(path)?,
             None => system_trust_store(),
         };
+
         let config = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
         let config = config.map_err(|error| error.to_string())?;
         let config = match options.verify {
             Verify::All => config.with_root_certificates(roots),
-            less => {
-                let inner = (less == Verify::ChainOnly).then(|| {
-                    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-                        .build()
-                });
-                let inner = inner.transpose().map_err(|error| error.to_string())?;
+            Verify::ChainOnly | Verify::Nothing => {
+                let inner = if options.verify == Verify::ChainOnly {
+                    let builder = WebPkiServerVerifier::builder_with_provider(
+                        Arc::new(roots),
+                        provider.clone(),
+                    );
+                    Some(builder.build().map_err(|error| error.to_string())?)
+                } else {
+                    None
+                };
                 let schemes = provider.signature_verification_algorithms;
                 config
                     .dangerous()
                     .with_custom_certificate_verifier(Arc::new(PartialVerifier { inner, schemes }))
             }
         };
+
         let mut config = match &options.pair {
             Some(pair) => {
                 let pair = pair.load(&provider)?;
@@ -93,6 +99,7 @@ impl Client {
             .iter()
             .map(|protocol| protocol.to_vec())
             .collect();
+
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
             server_name: options.server_name.clone(),
@@ -115,6 +122,7 @@ impl Client {
             .to_owned();
         let name = ServerName::try_from(name)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+
         let connected = self
             .connector
             .connect(name, PrefixedStream::from(stream))
@@ -128,10 +136,10 @@ impl Client {
 #[must_use]
 pub fn is_without_tls(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    let told = error
+    let tls_error = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match told {
+    match tls_error {
         Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => true,
         // The alert that our own plaintext ports send.
         Some(rustls::Error::AlertReceived(AlertDescription::ProtocolVersion)) => true,
@@ -143,14 +151,16 @@ pub fn is_without_tls(error: &io::Error) -> bool {
     }
 }
 
+/// The CAs that the operating system trusts, and those in `SSL_CERT_FILE`.
 fn system_trust_store() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     // Unparsable roots are skipped: a server that needs one fails verification, and the error names it.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    // That library reads this file too, but skips a certificate that follows a byte order mark.
-    let named =
+
+    // `rustls_native_certs` reads this file too, but skips a certificate that follows a byte order mark.
+    let from_cert_file =
         std::env::var_os("SSL_CERT_FILE").and_then(|path| files::certificates(path.as_ref()).ok());
-    roots.add_parsable_certificates(named.unwrap_or_default());
+    roots.add_parsable_certificates(from_cert_file.unwrap_or_default());
     roots
 }
 

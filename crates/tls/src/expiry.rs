@@ -13,9 +13,9 @@ const DAY_S: i64 = 24 * HOUR_S;
 /// cert-manager renews when a third is left, and Vault Agent at about a tenth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// The last fifth of its lifetime, and at most 30 days.
+    /// It is in the last fifth of its lifetime, and has less than 30 days left.
     Warning,
-    /// The last twentieth, and at most 7 days.
+    /// It is in the last twentieth of its lifetime, and has less than 7 days left.
     Problem,
     /// It has expired.
     Expired,
@@ -47,7 +47,7 @@ impl CertificateInfo {
         self.subject.not_after.to_parts().0 - self.not_before.to_parts().0
     }
 
-    /// The time until it expires, for people. It changes at most once an hour, since each change of a warning is logged.
+    /// The time until it expires, as text. It changes at most once an hour, since each change of a warning is logged.
     #[must_use]
     pub fn time_left(&self, now: Timestamp) -> String {
         match self.seconds_left(now) {
@@ -59,7 +59,7 @@ impl CertificateInfo {
 }
 
 impl Chain {
-    /// From certificates in the order of a file or a handshake; `None` if there are none.
+    /// Builds a chain from certificates in the order of a file or a handshake, leaf first; `None` if there are none.
     #[must_use]
     pub fn new(certificates: Vec<CertificateInfo>) -> Option<Self> {
         let mut certificates = certificates.into_iter();
@@ -73,7 +73,7 @@ impl Chain {
     #[must_use]
     pub fn first_to_expire(&self) -> &CertificateInfo {
         self.needed()
-            .min_by_key(|one| one.subject.not_after)
+            .min_by_key(|certificate| certificate.subject.not_after)
             .unwrap_or(&self.leaf)
     }
 
@@ -82,14 +82,19 @@ impl Chain {
     pub fn most_urgent(&self, now: Timestamp) -> Option<(Urgency, &CertificateInfo)> {
         let urgent = self
             .needed()
-            .filter_map(|one| Some((self.urgency(one, now)?, one)));
-        urgent.min_by_key(|(urgency, one)| (std::cmp::Reverse(*urgency), one.subject.not_after))
+            .filter_map(|certificate| Some((self.urgency(certificate, now)?, certificate)));
+        urgent.min_by_key(|(urgency, certificate)| {
+            (std::cmp::Reverse(*urgency), certificate.subject.not_after)
+        })
     }
 
-    fn urgency(&self, one: &CertificateInfo, now: Timestamp) -> Option<Urgency> {
+    /// How urgently one certificate of this chain needs renewal; `None` if it does not yet.
+    fn urgency(&self, certificate: &CertificateInfo, now: Timestamp) -> Option<Urgency> {
         // The file is renewed on the leaf's schedule, however short an intermediate's life is.
-        let lifetime = one.lifetime_seconds().max(self.leaf.lifetime_seconds());
-        match one.seconds_left(now) {
+        let lifetime = certificate
+            .lifetime_seconds()
+            .max(self.leaf.lifetime_seconds());
+        match certificate.seconds_left(now) {
             ..=0 => Some(Urgency::Expired),
             left if left < (lifetime / 20).min(7 * DAY_S) => Some(Urgency::Problem),
             left if left < (lifetime / 5).min(30 * DAY_S) => Some(Urgency::Warning),
@@ -97,14 +102,15 @@ impl Chain {
         }
     }
 
-    /// All but the intermediates that are also there with a later end, as after their renewal or with cross-signing.
+    /// The certificates that limit the chain's validity. An intermediate does not if the chain has another with the
+    /// same key and a later expiry, as after its renewal or with cross-signing.
     fn needed(&self) -> impl Iterator<Item = &CertificateInfo> {
-        let is_needed = move |one: &&CertificateInfo| {
-            let mut same = self
+        let is_needed = move |certificate: &&CertificateInfo| {
+            let mut with_same_key = self
                 .issuers
                 .iter()
-                .filter(|other| other.subject.fingerprint == one.subject.fingerprint);
-            same.all(|other| other.subject.not_after <= one.subject.not_after)
+                .filter(|other| other.subject.fingerprint == certificate.subject.fingerprint);
+            with_same_key.all(|other| other.subject.not_after <= certificate.subject.not_after)
         };
         std::iter::once(&self.leaf).chain(self.issuers.iter().filter(is_needed))
     }

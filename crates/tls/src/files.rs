@@ -20,42 +20,49 @@ pub struct Pair {
     pub key: PathBuf,
 }
 
+/// Reads all certificates of a PEM file. A file without any is an error.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
-    let read =
-        CertificateDer::pem_slice_iter(pem::read(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| {
+    let text = pem::read(path)?;
+    let certificates =
+        CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|error| {
         format!(
             "{} is not a PEM certificate: {}",
             path.display(),
-            malformed(&error)
+            explain_pem_error(&error)
         )
     })?;
-    if read.is_empty() {
+
+    if certificates.is_empty() {
         return Err(format!(
             "{} contains no certificate; it should begin with -----BEGIN CERTIFICATE-----",
             path.display()
         ));
     }
-    Ok(read)
+    Ok(certificates)
 }
 
+/// Reads the first private key of a PEM file.
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
-    let (text, path) = (pem::read(path)?, path.display());
+    let text = pem::read(path)?;
+    let path = path.display();
+
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        // PKCS #8, and OpenSSL's traditional format.
-        if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+// These are the markers of PKCS #8 and of OpenSSL's traditional format.
+let is_encrypted = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
+if is_encrypted {
             format!(
                 "{path} is encrypted with a passphrase, which is not supported; decrypt it: openssl pkey -in {path} \
                  -out NEW.key"
             )
         } else {
-            format!("{path} is not a PEM private key: {}", malformed(&error))
+            format!("{path} is not a PEM private key: {}", explain_pem_error(&error))
         }
     })
 }
 
-/// The library's messages show lines as lists of bytes.
-fn malformed(error: &PemError) -> String {
+/// Explains a PEM error to the operator. The messages of `rustls` show lines as lists of bytes.
+fn explain_pem_error(error: &PemError) -> String {
     match error {
         PemError::MissingSectionEnd { .. } => {
             "an -----END line is missing; was all of it copied?".into()
@@ -89,34 +96,43 @@ impl Pair {
     /// Loads both files and checks that the key matches the certificate.
     pub(crate) fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Problem> {
         let chain = certificates(&self.certificate)?;
-        let pair = CertifiedKey::from_der(chain, private_key(&self.key)?, provider);
-        let (certificate, key) = (self.certificate.display(), self.key.display());
-        Ok(Arc::new(pair.map_err(|error| match (rejection::explanation(&error), error) {
+        let error = match CertifiedKey::from_der(chain, private_key(&self.key)?, provider) {
+            Ok(pair) => return Ok(Arc::new(pair)),
+            Err(error) => error,
+        };
+
+        let certificate = self.certificate.display();
+        let key = self.key.display();
+        Err(match (rejection::explanation(&error), error) {
             (Some(explained), _) => format!("{certificate} {explained}"),
             (_, rustls::Error::InconsistentKeys(_)) => {
-                format!("{key} is not the key of {certificate}: was only one of the two files replaced?")
+                format!(
+                    "{key} is not the key of {certificate}: was only one of the two files replaced?"
+                )
             }
             (_, error) => format!("{certificate} with {key} cannot be used: {error}"),
-        })?))
+        })
     }
 }
 
-/// Reads a client's pair for each handshake, so that it can be renewed without a restart.
+/// A client certificate and key that are read again for each handshake, so that they can be renewed without a restart.
 #[derive(Debug)]
 pub struct ClientPair {
     pair: Pair,
     provider: CryptoProvider,
-    /// Used while only one of the two files is replaced.
-    last: std::sync::Mutex<Arc<CertifiedKey>>,
+    /// The last pair that loaded. It is used while the files are invalid, such as when only one has been replaced yet.
+    last_good: std::sync::Mutex<Arc<CertifiedKey>>,
 }
 
 impl ClientPair {
+    /// Loads the files for the first time.
+    ///
     /// # Errors
     /// If the files cannot be used.
     pub fn open(pair: Pair) -> Result<Arc<Self>, Problem> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         Ok(Arc::new(Self {
-            last: pair.load(&provider)?.into(),
+            last_good: pair.load(&provider)?.into(),
             pair,
             provider,
         }))
@@ -125,15 +141,15 @@ impl ClientPair {
 
 impl rustls::client::ResolvesClientCert for ClientPair {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let mut last = mainstay_base::sync::lock(&self.last);
+        let mut last_good = mainstay_base::sync::lock(&self.last_good);
         match self.pair.load(&self.provider) {
-            Ok(loaded) => *last = loaded,
+            Ok(loaded) => *last_good = loaded,
             Err(problem) => tracing::warn!(
                 component = "tls",
                 "{problem}; the last good client certificate is used"
             ),
         }
-        Some(Arc::clone(&last))
+        Some(Arc::clone(&last_good))
     }
 
     fn has_certs(&self) -> bool {

@@ -11,7 +11,7 @@ use mainstay_base::sync::lock;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 
-use crate::certificate::read_one;
+use crate::certificate::parse_certificate;
 
 /// The certificate of a connection's peer, and whether it is still accepted.
 pub(crate) struct ClientIdentity {
@@ -32,10 +32,10 @@ impl fmt::Debug for ClientIdentity {
 }
 
 impl ClientIdentity {
-    /// `None` if the peer presented no certificate.
+    /// The identity of a peer that presented `chain`; `None` if it presented none, or its certificate does not parse.
     pub fn new(chain: Option<&[CertificateDer<'static>]>) -> Option<Arc<Self>> {
         let chain = chain?.to_vec();
-        let certificate = Arc::new(read_one(chain.first()?)?.subject);
+        let certificate = Arc::new(parse_certificate(chain.first()?)?.subject);
         Some(Arc::new(Self {
             certificate,
             chain,
@@ -44,21 +44,52 @@ impl ClientIdentity {
         }))
     }
 
+    /// Whether the certificate has failed a later verification, so that the connection must close.
     pub fn is_revoked(&self) -> bool {
         self.is_revoked.load(Ordering::Acquire)
     }
 
     /// Registers the reader to be woken on revocation.
-    pub fn wait(&self, context: &Context<'_>) {
+    pub fn register_reader(&self, context: &Context<'_>) {
         let mut reader = lock(&self.reader);
-        if !reader
+        let is_registered = reader
             .as_ref()
-            .is_some_and(|waker| waker.will_wake(context.waker()))
-        {
+            .is_some_and(|waker| waker.will_wake(context.waker()));
+        if !is_registered {
             *reader = Some(context.waker().clone());
         }
     }
 
+    /// Whether the chain verifies now. With `allow_expired` it is enough that it did when one of its certificates
+    /// expired.
+    fn is_valid(
+        &self,
+        verifier: &dyn ClientCertVerifier,
+        now: UnixTime,
+        allow_expired: bool,
+    ) -> bool {
+        let Some((leaf, intermediates)) = self.chain.split_first() else {
+            return true;
+        };
+        let is_valid_at = |seconds: u64| {
+            let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            verifier.verify_client_cert(leaf, intermediates, at).is_ok()
+        };
+        if is_valid_at(now.as_secs()) {
+            return true;
+        }
+
+        // Any certificate of the chain may be the one that has expired.
+        let mut past_expiries = self
+            .chain
+            .iter()
+            .filter_map(parse_certificate)
+            .filter_map(|info| u64::try_from(info.subject.not_after.to_parts().0).ok())
+            .filter(|expiry| *expiry < now.as_secs());
+        allow_expired && past_expiries.any(is_valid_at)
+    }
+
+    /// Makes the connection's reads and writes fail from now on.
     fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
         if let Some(waker) = lock(&self.reader).take() {
@@ -72,8 +103,10 @@ impl ClientIdentity {
 pub(crate) struct ClientIdentities(Mutex<Vec<Weak<ClientIdentity>>>);
 
 impl ClientIdentities {
+    /// Tracks a connection's identity for as long as the connection is open.
     pub fn add(&self, identity: &Arc<ClientIdentity>) {
         let mut identities = lock(&self.0);
+        // Dropping closed connections only when the vector would grow keeps the amortized cost constant.
         if identities.len() == identities.capacity() {
             identities.retain(|identity| identity.strong_count() > 0);
         }
@@ -88,32 +121,20 @@ impl ClientIdentities {
         now: UnixTime,
         allow_expired: bool,
     ) -> usize {
+        // Verification is slow, so it runs without the lock.
         let identities: Vec<Arc<ClientIdentity>> = {
             let mut identities = lock(&self.0);
             identities.retain(|identity| identity.strong_count() > 0);
             identities.iter().filter_map(Weak::upgrade).collect()
         };
-        let is_invalid = |identity: &&Arc<ClientIdentity>| {
-            let Some((leaf, others)) = identity.chain.split_first() else {
-                return false;
-            };
-            let is_valid_at = |seconds: u64| {
-                let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-                verifier.verify_client_cert(leaf, others, at).is_ok()
-            };
-            // Any certificate of the chain may be the one that has expired.
-            let ends = identity
-                .chain
-                .iter()
-                .filter_map(read_one)
-                .map(|one| one.subject.not_after.to_parts().0);
-            let mut passed = ends
-                .filter_map(|end| u64::try_from(end).ok())
-                .filter(|end| *end < now.as_secs());
-            !(is_valid_at(now.as_secs()) || allow_expired && passed.any(is_valid_at))
-        };
-        let wrong: Vec<&Arc<ClientIdentity>> = identities.iter().filter(is_invalid).collect();
-        wrong.iter().for_each(|identity| identity.revoke());
-        wrong.len()
+
+        let invalid: Vec<&Arc<ClientIdentity>> = identities
+            .iter()
+            .filter(|identity| !identity.is_valid(verifier, now, allow_expired))
+            .collect();
+        for identity in &invalid {
+            identity.revoke();
+        }
+        invalid.len()
     }
 }

@@ -34,6 +34,7 @@ pub const HTTP_1: &[u8] = b"http/1.1";
 /// An error message that names the file.
 pub type Problem = String;
 
+/// The cryptography that all TLS configurations use.
 fn provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
     std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }

@@ -6,8 +6,9 @@ use std::path::Path;
 
 use crate::Problem;
 
-/// How a certificate, a key or a PKCS #12 file in binary form begins: a sequence of more than 127 bytes.
-const DER: [[u8; 2]; 3] = [[0x30, 0x80], [0x30, 0x81], [0x30, 0x82]];
+/// How a certificate, a key or a PKCS #12 file in binary form begins: with an ASN.1 sequence of indefinite length or of
+/// more than 127 bytes.
+const DER_PREFIXES: [[u8; 2]; 3] = [[0x30, 0x80], [0x30, 0x81], [0x30, 0x82]];
 
 /// Reads a PEM file once, and returns it as ASCII with Unix line ends.
 ///
@@ -16,7 +17,10 @@ const DER: [[u8; 2]; 3] = [[0x30, 0x80], [0x30, 0x81], [0x30, 0x82]];
 pub fn read(path: &Path) -> Result<String, Problem> {
     let bytes = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
     let text = normalised(&bytes);
-    if !text.contains("-----BEGIN ") && DER.iter().any(|start| bytes.starts_with(start)) {
+
+    let is_binary = !text.contains("-----BEGIN ")
+        && DER_PREFIXES.iter().any(|prefix| bytes.starts_with(prefix));
+    if is_binary {
         let path = path.display();
         return Err(format!(
             "{path} is binary (DER or PKCS #12), not PEM; convert it with `openssl x509 -inform DER`, \
@@ -39,6 +43,8 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Problem {
     }
 }
 
+/// Reduces a file to trimmed, non-empty ASCII lines.
+///
 /// PEM is ASCII, so dropping all other bytes removes byte order marks and decodes UTF-16 of either byte order. Unlike a
 /// decoder, this also reads a bundle whose parts differ in encoding, as `cat` and `>>` make them.
 fn normalised(bytes: &[u8]) -> String {
@@ -48,7 +54,8 @@ fn normalised(bytes: &[u8]) -> String {
         .copied()
         .map(char::from)
         .collect();
-    // Files without a final line end were concatenated.
+
+    // Concatenating files without a final line end joins an END line to the next BEGIN line.
     let separated = ascii.replace("----------BEGIN ", "-----\n-----BEGIN ");
     let lines = separated
         .split(['\r', '\n'])

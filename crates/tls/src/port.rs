@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::sniff::{self, HANDSHAKE, log_throttled, refuse_plain};
 use crate::{Server, Stream, rejection};
 
-/// Handshake timeout.
+/// How long a client may take from the first read or write of its connection to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a port accepts.
@@ -36,13 +36,10 @@ impl Port {
             Self::Tls(server) => (server.clone(), false),
             Self::Both(server) => (server.clone(), true),
         };
+
         Stream::opening(Box::pin(async move {
-            match timeout(
-                HANDSHAKE_TIMEOUT,
-                open(server, stream, Some(from), allows_plaintext),
-            )
-            .await
-            {
+            let opening = open(server, stream, Some(from), allows_plaintext);
+            match timeout(HANDSHAKE_TIMEOUT, opening).await {
                 Ok(opened) => opened,
                 Err(_) => Err(io::Error::new(
                     io::ErrorKind::TimedOut,
@@ -62,6 +59,8 @@ impl Port {
     }
 }
 
+/// Sniffs the protocol of a connection, then performs the handshake, passes plaintext on, or rejects it. Failures are
+/// logged only if the client's address `from` is known.
 pub(crate) async fn open<T>(
     server: Server,
     stream: T,
@@ -71,11 +70,12 @@ pub(crate) async fn open<T>(
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let begun = sniff::begin(stream).await?;
-    match begun.first().first() {
+    let sniffed = sniff::read_prefix(stream).await?;
+    match sniffed.first().first() {
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(&HANDSHAKE) => {
-            let accepted = server.handshake(begun).await;
+            let accepted = server.handshake(sniffed).await;
+            // Protocol errors are worth a log line; a connection that merely broke is not.
             if let (Err(error), Some(from)) = (&accepted, from)
                 && error.kind() == io::ErrorKind::InvalidData
             {
@@ -89,7 +89,7 @@ where
             }
             accepted
         }
-        Some(_) if allows_plaintext => Ok(Stream::begun(begun)),
-        Some(_) => Err(refuse_plain(begun, from).await),
+        Some(_) if allows_plaintext => Ok(Stream::sniffed(sniffed)),
+        Some(_) => Err(refuse_plain(sniffed, from).await),
     }
 }

@@ -4,17 +4,18 @@ use std::io;
 
 use rustls::{CertificateError, Error};
 
-/// What is wrong with a server's or client's certificate that is marked as a CA. It follows the certificate's name.
+/// The explanation for a server's or client's certificate that is marked as a CA. Put the certificate's name before it.
 pub const MARKED_AS_CA: &str = "is marked as a CA, as `openssl req -x509` does by default, and clients such as \
     `mainstay` reject that; make it again with `-addext basicConstraints=critical,CA:FALSE -addext \
     subjectAltName=DNS:HOST`, or use `mainstay certs`";
 
+/// The explanation for an X.509 version 1 certificate. Put the certificate's name before it.
 const VERSION_1: &str = "is an X.509 version 1 certificate, as `openssl x509 -req` makes without extensions, and only \
     version 3 is accepted; sign it again with `-extfile FILE`, where FILE has a line such as \
     `subjectAltName=DNS:HOST`, or use `mainstay certs`";
 
-/// What is wrong with a certificate and how to fix it, if the library's own error does not say. It follows the
-/// certificate's name.
+/// What is wrong with a certificate and how to fix it; `None` if the error of `rustls` needs no explanation. Put the
+/// certificate's name before the text.
 #[must_use]
 pub fn explanation(error: &Error) -> Option<&'static str> {
     let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
@@ -27,7 +28,7 @@ pub fn explanation(error: &Error) -> Option<&'static str> {
     }
 }
 
-/// Why a handshake with the other side failed.
+/// Describes why a handshake failed, with an [`explanation`] if the peer's certificate has one.
 #[must_use]
 pub fn of_handshake(error: &io::Error) -> String {
     let explained = error

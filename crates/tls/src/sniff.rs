@@ -23,24 +23,26 @@ const NO_TLS: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
 const LINGER: Duration = Duration::from_secs(1);
 /// At most one log line per address in this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Bound on the addresses tracked for that.
+/// How many addresses the log throttle tracks. While it is full, further addresses are not logged.
 const ADDRESSES_MAX: usize = 1_024;
 
-/// Reads the first bytes; they are empty if the peer closes first.
-pub(crate) async fn begin<T: AsyncRead + Unpin>(mut rest: T) -> io::Result<PrefixedStream<T>> {
-    let mut first = vec![0; 16];
-    let read = rest.read(&mut first).await?;
-    first.truncate(read);
-    Ok(PrefixedStream::new(first, rest))
+/// Reads the first bytes of a connection, and returns a stream that replays them. They are empty if the peer closed.
+pub(crate) async fn read_prefix<T: AsyncRead + Unpin>(
+    mut stream: T,
+) -> io::Result<PrefixedStream<T>> {
+    let mut prefix = vec![0; 16];
+    let length = stream.read(&mut prefix).await?;
+    prefix.truncate(length);
+    Ok(PrefixedStream::new(prefix, stream))
 }
 
 /// Rejects a TLS client on a plaintext port.
 pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(
     stream: T,
-    from: SocketAddr,
+    peer: SocketAddr,
 ) -> io::Error {
     let text = "speaks TLS, this port does not; SDKs turn TLS on when an API key is set";
-    log_throttled(from.ip(), text);
+    log_throttled(peer.ip(), text);
     close_with(stream, NO_TLS).await;
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
@@ -48,19 +50,20 @@ pub(crate) async fn refuse_tls<T: AsyncRead + AsyncWrite + Unpin>(
 /// Rejects a plaintext client on a TLS port.
 pub(crate) async fn refuse_plain<T>(
     stream: PrefixedStream<T>,
-    from: Option<SocketAddr>,
+    peer: Option<SocketAddr>,
 ) -> io::Error
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
-    let first = stream.first();
-    let (text, response) = if first.starts_with(b"PRI") {
+    // HTTP/2 begins with `PRI`, and HTTP/1 with a method in capitals. Anything else is taken for a cluster node.
+    let prefix = stream.first();
+    let (text, response) = if prefix.starts_with(b"PRI") {
         (
             "speaks gRPC without TLS, but this port requires TLS; enable TLS in the client and give it the CA \
              certificate to trust",
             &b""[..],
         )
-    } else if first.first().is_some_and(u8::is_ascii_uppercase) {
+    } else if prefix.first().is_some_and(u8::is_ascii_uppercase) {
         (
             "speaks HTTP without TLS, but this port requires TLS; use https://",
             USE_HTTPS,
@@ -72,34 +75,39 @@ where
             &b""[..],
         )
     };
-    if let Some(from) = from {
-        log_throttled(from.ip(), text);
+
+    if let Some(peer) = peer {
+        log_throttled(peer.ip(), text);
     }
     close_with(stream, response).await;
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
+/// Sends a last response, then discards what the peer sends until it closes or [`LINGER`] has passed.
 async fn close_with<T: AsyncRead + AsyncWrite + Unpin>(mut stream: T, response: &[u8]) {
     let linger = async {
         stream.write_all(response).await?;
         stream.shutdown().await?;
-        let mut rest = [0; 1024];
-        while stream.read(&mut rest).await? > 0 {}
+        let mut discarded = [0; 1024];
+        while stream.read(&mut discarded).await? > 0 {}
         io::Result::Ok(())
     };
-    let _gone = timeout(LINGER, linger).await;
+    // The connection is dropped whatever the outcome.
+    let _ = timeout(LINGER, linger).await;
 }
 
 /// Logs a connection problem, at most once a minute per address.
-pub(crate) fn log_throttled(from: IpAddr, text: &str) {
+pub(crate) fn log_throttled(peer: IpAddr, text: &str) {
     static LOGGED: Mutex<Vec<(IpAddr, Instant)>> = Mutex::new(Vec::new());
+
     {
         let mut logged = lock(&LOGGED);
         logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
-        if logged.len() >= ADDRESSES_MAX || logged.iter().any(|(address, _)| *address == from) {
+        if logged.len() >= ADDRESSES_MAX || logged.iter().any(|(address, _)| *address == peer) {
             return;
         }
-        logged.push((from, Instant::now()));
+        logged.push((peer, Instant::now()));
     }
-    tracing::warn!(component = "network", "{from} {text}");
+
+    tracing::warn!(component = "network", "{peer} {text}");
 }

@@ -22,12 +22,15 @@ pub struct Stream<T>(State<T>);
 pub(crate) type HandshakeFuture<T> = Pin<Box<dyn Future<Output = io::Result<Stream<T>>> + Send>>;
 
 enum State<T> {
+    /// Plaintext that needs no more sniffing.
     Plain(T),
     /// Plaintext from this address, not yet sniffed.
-    Fresh(T, SocketAddr),
+    Unsniffed(T, SocketAddr),
     /// Plaintext whose sniffed bytes are replayed.
     Sniffed(Box<PrefixedStream<T>>),
+    /// Sniffing, the handshake or a rejection is in progress.
     Opening(HandshakeFuture<T>),
+    /// TLS after the handshake, with the peer's identity if it presented a certificate.
     Open(
         Box<TlsStream<PrefixedStream<T>>>,
         Option<Arc<ClientIdentity>>,
@@ -45,10 +48,10 @@ impl<T> From<T> for Stream<T> {
 impl<T> Stream<T> {
     /// A plaintext connection. A client that starts a TLS handshake gets a TLS alert.
     pub fn plain(stream: T, from: SocketAddr) -> Self {
-        Self(State::Fresh(stream, from))
+        Self(State::Unsniffed(stream, from))
     }
 
-    pub(crate) fn begun(stream: PrefixedStream<T>) -> Self {
+    pub(crate) fn sniffed(stream: PrefixedStream<T>) -> Self {
         Self(State::Sniffed(Box::new(stream)))
     }
 
@@ -78,7 +81,7 @@ impl<T> Stream<T> {
     #[must_use]
     pub fn get_ref(&self) -> Option<&T> {
         match &self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => Some(stream),
+            State::Plain(stream) | State::Unsniffed(stream, _) => Some(stream),
             State::Sniffed(stream) => Some(stream.get_ref()),
             State::Open(stream, _) => Some(stream.get_ref().0.get_ref()),
             State::Opening(_) | State::Closed => None,
@@ -95,6 +98,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
         std::future::poll_fn(|context| self.poll_open(context)).await
     }
 
+    /// Drives a pending handshake to its end. It is ready at once in any other state.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let State::Opening(opening) = &mut self.0 {
             match ready!(opening.as_mut().poll(context)) {
@@ -109,24 +113,28 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream<T> {
     }
 
     /// The first read of a plaintext connection, which rejects TLS.
-    fn poll_first(
+    fn poll_first_read(
         &mut self,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let State::Fresh(stream, _) = &mut self.0 else {
+        let State::Unsniffed(stream, _) = &mut self.0 else {
             return closed();
         };
-        let before = buffer.filled().len();
+
+        let filled_before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(context, buffer))?;
-        let State::Fresh(stream, from) = std::mem::replace(&mut self.0, State::Closed) else {
+
+        let State::Unsniffed(stream, from) = std::mem::replace(&mut self.0, State::Closed) else {
             return closed();
         };
-        if buffer.filled().get(before) != Some(&HANDSHAKE) {
+        if buffer.filled().get(filled_before) != Some(&HANDSHAKE) {
             self.0 = State::Plain(stream);
             return Poll::Ready(Ok(()));
         }
-        buffer.set_filled(before);
+
+        // The caller must not see the bytes of a TLS handshake. The client gets an alert, and the read fails.
+        buffer.set_filled(filled_before);
         self.0 = State::Opening(Box::pin(async move { Err(refuse_tls(stream, from).await) }));
         self.poll_open(context)
     }
@@ -150,12 +158,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncRead for Stream<T>
         ready!(self.poll_open(context))?;
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            State::Fresh(..) => self.poll_first(context, buffer),
+            State::Unsniffed(..) => self.poll_first_read(context, buffer),
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
             State::Open(stream, identity) => {
                 // Register before checking, so that a revocation in between is not missed.
                 if let Some(identity) = identity {
-                    identity.wait(context);
+                    identity.register_reader(context);
                     if identity.is_revoked() {
                         return revoked();
                     }
@@ -175,7 +183,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(context))?;
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => {
+            State::Plain(stream) | State::Unsniffed(stream, _) => {
                 Pin::new(stream).poll_write(context, bytes)
             }
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
@@ -187,7 +195,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => Pin::new(stream).poll_flush(context),
+            State::Plain(stream) | State::Unsniffed(stream, _) => {
+                Pin::new(stream).poll_flush(context)
+            }
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_flush(context),
             State::Open(stream, _) => Pin::new(stream.as_mut()).poll_flush(context),
             State::Opening(_) | State::Closed => Poll::Ready(Ok(())),
@@ -196,7 +206,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => {
+            State::Plain(stream) | State::Unsniffed(stream, _) => {
                 Pin::new(stream).poll_shutdown(context)
             }
             State::Sniffed(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
@@ -212,7 +222,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(context))?;
         match &mut self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => {
+            State::Plain(stream) | State::Unsniffed(stream, _) => {
                 Pin::new(stream).poll_write_vectored(context, slices)
             }
             State::Sniffed(stream) => {
@@ -228,7 +238,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Stream<T
 
     fn is_write_vectored(&self) -> bool {
         match &self.0 {
-            State::Plain(stream) | State::Fresh(stream, _) => stream.is_write_vectored(),
+            State::Plain(stream) | State::Unsniffed(stream, _) => stream.is_write_vectored(),
             State::Sniffed(stream) => stream.is_write_vectored(),
             State::Opening(_) | State::Open(..) | State::Closed => true,
         }
@@ -248,7 +258,7 @@ impl<T> Stream<T> {
             .peer_certificates()
             .into_iter()
             .flatten()
-            .filter_map(crate::certificate::read_one)
+            .filter_map(crate::certificate::parse_certificate)
             .collect()
     }
 }
