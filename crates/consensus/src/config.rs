@@ -10,9 +10,11 @@ use openraft::SnapshotPolicy;
 use crate::Error;
 use crate::wire::vote_limit::{HEARTBEAT_MARKER, VOTE_MARKER};
 
-/// The alternative is twice that of the node's admission, as in production, so that responses of workers have room.
+/// The default of [`Config::max_pending_bytes`]. The simulator's alternative is twice the limit of the node's admission
+/// control, as in production, so that responses of workers have room.
 const PENDING_BYTES_MAX: Knob<usize> =
     Knob::new("proposals: bytes under way", 64 << 20, &[128 << 10]);
+/// The default of [`Config::snapshot_bytes_per_second`].
 const SNAPSHOT_BYTES_PER_SECOND: Knob<u64> =
     Knob::new("snapshot: bytes per second", 64 << 20, &[512 << 10]);
 
@@ -24,40 +26,40 @@ pub struct Config {
     /// The first voters of a new group with peers, with their addresses. This node is one of them, and all of them have
     /// the same list. If it is empty, a new group waits until a leader on another node adds this one.
     pub founders: BTreeMap<u64, String>,
-    /// Entries that stay in the log though the state has them durably, for peers that are a little behind.
+    /// How many entries stay in the log after the state has persisted them, for peers that are a little behind.
     pub keep_entries: u64,
-    /// Proposals that may be under way.
+    /// The most proposals that may be in flight.
     pub max_pending: usize,
-    /// Bytes of proposals that may be under way.
+    /// The most bytes of proposals that may be in flight.
     pub max_pending_bytes: usize,
-    /// How often a leader of a group with peers tells them that it lives.
+    /// The interval of the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A voter keeps to a silent leader for the second of these times, and then waits for another time, drawn between
-    /// the two, before it stands for election. So a leader that disappears is replaced after about twice the second
-    /// time.
+    /// The minimum and maximum election timeout. A voter stays loyal to a silent leader for the maximum (the lease), and
+    /// then waits for a random time between the two before it stands for election. So a leader that disappears is
+    /// replaced after about twice the maximum.
     pub election: (Duration, Duration),
     /// A group with peers is quiesced when nothing happened in it for so long: it sends no heartbeats until something
     /// happens. None: never.
     pub quiesce_after: Option<Duration>,
-    /// Bytes of state sent in a second to a replica that is too far behind.
+    /// The rate limit of a snapshot transfer.
     pub snapshot_bytes_per_second: u64,
     /// Entries kept beyond `keep_entries` for a peer that still needs them, before it has to take the whole state.
     pub hold_entries: u64,
     /// Whether the replica accepts what its leader sends even if that cuts into the [disk reserve](crate::DiskReserve).
     pub ignores_disk_reserve: bool,
-    /// How long followers may not know that an entry is committed, so that the next entries can tell them.
+    /// How long the leader may delay a commit notice, so that the next append can carry it.
     pub tell_commits_within: Duration,
     /// How often a follower of a busy group applies its log. Zero: as soon as it hears of a commit.
     pub apply_interval: Duration,
-    /// Whether a replica that starts asks the other voters what is committed, before it votes.
+    /// Whether a starting replica asks the other nodes what is committed before it votes (`group/commit_floor.rs`).
     pub asks_for_commits: bool,
     /// Whether it also asks for their votes, and skips the terms in which it may have led before an old copy was put back.
     pub skips_forgotten_terms: bool,
-    /// Bytes of durable entries that stay in memory at most.
+    /// The most bytes of durable entries that are cached in memory.
     pub cache_bytes: usize,
-    /// The memory of large appends that are not answered yet. All groups of a node share it.
+    /// The memory quota of large appends in flight. All groups of a node share it.
     pub appends: Quota,
-    /// The same for snapshots that are being sent.
+    /// The memory quota of outgoing snapshots. All groups of a node share it.
     pub snapshots: Quota,
 }
 
@@ -91,7 +93,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// openraft's settings.
+    /// Translates these settings into openraft's.
     ///
     /// Its ticks are off: `timing/elections.rs` sends the heartbeats and begins the elections of all groups. A group
     /// with one voter elects itself when it starts, and needs neither.
@@ -119,6 +121,7 @@ impl Config {
             purge_batch_size: 1,
             ..openraft::Config::default()
         };
+
         config
             .validate()
             .map_err(|error| Error::Settings(error.to_string()))

@@ -1,5 +1,5 @@
-//! The logs of a node that does not run: where each group stands, the entries that its state has not applied, and a log that goes on
-//! after its end was lost.
+//! Tools for the logs of a stopped node: inspect a group's log, replay the entries that its state has not applied, and
+//! continue a log whose end was lost.
 
 use std::ops::Range;
 
@@ -12,10 +12,10 @@ use crate::wire::codec::{self, AppliedPosition};
 use crate::wire::types::{Address, LeaderId, LogEntry, Vote};
 use crate::{Entry, state::machine::StateRange};
 
-/// Entries read at once.
+/// How many entries are read at once.
 const CHUNK: u64 = 256;
 
-/// How a group's log stands.
+/// The bounds, the commit position and the vote of a group's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stand {
     /// Entries up to this one are purged.
@@ -24,9 +24,9 @@ pub struct Stand {
     pub last: Option<u64>,
     /// The term of that entry.
     pub last_term: Option<u64>,
-    /// Up to where the log is known to be committed. The rest may be, too.
+    /// The last index that is known to be committed. Later entries may be committed too, since this is written lazily.
     pub committed: Option<u64>,
-    /// The newest term in which this node voted, and for whom.
+    /// The term and the candidate of this node's latest vote.
     pub vote: Option<(u64, u64)>,
 }
 
@@ -39,13 +39,14 @@ pub struct StatePosition {
     pub voters: Vec<(u64, String)>,
 }
 
-/// Reads how a log stands.
+/// Reads the bounds, the commit position and the vote of a group's log.
 ///
 /// # Errors
 /// If it cannot be read or is damaged.
 pub fn stand(log: &dyn LogStore, group: u32) -> Result<Stand, StorageError> {
     let bounds = log.bounds(group)?;
     let vote = log.vote(group)?.map(codec::read_vote).transpose()?;
+
     Ok(Stand {
         purged: bounds.purged,
         last: bounds.last,
@@ -59,6 +60,7 @@ pub fn stand(log: &dyn LogStore, group: u32) -> Result<Stand, StorageError> {
     })
 }
 
+/// The term of the log's last entry, or of the last purged one if no entry is left.
 fn last_term(
     log: &dyn LogStore,
     group: u32,
@@ -76,18 +78,20 @@ fn last_term(
             .map(codec::read_log_id)
             .transpose()?,
     };
+
     Ok(last.map(|last| last.leader_id.term))
 }
 
-/// Reads the applied position that a state has.
+/// Decodes the applied position that a state has stored.
 ///
 /// # Errors
 /// If it is damaged.
 pub fn applied(position: Option<Bytes>) -> Result<StatePosition, StorageError> {
     let position = position.map_or(Ok(AppliedPosition::default()), codec::read_position)?;
+
     let members = position.membership.membership();
     let voters = members.voter_ids().map(|id| {
-        let address = members.nodes().find(|(known, _)| **known == id);
+        let address = members.nodes().find(|(node, _)| **node == id);
         (
             id,
             address
@@ -95,12 +99,14 @@ pub fn applied(position: Option<Bytes>) -> Result<StatePosition, StorageError> {
                 .unwrap_or_default(),
         )
     });
+
     Ok(StatePosition {
         index: position.applied.map(|applied| applied.index),
         voters: voters.collect(),
     })
 }
 
+/// Splits a range of indexes into ranges of at most [`CHUNK`].
 fn chunks(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     let end = range.end;
     range
@@ -108,7 +114,7 @@ fn chunks(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         .map(move |from| from..from.saturating_add(CHUNK).min(end))
 }
 
-/// Reads every entry of a group, and answers how many there are.
+/// Verifies a group's log by reading every entry. Returns their number.
 ///
 /// # Errors
 /// If one is missing or damaged.
@@ -117,15 +123,17 @@ pub fn read(log: &dyn LogStore, group: u32) -> Result<u64, StorageError> {
     let (Some(first), Some(last)) = (bounds.first, bounds.last) else {
         return Ok(0);
     };
+
     visit(log, group, first..last + 1, &mut |_| Ok(()))?;
     Ok(last + 1 - first)
 }
 
+/// Calls `on_entry` for each entry of the range, in order. Fails if one is missing or damaged.
 fn visit(
     log: &dyn LogStore,
     group: u32,
     range: Range<u64>,
-    each: &mut dyn FnMut(LogEntry) -> Result<(), StorageError>,
+    on_entry: &mut dyn FnMut(LogEntry) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut next = range.start;
     for chunk in chunks(range) {
@@ -135,7 +143,7 @@ fn visit(
                 return Err(missing(group, next));
             }
             next += 1;
-            each(entry)?;
+            on_entry(entry)?;
         }
         if next < chunk.end {
             return Err(missing(group, next));
@@ -148,7 +156,8 @@ fn missing(group: u32, index: u64) -> StorageError {
     StorageError::Corrupt(format!("the log of group {group} lacks entry {index}"))
 }
 
-/// Hands over the entries that a state has not applied, some at a time, each time with the position that the state has after them.
+/// Passes the entries after `position` to `apply`, each with the applied position that the state has after it. That
+/// includes entries which are not known to be committed.
 ///
 /// # Errors
 /// If log and state do not fit, an entry is damaged, or `apply` fails.
@@ -159,19 +168,21 @@ pub fn replay(
     apply: &mut dyn FnMut(Vec<Entry>, Bytes) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut position = position.map_or(Ok(AppliedPosition::default()), codec::read_position)?;
+
     let bounds = log.bounds(group)?;
     let next = position.applied.map_or(0, |applied| applied.index + 1);
     let Some(last) = bounds.last.filter(|last| *last >= next) else {
         return Ok(());
     };
-    // One at a time, since a small entry may write megabytes.
+
+    // Entries are applied one at a time, since a small entry may write megabytes.
     visit(log, group, next..last + 1, &mut |entry| {
         advance(&mut position, &entry);
         apply(vec![to_machine(&entry)], codec::position(&position))
     })
 }
 
-/// Why the replica with this state is set aside until another one has sent its state, if it is.
+/// Why this replica's state is unusable, if it is: it is dormant, in the middle of an install, or quarantined.
 ///
 /// # Errors
 /// If that cannot be read.
@@ -189,7 +200,7 @@ pub fn set_aside(group: u32, range: &StateRange) -> Result<Option<String>, Stora
     crate::state::install::stored_quarantine(group, range)
 }
 
-/// Why the replica with this state is quarantined, if it is: not dormant, and not in the middle of an install.
+/// Why this replica is quarantined, if it is. None also if it is dormant or in the middle of an install.
 ///
 /// # Errors
 /// If that cannot be read.
@@ -201,7 +212,7 @@ pub fn quarantined(group: u32, range: &StateRange) -> Result<Option<String>, Sto
     stored_quarantine(group, range)
 }
 
-/// Sets a replica aside: the node gets its state from the group's leader when it runs again. Durable when this returns.
+/// Quarantines a replica, so that its node gets the leader's state at its next start. Durable when this returns.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -209,8 +220,8 @@ pub fn request_rebuild(group: u32, range: &StateRange, reason: &str) -> Result<(
     crate::state::install::store_quarantine(group, range, reason)
 }
 
-/// Lets the log of a node that is alone go on where its state ends, after the log's own end was lost. Answers whether that was needed.
-/// The entries before may be lost, too: nobody else needs them.
+/// Repairs a single node's log that ends before its state, by purging it up to the applied position. The earlier entries
+/// are lost, but no other replica needs them. Returns whether the repair was needed.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -226,6 +237,7 @@ pub fn go_on_from_state(
     let Some(applied) = codec::read_position(position.clone())?.applied else {
         return Ok(false);
     };
+
     if log
         .bounds(group)?
         .last
@@ -233,6 +245,7 @@ pub fn go_on_from_state(
     {
         return Ok(false);
     }
+
     let vote = log.vote(group)?.map(codec::read_vote).transpose()?;
     let mut ops = vec![LogOp::Purge {
         group,
@@ -240,7 +253,7 @@ pub fn go_on_from_state(
         mark: codec::log_id(&applied),
         position,
     }];
-    // No log has entries of a term that its node has not heard of.
+    // Raft requires that a node's vote is at least of the term of its last entry.
     if vote.is_none_or(|vote| vote.leader_id.term < applied.leader_id.term) {
         let leader_id = LeaderId {
             term: applied.leader_id.term,
@@ -254,6 +267,7 @@ pub fn go_on_from_state(
             }),
         });
     }
+
     log.write(&ops)?;
     log.sync()?;
     Ok(true)

@@ -29,14 +29,16 @@ use crate::peer::{PeerError, Peers, RAFT_SERVICE};
 use crate::wire::codec::{self, Input};
 use crate::wire::rpc::{self, Method};
 use crate::wire::types::{LeaderId, LogId, Vote};
-use crate::wire::vote_limit::VOTE_WITHIN;
+use crate::wire::vote_limit::VOTE_TIMEOUT;
 
-/// Votes wait so long for a node that is silent: about as long as a replica that starts waits for a leader anyway.
-const ASK_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of a question, and so how long votes wait for a silent node. A starting replica waits about as long for
+/// a leader anyway.
+const QUESTION_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group commit floor: ask within",
     Duration::from_millis(1_500),
 );
-const PASS_ON_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of a question that is passed on. It is shorter, so that the answer reaches the starting replica in time.
+const PASS_ON_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group commit floor: pass on within",
     Duration::from_millis(700),
 );
@@ -45,6 +47,7 @@ const WAIT_MAX: Knob<Duration> = Knob::near(
     "consensus group commit floor: wait max",
     Duration::from_millis(3_500),
 );
+/// The pause before a round asks the nodes again that have not answered.
 const RETRY_AFTER: Knob<Duration> = Knob::near(
     "consensus group commit floor: retry after",
     Duration::from_millis(100),
@@ -53,14 +56,15 @@ const RETRY_AFTER: Knob<Duration> = Knob::near(
 const _: () = assert!(
     WAIT_MAX.production().as_millis()
         + RETRY_AFTER.production().as_millis()
-        + ASK_WITHIN.production().as_millis()
-        < VOTE_WITHIN.production().as_millis(),
+        + QUESTION_TIMEOUT.production().as_millis()
+        < VOTE_TIMEOUT.production().as_millis(),
     "a candidate would give up a vote that waits for a round"
 );
 
 /// What a replica that starts asks the other nodes.
 #[derive(Clone, Copy)]
 pub(crate) struct Question {
+    /// Whether the receiver first asks the nodes that it knows. A question is passed on only once.
     is_to_be_passed_on: bool,
     /// Whether the answer is to end with a vote. Earlier feature levels lack this flag.
     asks_for_vote: bool,
@@ -76,6 +80,7 @@ impl Question {
         out.freeze()
     }
 
+    /// Decodes a question. A missing flag counts as false.
     pub fn decode(body: Bytes) -> Self {
         let mut input = Input::raw(body, "question for the committed entry");
 
@@ -89,9 +94,11 @@ impl Question {
 /// The latest entry of a group that other replicas have said to be committed.
 #[derive(Default)]
 pub(crate) struct CommitFloor {
+    /// The floor itself.
     committed: Mutex<Option<LogId>>,
     /// None if the replica does not ask, or no longer.
     inquiry: Mutex<Option<Inquiry>>,
+    /// Notified at the end of each round.
     answered: Notify,
     forgotten_terms: Arc<ForgottenTerms>,
 }
@@ -99,12 +106,14 @@ pub(crate) struct CommitFloor {
 /// The questions of a replica that has neither led nor followed since its start. They are asked in rounds.
 #[derive(Default)]
 struct Inquiry {
+    /// Whether a round is under way. Meanwhile the replica does not vote, stand or follow.
     is_asking: bool,
     /// The nodes that have answered in any round.
     answered: BTreeSet<u64>,
     /// The candidates and leaders that have had their round.
     callers: BTreeSet<LeaderId>,
-    /// The nodes of those for which this round is. They run, though the link to them may not be up yet.
+    /// The nodes of the callers that wait for the current round. They are known to run, though the link to them may not be
+    /// up yet.
     awaited: BTreeSet<u64>,
     /// How much of [`WAIT_MAX`] is used up.
     waited: Duration,
@@ -126,13 +135,16 @@ impl CommitFloor {
         }
     }
 
-    /// Asks all other nodes, in the background.
+    /// Starts the inquiry and its first round, which runs in the background.
     pub fn ask<R: Runtime>(self: &Arc<Self>, peers: &Peers<R>, group: u32) {
         *lock(&self.inquiry) = Some(Inquiry::default());
         self.ask_again(peers, group, None);
     }
 
-    /// Begins a round if a node has yet to answer: once for each caller, and for each candidacy of this replica (None).
+    /// Begins another round, if a node has yet to answer and no round is under way.
+    ///
+    /// `caller` is the candidate or leader that has called this replica, and gets one round only. It is None if this
+    /// replica wants to stand for election.
     pub fn ask_again<R: Runtime>(
         self: &Arc<Self>,
         peers: &Peers<R>,
@@ -143,10 +155,12 @@ impl CommitFloor {
         let Some(inquiry) = inquiry.as_mut() else {
             return;
         };
+
         let is_complete = inquiry.is_complete(peers);
         if is_complete || caller.is_some_and(|caller| !inquiry.callers.insert(caller)) {
             return;
         }
+
         inquiry.awaited.extend(caller.map(|caller| caller.node_id));
         if !std::mem::replace(&mut inquiry.is_asking, true) {
             sometimes!(
@@ -161,16 +175,16 @@ impl CommitFloor {
         }
     }
 
-    /// The replica leads or follows, and asks no more.
+    /// Ends the inquiry for good. Once the replica leads or follows, an answer could only be of a log that has diverged.
     pub fn stop_asking(&self) {
         *lock(&self.inquiry) = None;
     }
 
-    /// Asks all nodes, and then again those that run and have not answered.
+    /// Runs one round: asks all nodes, and retries those that run and have not answered, until [`WAIT_MAX`] is used up.
     async fn round<R: Runtime>(&self, peers: &Peers<R>, group: u32) {
-        let begun = R::Instant::now();
+        let round_start = R::Instant::now();
         let mut nodes = peers.nodes();
-        let mut timeout = ASK_WITHIN.get();
+        let mut timeout = QUESTION_TIMEOUT.get();
         let mut answered = BTreeSet::new();
         let mut has_waited = false;
         let question = Question {
@@ -195,6 +209,7 @@ impl CommitFloor {
                 }
             }
 
+            // The lock must be released before the sleep below.
             {
                 let mut inquiry = lock(&self.inquiry);
                 let Some(inquiry) = inquiry.as_mut() else {
@@ -209,10 +224,11 @@ impl CommitFloor {
 
                 let time_left = WAIT_MAX
                     .get()
-                    .saturating_sub(inquiry.waited + begun.elapsed());
+                    .saturating_sub(inquiry.waited + round_start.elapsed());
                 if nodes.is_empty() || time_left.is_zero() {
+                    // A round without retries uses up none of the time for waiting.
                     if has_waited {
-                        inquiry.waited += begun.elapsed();
+                        inquiry.waited += round_start.elapsed();
                     }
                     inquiry.answered.append(&mut answered);
                     self.forgotten_terms.note_round(inquiry.is_complete(peers));
@@ -222,7 +238,7 @@ impl CommitFloor {
                 }
 
                 // A slow node would miss the same timeout again, so it gets all the time that the round has left.
-                timeout = ASK_WITHIN.get();
+                timeout = QUESTION_TIMEOUT.get();
                 if !slow.is_empty() {
                     timeout += time_left;
                 }
@@ -243,42 +259,45 @@ impl CommitFloor {
             .is_some_and(|inquiry| inquiry.is_asking)
     }
 
-    /// Asks the other nodes on behalf of one that starts: an old copy knows neither new members nor new addresses.
+    /// Passes the question of node `from` on to the other nodes, and raises the floor here to their answers. The starting
+    /// replica cannot ask them itself: an old copy knows neither new members nor new addresses.
     pub async fn pass_on<R: Runtime>(
         &self,
         peers: &Peers<R>,
         group: u32,
         from: u64,
-        asked: Question,
+        received: Question,
     ) {
-        if asked.is_to_be_passed_on {
+        if received.is_to_be_passed_on {
             let question = Question {
                 is_to_be_passed_on: false,
-                ..asked
+                ..received
             };
             let others = peers
                 .nodes()
                 .into_iter()
                 .filter(|node| *node != from)
                 .collect();
-            self.learn(peers, others, question.encode(group), PASS_ON_WITHIN.get())
+
+            self.learn(peers, others, question.encode(group), PASS_ON_TIMEOUT.get())
                 .await;
         }
     }
 
-    /// Raises the floor to what these nodes answer. Returns what came of each call.
+    /// Asks these nodes concurrently, and raises the floor to their answers. Returns the outcome of each node's call.
     async fn learn<R: Runtime>(
         &self,
         peers: &Peers<R>,
         nodes: Vec<u64>,
         question: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Vec<(u64, Result<(), PeerError>)> {
-        let asked: Vec<_> = nodes
+        let calls: Vec<_> = nodes
             .iter()
-            .map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), within))
+            .map(|node| peers.call(*node, RAFT_SERVICE, question.clone(), timeout))
             .collect();
-        let answers = join_all(asked).await;
+        let answers = join_all(calls).await;
+
         nodes
             .into_iter()
             .zip(answers)
@@ -286,6 +305,7 @@ impl CommitFloor {
             .collect()
     }
 
+    /// Records the commit and the vote in an answer. An unreadable commit counts as none.
     fn note_answer(&self, answer: Bytes) {
         let mut input = Input::raw(answer, "committed entry");
         self.raise(input.optional_log_id().unwrap_or_default());
@@ -296,37 +316,41 @@ impl CommitFloor {
         }
     }
 
+    /// Clears the floor, which is of a log that this replica will never get.
     pub fn forget(&self) {
         *lock(&self.committed) = None;
     }
 
+    /// Raises the floor to this committed entry. It never lowers it.
     pub fn raise(&self, committed: Option<LogId>) {
-        let mut known = lock(&self.committed);
-        *known = committed.max(*known);
+        let mut floor = lock(&self.committed);
+        *floor = committed.max(*floor);
     }
 
-    /// Returns when the round that is under way has ended.
+    /// Waits for the end of the current round. Returns at once if none is under way.
     pub async fn until_known(&self) {
+        // Subscribe before the check, or a round that ends in between would be missed.
         let answered = self.answered.notified();
         if self.is_asking() {
             answered.await;
         }
     }
 
-    /// Whether a log that ends with this entry may be that of a leader.
+    /// Whether a log that ends with `last` reaches the floor, so that its replica may be elected. False during a round.
     pub fn is_reached_by(&self, last: Option<LogId>) -> bool {
         !self.is_asking() && last >= *lock(&self.committed)
     }
 
-    /// Whether this leader may be followed: no later one has committed anything.
+    /// Whether this leader may be followed: no later one is known to have committed anything. False during a round.
     pub fn allows(&self, leader: LeaderId) -> bool {
         !self.is_asking() && lock(&self.committed).is_none_or(|floor| floor.leader_id <= leader)
     }
 
-    /// The answer to another replica's question.
+    /// Encodes the answer to another replica's question. It includes the floor here, since this replica may know of a commit
+    /// that its own log lacks.
     pub fn answer(
         &self,
-        asked: Question,
+        question: Question,
         own_commit: Option<LogId>,
         own_vote: Option<Vote>,
     ) -> Bytes {
@@ -334,7 +358,7 @@ impl CommitFloor {
         codec::put_optional_log_id(&mut out, own_commit.max(*lock(&self.committed)).as_ref());
 
         let own_vote = own_vote.map(|vote| vote.leader_id);
-        if asked.asks_for_vote
+        if question.asks_for_vote
             && let Some(latest) = self.forgotten_terms.vote_to_tell(own_vote)
         {
             codec::put_vote(&mut out, &Vote::new(latest.term, latest.node_id));
@@ -369,7 +393,7 @@ mod tests {
             let question = Question::decode(body);
 
             Box::pin(async move {
-                TokioRuntime::sleep(ASK_WITHIN.get() + RETRY_AFTER.get()).await;
+                TokioRuntime::sleep(QUESTION_TIMEOUT.get() + RETRY_AFTER.get()).await;
                 Ok(CommitFloor::default().answer(question, Some(COMMITTED), None))
             })
         }

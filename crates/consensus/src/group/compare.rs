@@ -1,7 +1,6 @@
 //! The leader compares all replicas of its group, and puts those into quarantine that differ from the majority.
 //!
-//! To hash a replica means to read all its rows, so this also finds what a disk has damaged. It is done now and then,
-//! not often.
+//! Hashing a replica reads all its rows, so a comparison also finds disk damage. It is expensive, and runs rarely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,11 +16,13 @@ use crate::wire::trace::Trace;
 use crate::wire::types::Command;
 use crate::{Error, Group, Machine};
 
-const ASK_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of a call that asks for a digest or reports a mismatch.
+const CALL_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group compare: ask within",
     Duration::from_secs(2),
 );
-const LOOK_EVERY: Knob<Duration> = Knob::near(
+/// How often the replicas that are still hashing are asked again.
+const POLL_INTERVAL: Knob<Duration> = Knob::near(
     "consensus group compare: look every",
     Duration::from_millis(100),
 );
@@ -31,9 +32,9 @@ const LOOK_EVERY: Knob<Duration> = Knob::near(
 pub struct Comparison {
     /// The checkpoint's index.
     pub index: u64,
-    /// Nodes whose rows are those of the majority.
+    /// Nodes whose digest is the majority's.
     pub agree: BTreeSet<u64>,
-    /// Nodes whose rows are others. If there is no majority: all that answered.
+    /// Nodes with another digest. If the answers differ and none has a majority: all nodes that answered.
     pub differ: BTreeSet<u64>,
     /// Nodes that did not answer in time.
     pub silent: BTreeSet<u64>,
@@ -46,10 +47,12 @@ fn majority(digests: &BTreeMap<u64, u64>, members: usize) -> Option<u64> {
         "{} digests of {members} members",
         digests.len()
     );
+
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-    digests
-        .values()
-        .for_each(|digest| *counts.entry(*digest).or_default() += 1);
+    for digest in digests.values() {
+        *counts.entry(*digest).or_default() += 1;
+    }
+
     counts
         .into_iter()
         .find(|(_, count)| 2 * count > members)
@@ -58,59 +61,70 @@ fn majority(digests: &BTreeMap<u64, u64>, members: usize) -> Option<u64> {
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     /// As the leader: compares the rows of all replicas at one position of the log. A replica that differs from the
-    /// majority goes into quarantine, also this node's own. Returns when all have answered, or after `within`.
+    /// majority goes into quarantine, also this node's own. Returns when all have answered, or after `timeout`.
     ///
     /// # Errors
     /// As [`Group::propose`]; [`Error::Unknown`] if the rows here could not be hashed in time.
-    pub async fn compare(&self, within: Duration) -> Result<Comparison, Error> {
-        let deadline = R::Instant::now() + within;
+    pub async fn compare(&self, timeout: Duration) -> Result<Comparison, Error> {
+        let deadline = R::Instant::now() + timeout;
         let index = self.propose_checkpoint().await?;
+
         let members = self.members();
-        let all: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
-        let known = self.gather(index, &all, deadline).await;
-        let most = majority(&known, all.len());
-        let mut found = Comparison {
+        let nodes: BTreeSet<u64> = members.voters.union(&members.learners).copied().collect();
+        let node_digests = self.gather_digests(index, &nodes, deadline).await;
+        let majority_digest = majority(&node_digests, nodes.len());
+
+        let mut comparison = Comparison {
             index,
             ..Comparison::default()
         };
-        for node in all {
-            match known.get(&node) {
-                None => drop(found.silent.insert(node)),
-                Some(digest) if Some(*digest) == most => drop(found.agree.insert(node)),
-                Some(_) => drop(found.differ.insert(node)),
+        for node in nodes {
+            match node_digests.get(&node) {
+                None => drop(comparison.silent.insert(node)),
+                Some(digest) if Some(*digest) == majority_digest => {
+                    drop(comparison.agree.insert(node))
+                }
+                Some(_) => drop(comparison.differ.insert(node)),
             }
         }
+
         sometimes!(
-            found.differ.is_empty() && found.silent.is_empty(),
+            comparison.differ.is_empty() && comparison.silent.is_empty(),
             "digests: all replicas agree"
         );
         sometimes!(
-            !found.silent.is_empty(),
+            !comparison.silent.is_empty(),
             "digests: a replica did not answer"
         );
         debug_assert!(
-            found.agree.is_disjoint(&found.differ),
+            comparison.agree.is_disjoint(&comparison.differ),
             "a replica agrees or differs"
         );
         debug_assert!(
-            found.agree.len() + found.differ.len() >= known.len(),
+            comparison.agree.len() + comparison.differ.len() >= node_digests.len(),
             "who answered is judged, so that no damaged replica goes on"
         );
+
         // Too few answers for a majority show no difference if they are all the same.
-        let distinct_digests: BTreeSet<u64> = known.values().copied().collect();
-        if distinct_digests.len() <= 1 && most.is_none() {
-            found.silent.append(&mut found.differ);
+        let distinct_digests: BTreeSet<u64> = node_digests.values().copied().collect();
+        if distinct_digests.len() <= 1 && majority_digest.is_none() {
+            comparison.silent.append(&mut comparison.differ);
         }
-        if let Some(most) = most {
-            for node in found.differ.iter().copied() {
-                self.tell(node, index, most).await;
+
+        // Without a majority it is unknown which replicas are wrong, so none is quarantined.
+        if let Some(majority_digest) = majority_digest {
+            for node in comparison.differ.iter().copied() {
+                self.report_mismatch(node, index, majority_digest).await;
             }
         }
-        Ok(found)
+
+        Ok(comparison)
     }
 
+    /// Commits a checkpoint, an empty entry at which every replica hashes its rows. Returns its index.
     async fn propose_checkpoint(&self) -> Result<u64, Error> {
         self.wake().await?;
+
         match self
             .0
             .raft
@@ -128,56 +142,61 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
     }
 
-    /// The digests of these nodes at a checkpoint, as far as they are there in time.
-    async fn gather(
+    /// Polls these nodes for their digests at a checkpoint. Returns the digests by node, once all have answered, the deadline
+    /// has passed, or the replica here is quarantined.
+    async fn gather_digests(
         &self,
         index: u64,
         nodes: &BTreeSet<u64>,
         deadline: R::Instant,
     ) -> BTreeMap<u64, u64> {
-        let mut known = BTreeMap::new();
+        let mut node_digests = BTreeMap::new();
         loop {
             for node in nodes {
-                if known.contains_key(node) {
+                if node_digests.contains_key(node) {
                     continue;
                 }
+
                 let digest = if *node == self.0.node {
                     self.0.digests.at(index)
                 } else if let Some(peers) = &self.0.peers {
-                    let asked = peers
+                    let answer = peers
                         .call(
                             *node,
                             RAFT_SERVICE,
                             digests::question(self.0.log.id(), index),
-                            ASK_WITHIN.get(),
+                            CALL_TIMEOUT.get(),
                         )
                         .await;
-                    asked.ok().and_then(|answer| digests::read_answer(&answer))
+                    answer.ok().and_then(|answer| digests::read_answer(&answer))
                 } else {
                     None
                 };
-                digest.and_then(|digest| known.insert(*node, digest));
+                if let Some(digest) = digest {
+                    node_digests.insert(*node, digest);
+                }
             }
+
             let time_is_up = R::Instant::now() >= deadline;
-            if known.len() == nodes.len() || time_is_up || self.quarantined().is_some() {
-                return known;
+            if node_digests.len() == nodes.len() || time_is_up || self.quarantined().is_some() {
+                return node_digests;
             }
-            R::sleep(LOOK_EVERY.get()).await;
+            R::sleep(POLL_INTERVAL.get()).await;
         }
     }
 
-    /// Tells a node that its digest is not that of most replicas.
-    async fn tell(&self, node: u64, index: u64, most: u64) {
+    /// Tells a node that its digest differs from the majority's, so that it quarantines its replica.
+    async fn report_mismatch(&self, node: u64, index: u64, majority_digest: u64) {
         if node == self.0.node {
             self.quarantine(&digests::differs(index));
         } else if let Some(peers) = &self.0.peers {
             // If it does not arrive, the next comparison finds the same.
-            let _told = peers
+            let _answer = peers
                 .call(
                     node,
                     RAFT_SERVICE,
-                    digests::mismatch(self.0.log.id(), index, most),
-                    ASK_WITHIN.get(),
+                    digests::mismatch(self.0.log.id(), index, majority_digest),
+                    CALL_TIMEOUT.get(),
                 )
                 .await;
         }

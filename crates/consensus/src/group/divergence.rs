@@ -21,27 +21,31 @@ use crate::metrics;
 use crate::peer::{PeerError, Peers};
 use crate::wire::types::{LeaderId, LogId};
 
-/// How the refusal of a diverged replica begins.
+/// The prefix of a diverged replica's refusal, by which the leader recognises it.
 const LOST: &str = Reason::WritesLost.text();
-/// A majority that refuses a leader has elected another by then. So a replica that still hears of it is in the minority.
+/// How long a replica keeps refusing a leader before it stops its node. A majority has elected another leader by then, so
+/// a replica that still hears the refused one is in the minority.
 const STOP_AFTER: Knob<Duration> = Knob::near(
     "consensus group divergence: stop after",
     Duration::from_secs(6),
 );
 
-/// After a longer silence of that leader the time begins again: the network may have kept the majority from electing.
+/// If the refused leader is silent for longer, [`STOP_AFTER`] starts over: the network may have kept the majority from
+/// electing.
 const SILENCE_MAX: Knob<Duration> = Knob::near(
     "consensus group divergence: silence max",
     Duration::from_secs(2),
 );
 
-/// The leader whose log contradicts an entry that is committed here.
+/// Remembers the leader, if any, whose log contradicts an entry that is committed here.
 pub(crate) struct Divergence<R: Runtime>(Mutex<Option<RefusalStreak<R>>>);
 
+/// An unbroken series of refused calls of one leader.
 struct RefusalStreak<R: Runtime> {
     leader: LeaderId,
-    /// Since when it is heard without a pause, and when last.
+    /// When the first call of the series was refused.
     since: R::Instant,
+    /// When the latest one was.
     last: R::Instant,
 }
 
@@ -57,7 +61,10 @@ impl<R: Runtime> Divergence<R> {
             .is_some_and(|streak| streak.leader == leader)
     }
 
-    /// As a follower: refuses a leader that has named an entry which does not fit the last one `committed` here.
+    /// As a follower: checks that the log ids `named` in a leader's call can be in one log with the last entry `committed`
+    /// here. If not, returns the reason for refusing the call. Later calls of that leader are refused whatever they name.
+    ///
+    /// Stops the node if the same leader has been refused for longer than [`STOP_AFTER`].
     pub fn check(
         &self,
         log: &GroupLog,
@@ -71,20 +78,24 @@ impl<R: Runtime> Divergence<R> {
         let Some(committed) = committed.filter(|_| is_current) else {
             return Ok(());
         };
+
         let since = {
-            let (mut known, now) = (lock(&self.0), R::Instant::now());
-            let since = match known.as_ref().filter(|refused| refused.leader == leader) {
-                Some(refused) if now - refused.last <= SILENCE_MAX.get() => refused.since,
+            let mut streak = lock(&self.0);
+            let now = R::Instant::now();
+            let since = match streak.as_ref().filter(|streak| streak.leader == leader) {
+                Some(streak) if now - streak.last <= SILENCE_MAX.get() => streak.since,
                 None if named.all(|theirs| fit_one_log(committed, theirs)) => return Ok(()),
+                // The first contradiction, or the refused leader is back after a silence.
                 _ => now,
             };
-            *known = Some(RefusalStreak {
+            *streak = Some(RefusalStreak {
                 leader,
                 since,
                 last: now,
             });
             since
         };
+
         let reason = format!(
             "{LOST} in group {}: this node has committed entries up to {} that the leader lacks, so a node was started \
              from an old copy of its data directory, or its disk ignores fsync. Keep this directory, which has the lost \
@@ -100,7 +111,7 @@ impl<R: Runtime> Divergence<R> {
     }
 }
 
-/// Along a log indexes rise, and leaders never go back.
+/// Whether two entries can be in the same log. Along a log, indexes rise and leader ids never fall.
 fn fit_one_log(one: LogId, other: LogId) -> bool {
     match one.index.cmp(&other.index) {
         Ordering::Less => one.leader_id <= other.leader_id,
@@ -109,12 +120,13 @@ fn fit_one_log(one: LogId, other: LogId) -> bool {
     }
 }
 
-/// As the leader: tells operators if a follower has refused an append for that reason.
+/// As the leader: alerts operators if `error` says that the follower at `node` has diverged. Ignores other errors.
 pub(crate) fn report<R: Runtime>(peers: &Peers<R>, group: u32, node: u64, error: &PeerError) {
     if !matches!(error, PeerError::Refused(reason) if Reason::of(reason) == Some(Reason::WritesLost))
     {
         return;
     }
+
     metrics::divergences().increment(1);
     peers.note(format!(
         "{LOST} in group {group}: this node and the one at {} have committed different entries. Whichever is in the \

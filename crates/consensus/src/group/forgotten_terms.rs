@@ -26,7 +26,7 @@ use crate::group::{Handle, Inner};
 use crate::log::group_log::GroupLog;
 use crate::wire::types::{LeaderId, Vote};
 
-/// A skip lands on a given forgotten term once in so many times.
+/// The most terms that one skip covers. The chance that it lands on a given forgotten term is one in this many.
 const SKIPPED_TERMS_MAX: u128 = 1 << 24;
 
 /// What one process of a replica knows of the terms in which earlier processes may have led.
@@ -35,6 +35,7 @@ pub(crate) struct ForgottenTerms {
     /// False at feature levels at which other nodes may not tell their votes.
     is_enabled: bool,
     state: Mutex<State>,
+    /// Wakes [`Self::next_withheld`].
     has_withheld: Notify,
 }
 
@@ -68,7 +69,7 @@ impl ForgottenTerms {
         state.latest_vote = state.latest_vote.max(Some(vote));
     }
 
-    /// Notes how a round of questions has ended.
+    /// Notes whether every known node has answered by the end of a round of questions.
     pub fn note_round(&self, have_all_answered: bool) {
         lock(&self.state).has_silent_node = !have_all_answered;
     }
@@ -136,8 +137,8 @@ impl ForgottenTerms {
     /// Raises the replica's term beyond all that it was told, by a random number. Returns false if openraft refuses that,
     /// since the replica has a leader again or has stopped.
     async fn skip<R: Runtime, M: Machine>(&self, raft: &Handle<R, M>, log: &GroupLog) -> bool {
-        let told_term = lock(&self.state).latest_vote.map_or(0, |vote| vote.term);
-        let vote = vote_beyond::<R>(current_term(log).max(told_term));
+        let reported_term = lock(&self.state).latest_vote.map_or(0, |vote| vote.term);
+        let vote = vote_beyond::<R>(current_term(log).max(reported_term));
 
         let last_log_id = log.tail().last();
         let answer = raft.vote(VoteRequest::new(vote, last_log_id)).await;
@@ -161,20 +162,22 @@ fn vote_beyond<R: Runtime>(term: u64) -> Vote {
     Vote::new(term.saturating_add(distance), 0)
 }
 
-/// The vote to give openraft when another node has answered a call of the leader or candidate `own` with the vote `told`.
+/// Returns the vote to give openraft when another node has answered a call of the leader or candidate `own` with the vote
+/// `reported`.
 ///
 /// openraft adopts any later vote. If that is one for this very node, which an old copy has forgotten, it would resume the
 /// forgotten leadership without an election.
-pub(crate) fn vote_to_adopt<R: Runtime>(told: Vote, own: LeaderId) -> Vote {
-    let is_forgotten = told.leader_id.node_id == own.node_id && told.leader_id > own;
+pub(crate) fn vote_to_adopt<R: Runtime>(reported: Vote, own: LeaderId) -> Vote {
+    let is_forgotten = reported.leader_id.node_id == own.node_id && reported.leader_id > own;
 
     if is_forgotten {
-        vote_beyond::<R>(told.leader_id.term)
+        vote_beyond::<R>(reported.leader_id.term)
     } else {
-        told
+        reported
     }
 }
 
+/// The term of the vote in the log, or 0 if there is none.
 fn current_term(log: &GroupLog) -> u64 {
     log.tail().vote().map_or(0, |vote| vote.leader_id.term)
 }

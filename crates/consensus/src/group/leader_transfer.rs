@@ -19,14 +19,14 @@ const TRANSFER_LAG_MAX: Knob<u64> = Knob::new(
     1000,
     &[8],
 );
-/// The group takes no proposals while these are sent.
+/// How many bytes of entries it may lack. The group takes no proposals while these are sent.
 const TRANSFER_LAG_BYTES_MAX: Knob<u64> = Knob::new(
     "leader transfer: bytes that the target may lack",
     2 << 20,
     &[8 << 10],
 );
-/// After this the transfer is tried all the same.
-const ASK_WITHIN: Knob<Duration> =
+/// The timeout of the probe that asks whether the target is quarantined. After it the transfer is tried all the same.
+const PROBE_TIMEOUT: Knob<Duration> =
     Knob::near("leader transfer: ask within", Duration::from_millis(500));
 
 impl<R: Runtime, M: Machine> Group<R, M> {
@@ -55,11 +55,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 "the replica at node {to} is being rebuilt"
             )));
         }
+
         self.wake().await?;
         let deadline = R::Instant::now()
             + 2 * self.0.config.election.1
             + ELECTION_SYNCS * self.0.node_log.syncs().take();
         self.wait_for_lag(to, deadline).await?;
+
+        // A leader that has handed over makes no offer to quiesce in this term.
         self.0.quiescence.hand_over(term);
         self.0
             .raft
@@ -67,12 +70,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .transfer_leader(to)
             .await
             .map_err(|fatal| self.fatal(fatal))?;
+
         loop {
             let changed = self.leadership_changed();
             if !self.is_leader() || self.leadership().term != term {
                 sometimes!("leader transfer: leader stepped down");
                 return Ok(());
             }
+
             if let Select2::Second(()) = select2(changed, R::sleep_until(deadline)).await {
                 sometimes!("leader transfer: target did not take over in time");
                 self.step_down(term, to).await?;
@@ -83,13 +88,17 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
     }
 
-    /// A quarantined replica acknowledges entries, so its position does not tell, and a transfer that fails stops the group for seconds. It
-    /// refuses every transfer. Other replicas accept and ignore one from term 0, in all releases.
+    /// Probes whether the replica at `node` is quarantined. False if it does not answer.
+    ///
+    /// A quarantined replica acknowledges entries, so its position does not tell, and a failed transfer stops the group for
+    /// seconds. The probe is a transfer from term 0. A quarantined replica refuses every transfer, while other replicas
+    /// accept and ignore this one, in all releases.
     async fn is_quarantined_at(&self, node: u64) -> bool {
         let Some(peers) = &self.0.peers else {
             return false;
         };
-        let trial = TransferLeaderRequest::<Types<R, M::Reply>>::new(
+
+        let probe = TransferLeaderRequest::<Types<R, M::Reply>>::new(
             Vote::new(0, self.0.node),
             self.0.node,
             None,
@@ -98,10 +107,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .call(
                 node,
                 RAFT_SERVICE,
-                rpc::transfer(self.0.log.id(), &trial),
-                ASK_WITHIN.get(),
+                rpc::transfer(self.0.log.id(), &probe),
+                PROBE_TIMEOUT.get(),
             )
             .await;
+
         answer.is_ok_and(|answer| answer.first() == Some(&rpc::TRANSFER_REFUSED))
     }
 
@@ -121,27 +131,31 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
     }
 
-    /// Waits until a node is not far behind.
+    /// Waits until `node` lacks few enough entries and bytes to take over. Fails at the deadline.
     async fn wait_for_lag(&self, node: u64, deadline: R::Instant) -> Result<(), Error> {
         loop {
             let positions = self.positions()?;
             let matched = positions.peers.get(&node).copied().flatten();
             let last = positions.last.unwrap_or(0);
-            let least = {
+
+            // A node that needs purged entries is too far behind, however few they are.
+            let lowest_match = {
                 let tail = self.0.log.tail();
                 tail.sizes()
                     .cut_to(last, TRANSFER_LAG_BYTES_MAX.get())
                     .max(tail.purged().map_or(0, |purged| purged.index))
             };
-            if matched >= Some(least.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {
+            if matched >= Some(lowest_match.max(last.saturating_sub(TRANSFER_LAG_MAX.get()))) {
                 return Ok(());
             }
+
             if R::Instant::now() >= deadline {
                 sometimes!("leader transfer: target too far behind");
                 return Err(Error::Members(format!(
                     "node {node} is at {matched:?}, and the log at {last}"
                 )));
             }
+
             R::sleep(
                 Knob::near(
                     "consensus group members: wait in wait for lag",

@@ -12,8 +12,9 @@ use mainstay_runtime::{Instant, Runtime};
 
 use crate::{Group, Machine};
 
-/// Longer than a caller waits between two tries. It must end by itself, since a node that is not ready gets no calls.
-const REMEMBERED: Knob<Duration> = Knob::near(
+/// How long a refusal counts as a lost quorum. It is longer than a caller waits between two retries. It must expire by
+/// itself, since a node that is not ready gets no calls that could succeed.
+const REFUSAL_TTL: Knob<Duration> = Knob::near(
     "consensus group lost quorum: remembered",
     Duration::from_secs(2),
 );
@@ -26,6 +27,7 @@ impl<R: Runtime> LastRefusal<R> {
         Self(Mutex::new(None))
     }
 
+    /// Records a refusal at the current time.
     pub(crate) fn note(&self) {
         *lock(&self.0) = Some(R::Instant::now());
     }
@@ -35,6 +37,6 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Whether this node has lately refused a request as the leader, because no majority answered it.
     #[must_use]
     pub fn has_lost_quorum(&self) -> bool {
-        lock(&self.0.last_refusal.0).is_some_and(|at| at.elapsed() < REMEMBERED.get())
+        lock(&self.0.last_refusal.0).is_some_and(|at| at.elapsed() < REFUSAL_TTL.get())
     }
 }

@@ -1,4 +1,4 @@
-//! Who belongs to a group, who leads it, and how far each replica got.
+//! A group's members, its leader, and the progress of its replicas.
 //!
 //! Members are changed through the log, by joint consensus: a majority of both the old and the new voters must agree. A
 //! new replica is first a learner, which gets everything and has no vote.
@@ -14,21 +14,21 @@ use openraft::raft::ClientWriteResponse;
 use crate::wire::types::{Address, Types};
 use crate::{Error, Group, Leadership, Machine};
 
-/// What came of a change.
+/// openraft's result of a membership change.
 type ChangeResult<C> = Result<ClientWriteResponse<C>, RaftError<C, ClientWriteError<C>>>;
 
-/// Who belongs to a group.
+/// A group's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Who votes. While voters are being changed: the old ones and the new ones.
+    /// The voting nodes. During a change of voters: both the old and the new ones.
     pub voters: BTreeSet<u64>,
-    /// Who gets entries and does not vote.
+    /// The nodes that get entries and do not vote.
     pub learners: BTreeSet<u64>,
-    /// Their addresses, as they were when the nodes were added.
+    /// The addresses of all members, as the log records them.
     pub addresses: BTreeMap<u64, String>,
-    /// Whether voters are being changed.
+    /// Whether a change of voters is under way (joint consensus).
     pub changing: bool,
-    /// Who votes when that is done.
+    /// The voters after that change. Without a change it equals `voters`.
     pub target: BTreeSet<u64>,
 }
 
@@ -59,6 +59,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if may_stand() {
             self.0.floor.until_known().await;
         }
+
+        // A vote may have come during the wait, and the answers may show that this is an old copy of a group that is not new.
         let last = self.0.log.tail().last();
         if may_stand() && self.0.floor.is_reached_by(last) {
             self.0
@@ -77,37 +79,41 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.raft.server_metrics().borrow_watched().current_leader
     }
 
-    /// This node's part in the group.
+    /// The current term, and whether this node may serve as its leader.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         let receiver = self.0.raft.server_metrics();
         let metrics = receiver.borrow_watched();
         let term = metrics.vote.leader_id.term;
+
+        // A new leader has applied all earlier commits only once it has applied an entry of its own term. A quarantined
+        // leader only passes its log on.
         let leading = metrics.state.is_leader()
             && self.0.changes.applied_term() == term
             && !self.0.quarantine.is_active();
+
         Leadership { term, leading }
     }
 
-    /// Resolves when the leader or the members may have changed since this was called. So call it first, then look,
-    /// then wait for it.
+    /// Resolves when the leader or the members may have changed since this was called. To miss no change, call it first,
+    /// then check the state, then await it.
     pub fn leadership_changed(&self) -> impl Future<Output = ()> + Send + use<'_, R, M> {
         self.0.changes.next()
     }
 
-    /// Waits until this node's part is another than `known`.
+    /// Waits until [`Self::leadership`] differs from `known`, and returns it.
     pub async fn leadership_after(&self, known: Leadership) -> Leadership {
         loop {
             let changed = self.leadership_changed();
-            let now = self.leadership();
-            if now != known {
-                return now;
+            let current = self.leadership();
+            if current != known {
+                return current;
             }
             changed.await;
         }
     }
 
-    /// Who belongs to the group, as far as this node knows.
+    /// The group's membership, as far as this node knows.
     #[must_use]
     pub fn members(&self) -> Members {
         let metrics = self.0.raft.server_metrics();
@@ -127,6 +133,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .cloned()
                 .unwrap_or_default(),
         };
+
         debug_assert!(
             members.voters.is_disjoint(&members.learners),
             "a member that votes is no learner"
@@ -146,6 +153,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .all(|voter| members.addresses.contains_key(voter)),
             "nobody would know where to ask for a vote"
         );
+
         members
     }
 
@@ -162,16 +170,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .clone()
     }
 
-    /// How far the replicas got.
+    /// The progress of this replica and, on the leader, of its peers.
     ///
     /// # Errors
     /// If the durable position cannot be read.
     pub fn positions(&self) -> Result<Positions, Error> {
         let durable = self.durable()?;
+
         let receiver = self.0.raft.metrics();
         let metrics = receiver.borrow_watched();
         let matched = metrics.replication.iter().flatten();
         let matched = matched.filter(|(id, _)| **id != metrics.id);
+
         Ok(Positions {
             last: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
@@ -190,13 +200,15 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::propose`]; [`Error::Members`] if another change is under way.
     pub async fn add_learner(&self, node: u64, address: String) -> Result<(), Error> {
         self.wake().await?;
-        let known = self.members().addresses.get(&node).cloned();
-        if known.is_some_and(|known| known != address) {
+
+        let old_address = self.members().addresses.get(&node).cloned();
+        if old_address.is_some_and(|old_address| old_address != address) {
             // `add_learner` would leave a member as it is.
             let moved = ChangeMembers::SetNodes(BTreeMap::from([(node, Address(address))]));
-            return self.changed(self.0.raft.change_membership(moved, true).await);
+            return self.change_outcome(self.0.raft.change_membership(moved, true).await);
         }
-        self.changed(self.0.raft.add_learner(node, Address(address), false).await)
+
+        self.change_outcome(self.0.raft.add_learner(node, Address(address), false).await)
     }
 
     /// Makes these members, and no others, the voters. Voters that are not among them leave the group; others must be
@@ -206,7 +218,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::propose`]; [`Error::Members`] if one of them is no member or another change is under way.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), Error> {
         self.wake().await?;
-        self.changed(self.0.raft.change_membership(voters, false).await)
+        self.change_outcome(self.0.raft.change_membership(voters, false).await)
     }
 
     /// Removes learners from the group.
@@ -215,7 +227,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// As [`Group::change_voters`].
     pub async fn remove_learners(&self, nodes: BTreeSet<u64>) -> Result<(), Error> {
         self.wake().await?;
-        self.changed(
+        self.change_outcome(
             self.0
                 .raft
                 .change_membership(ChangeMembers::RemoveNodes(nodes), false)
@@ -223,7 +235,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         )
     }
 
-    fn changed(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<(), Error> {
+    /// Translates openraft's result of a membership change.
+    fn change_outcome(&self, result: ChangeResult<Types<R, M::Reply>>) -> Result<(), Error> {
         match result {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
@@ -250,6 +263,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         is_only_member(self.0.node, config.membership())
     }
 
+    /// Handles the end of openraft's core. A regular stop becomes [`Error::Stopped`]. Any other cause stops the node.
     pub(crate) fn fatal(&self, fatal: Fatal<Types<R, M::Reply>>) -> Error {
         match fatal {
             Fatal::Stopped => Error::Stopped,

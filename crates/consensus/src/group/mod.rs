@@ -1,5 +1,4 @@
-//! One Raft group on this node: start, propose, stop. Other things that a [`Group`] does are in the files
-//! beside this one.
+//! One Raft group on this node: start, propose, stop. The other methods of [`Group`] are in this module's children.
 
 pub(crate) mod archive;
 mod commit_floor;
@@ -64,13 +63,14 @@ use peer_calls::PeerCalls;
 use reads::Readers;
 use write_barrier::BarrierState;
 
+/// openraft's handle of a group.
 type Handle<R, M> = Raft<Types<R, <M as Machine>::Reply>, Applier<R, M>>;
 
 /// How long a replica that lacks commits and knows no other member waits for a leader.
 const ALONE_AFTER: Knob<Duration> =
     Knob::near("consensus group: alone after", Duration::from_secs(30));
 
-/// Bytes of one proposal: a message must hold it, and others of its kind.
+/// The size limit of one proposal. It leaves room for others in the same append message.
 const PROPOSAL_BYTES_MAX: usize = 60 << 20;
 
 const _: () = assert!(
@@ -92,16 +92,22 @@ impl<R: Runtime, M: Machine> Clone for Group<R, M> {
     }
 }
 
+/// The state that all handles of a group share. Background tasks hold it weakly, so that they end with the group.
 pub(crate) struct Inner<R: Runtime, M: Machine> {
+    /// This node's id.
     pub node: u64,
     pub raft: Handle<R, M>,
     pub machine: Arc<M>,
+    /// The log store that all groups of the node share.
     pub node_log: Log<R>,
+    /// This group's part of that log.
     pub log: Arc<GroupLog>,
     pub config: Config,
+    /// None if the node runs without a cluster.
     pub peers: Option<Peers<R>>,
+    /// The outgoing snapshot transfers.
     pub transfers: Arc<Transfers>,
-    cut: Arc<PendingPurge>,
+    pending_purge: Arc<PendingPurge>,
     floor: Arc<CommitFloor>,
     forgotten_terms: Arc<ForgottenTerms>,
     pub sent: Arc<LastSendTimes<R>>,
@@ -116,6 +122,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     /// By [`purge::LogPin`], the entry after which the log is kept.
     pins: [AtomicU64; 2],
     meter: GroupMeter,
+    /// The number and the bytes of the proposals in flight, see [`ProposalGuard`].
     pending: AtomicUsize,
     pending_bytes: AtomicUsize,
     next_batch: proposal_batches::NextBatch<R, M>,
@@ -125,7 +132,7 @@ pub(crate) struct Inner<R: Runtime, M: Machine> {
     applier: Arc<Semaphore>,
 }
 
-/// How a group stands.
+/// A point-in-time view of a group's Raft state on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
     /// The current term.
@@ -171,6 +178,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         Self::begin(id, node_id, log, machine, config, peers)
     }
 
+    /// The body of [`Self::start`]: recovers log and state, starts openraft, and joins the group.
     async fn begin(
         id: u32,
         node_id: u64,
@@ -183,16 +191,21 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if peers.is_some() {
             log.note_peers();
         }
+
         let group_log = log.open(id, health.clone()).await?;
         group_log.tail().limit_bytes(config.cache_bytes);
         let position = recover(&group_log, &log, &machine).await?;
-        check(&group_log, &position)?;
+        check_log_matches_state(&group_log, &position)?;
+
         if peers.is_some() && group_log.is_new() && position.applied.is_none() {
             group_log.clone().found(&config.founders).await?;
         }
-        let (alive, changes) = (Arc::new(Semaphore::new(0)), Arc::<Changes>::default());
+
+        let applier_alive = Arc::new(Semaphore::new(0));
+        let changes = Arc::<Changes>::default();
         changes.applied(position.applied.map_or(0, |applied| applied.leader_id.term));
-        let (quarantine, digests) = (stored_quarantine(id, &machine)?, Arc::<Digests>::default());
+        let quarantine = stored_quarantine(id, &machine)?;
+        let digests = Arc::<Digests>::default();
         let mut applier = Applier {
             machine: machine.clone(),
             log: group_log.clone(),
@@ -203,19 +216,18 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             quarantine: quarantine.clone(),
             digests: digests.clone(),
             skipped: None,
-            _alive: Alive(alive.clone()),
+            _alive: Alive(applier_alive.clone()),
         };
         applier.replay_committed().await.map_err(|error| {
             health
                 .first()
                 .unwrap_or_else(|| StorageError::Corrupt(error.to_string()))
         })?;
+
         let confirmations = Arc::<Confirmations>::default();
-        let (transfers, cut, sent) = (
-            Arc::new(Transfers::new(config.snapshots.clone())),
-            Arc::<PendingPurge>::default(),
-            Arc::<LastSendTimes<R>>::default(),
-        );
+        let transfers = Arc::new(Transfers::new(config.snapshots.clone()));
+        let pending_purge = Arc::<PendingPurge>::default();
+        let sent = Arc::<LastSendTimes<R>>::default();
         let lazy = Arc::new(lazy_followers::LazyFollowers::new(log.clone()));
         let forgotten_terms = Arc::new(ForgottenTerms::new(config.skips_forgotten_terms));
         let network = Network {
@@ -228,13 +240,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             quarantine: quarantine.clone(),
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             tell_commits_within: config.tell_commits_within,
-            cut: cut.clone(),
+            pending_purge: pending_purge.clone(),
             sent: sent.clone(),
             confirmations: confirmations.clone(),
             forgotten_terms: forgotten_terms.clone(),
             acknowledged: BTreeMap::new(),
             appends: config.appends.clone(),
         };
+
         let settings = Arc::new(config.for_openraft(id)?);
         let raft = Raft::new(
             node_id,
@@ -246,6 +259,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         .await;
         let raft = raft.map_err(|fatal| start_failure(&health, &fatal))?;
         lazy.observe(raft.metrics());
+
         let inner = Inner {
             node: node_id,
             raft,
@@ -255,7 +269,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             config,
             peers,
             transfers,
-            cut,
+            pending_purge,
             floor: Arc::new(CommitFloor::new(forgotten_terms.clone())),
             forgotten_terms,
             sent,
@@ -273,8 +287,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             pending_bytes: AtomicUsize::new(0),
             next_batch: proposal_batches::NextBatch::new(),
             compacting: Mutex::new(()),
-            applier: alive,
+            applier: applier_alive,
         };
+
         let group = Self(Arc::new(inner));
         match group.join().await {
             Ok(()) => {
@@ -294,21 +309,24 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         let Some(peers) = &inner.peers else {
             return self.lead(inner.node).await;
         };
+
         let node = inner.node;
-        // Asked of openraft itself: what it publishes may not be there yet.
+        // Ask openraft's core itself, since it may not have published its metrics yet.
         let members = inner
             .raft
             .with_raft_state(|state| state.membership_state.effective().membership().clone());
         let members = members
             .await
             .map_err(|fatal| start_failure(inner.log.health(), &fatal))?;
+
         if inner.config.asks_for_commits {
-            // Also a new replica: the directory may be a copy from before the group was made.
+            // A new replica asks too: the directory may be a copy from before the group was made.
             learn_addresses(peers, &members);
             inner.floor.ask(peers, inner.log.id());
         }
+
         if is_only_member(node, &members) {
-            // It may be a copy from before the group had other members.
+            // The directory may be a copy from before the group had other members, so the answers come first.
             inner.floor.until_known().await;
             let last = inner.log.tail().last();
             if inner.floor.is_reached_by(last) {
@@ -321,6 +339,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 );
             }
         }
+
         Router::of(peers).open(inner.log.id(), Arc::new(PeerCalls::of(inner)));
         timing::start(peers);
         R::spawn_supervised("group watcher", watch(Arc::downgrade(&self.0)));
@@ -330,11 +349,14 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// Makes this node the leader and waits until an entry of its own term is applied, and with it all before.
     async fn lead(&self, node_id: u64) -> Result<(), Error> {
         let inner = &*self.0;
-        let (raft, config) = (&inner.raft, &inner.config);
+        let raft = &inner.raft;
+        let config = &inner.config;
+
         let members = BTreeMap::from([(node_id, Address(config.address.clone()))]);
         match raft.initialize(members).await {
-            // It elects itself.
+            // The group is new, and openraft elects its only member at once.
             Ok(()) => inner.meter.elections.increment(1),
+            // The group was initialised by an earlier process.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 let members = raft.metrics().borrow_watched().membership_config.clone();
                 if !members.voter_ids().any(|id| id == node_id) {
@@ -345,6 +367,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                     );
                     return Err(StorageError::Corrupt(reason).into());
                 }
+
                 // Nothing else would begin an election: this group has no timer.
                 inner.meter.elections.increment(1);
                 self.elect_only_member()
@@ -354,6 +377,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             Err(RaftError::Fatal(fatal)) => return Err(start_failure(inner.log.health(), &fatal)),
             Err(RaftError::APIError(error)) => return Err(Error::Settings(error.to_string())),
         }
+
         let leads = |metrics: &RaftMetrics<Types<R, M::Reply>>| {
             let applied = metrics.last_applied.map(|applied| applied.leader_id.term);
             metrics.running_state.is_err()
@@ -363,7 +387,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .wait(None)
             .metrics(leads, "to lead")
             .await
-            .map_err(|_| self.ended())?;
+            .map_err(|_| self.stop_reason())?;
         metrics
             .running_state
             .map_err(|fatal| start_failure(inner.log.health(), &fatal))
@@ -382,8 +406,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         raft.trigger().elect(false).await
     }
 
-    /// Why the group ended by itself.
-    fn ended(&self) -> Error {
+    /// The error to report when openraft has ended by itself: the first storage failure, if there was one.
+    fn stop_reason(&self) -> Error {
         self.0
             .log
             .health()
@@ -391,8 +415,8 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             .map_or(Error::Stopped, Error::Storage)
     }
 
-    /// Replicates an entry and applies it; the reply of apply. If the caller goes away meanwhile, it may happen all the
-    /// same.
+    /// Replicates an entry, applies it, and returns the machine's reply. If the caller drops the future, the entry may be
+    /// applied all the same.
     ///
     /// # Errors
     /// [`Error::NotLeader`] and [`Error::Busy`]: it was not proposed. [`Error::Unknown`], [`Error::Stopped`]: it may or may not
@@ -401,20 +425,23 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.propose_in(None, data)
     }
 
-    /// The same, but with a term the entry is appended only while this node leads in that term. So no other leader's entry comes between
-    /// it and what the caller has read as the leader.
+    /// Like [`Self::propose`], but with a `term` the entry is appended only while this node leads in that term. So no other
+    /// leader's entry comes between it and what the caller has read as the leader.
     ///
     /// # Errors
     /// As [`Self::propose`].
     pub async fn propose_in(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
-        let (bytes, begun) = (data.len(), R::Instant::now());
+        let bytes = data.len();
+        let start_time = R::Instant::now();
+
         let outcome = self.replicate(term, data).await;
         self.0
             .meter
-            .proposed(bytes, R::Instant::now() - begun, &outcome);
+            .proposed(bytes, R::Instant::now() - start_time, &outcome);
         outcome
     }
 
+    /// Admits a proposal, hands it to openraft, and waits for its outcome.
     async fn replicate(&self, term: Option<u64>, data: Bytes) -> Result<M::Reply, Error> {
         let inner = &*self.0;
         if data.len() > PROPOSAL_BYTES_MAX {
@@ -423,8 +450,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 limit: PROPOSAL_BYTES_MAX,
             });
         }
+
         let _pending = ProposalGuard::admit(inner, data.len())?;
         let (trace, _traced) = Trace::current();
+
+        // A batch cannot be tied to a term.
         let written = if term.is_none() && self.should_batch() {
             self.write_in_batch(Command(data, trace))
                 .await
@@ -451,6 +481,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 inner.raft.client_write(Command(data, trace)).await
             }
         };
+
         match written {
             Ok(response) => match response.data {
                 Some(reply) => Ok(reply),
@@ -459,7 +490,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
                 sometimes!("proposal: refused by a former leader");
-                // Its lease has run out.
+                // openraft refuses as a leader only when no majority has renewed its lease.
                 if to.leader_id.is_none() && self.is_leader() {
                     inner.last_refusal.note();
                 }
@@ -495,8 +526,9 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if let Some(peers) = &self.0.peers {
             Router::of(peers).close(self.0.log.id());
         }
-        // It fails only if the core has ended in another way, which is as good.
+        // The shutdown fails only if the core has ended in another way, which is as good.
         let _ = self.0.raft.shutdown().await;
+        // The semaphore has no permits, so this returns when the applier closes it.
         let _ = self.0.applier.acquire().await;
         let _ = self.0.node_log.barrier().await;
     }
@@ -507,9 +539,11 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.raft.is_leader()
     }
 
-    /// A number that changes when the state is replaced by another replica's. None meanwhile, and in quarantine.
+    /// A counter that changes whenever the state is replaced by another replica's. It is None during an install and in
+    /// quarantine. A read of the rows is valid if this has the same value before and after it.
     #[must_use]
     pub fn installs(&self) -> Option<u64> {
+        // An install raises the counter when it begins and when it ends, so it is odd meanwhile.
         let count = self.0.changes.installs.load(Ordering::Acquire);
         (count.is_multiple_of(2) && !self.0.quarantine.is_active()).then_some(count)
     }
@@ -520,7 +554,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         &self.0.machine
     }
 
-    /// The index up to which the machine would be after a crash now.
+    /// The applied index that the machine has persisted, and so would have after a crash now.
     ///
     /// # Errors
     /// If it cannot be read.
@@ -536,7 +570,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         self.0.log.tail().is_durable(index)
     }
 
-    /// How the group stands.
+    /// The group's current Raft state on this node.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let receiver = self.0.raft.metrics();
@@ -561,10 +595,13 @@ async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let Some(vote) = group.upgrade().map(|group| group.log.tail().vote()) else {
         return;
     };
+
     R::sleep(ALONE_AFTER.get()).await;
     let Some(group) = group.upgrade().map(Group) else {
         return;
     };
+
+    // A leader that had called would have changed the vote.
     if group.is_single_node() && group.0.log.tail().vote() == vote {
         group.0.floor.stop_asking();
         group.0.floor.forget();
@@ -573,7 +610,7 @@ async fn lead_if_left_alone<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     }
 }
 
-/// The quarantine of a replica, as its last process left it.
+/// Restores the quarantine or dormancy that an earlier process of this replica has persisted.
 fn stored_quarantine<M: Machine>(
     group: u32,
     machine: &Arc<M>,
@@ -584,6 +621,7 @@ fn stored_quarantine<M: Machine>(
         range.from <= range.mark && range.mark < range.to,
         "the applied position is a row of the state"
     );
+
     if install::is_dormant(group, &range)? {
         sometimes!("replica: dormant after a restart");
         quarantine.make_dormant();
@@ -591,11 +629,12 @@ fn stored_quarantine<M: Machine>(
         sometimes!("quarantine: still in force after a restart");
         quarantine.begin(&reason);
     }
+
     Ok(quarantine)
 }
 
-/// Answers how far the machine has applied the log. Before that, an install that a crash interrupted is done again, or
-/// its parts are deleted if it had not begun.
+/// Returns how far the machine has applied the log. Before that, it repeats an install that a crash interrupted, or deletes
+/// the parts of one that had not begun.
 async fn recover<R: Runtime, M: Machine>(
     group: &Arc<GroupLog>,
     log: &Log<R>,
@@ -616,38 +655,46 @@ async fn recover<R: Runtime, M: Machine>(
     }
 }
 
-/// Acts on every change that openraft reports, until the group ends: wakes the group, tells the peers new addresses,
-/// wakes whoever waits for a change of leadership, has a replica in quarantine rebuilt, and a withheld candidacy replaced.
+/// Reacts to every change that openraft reports, until the group ends: it wakes the group, passes new addresses to the
+/// peers, and wakes the tasks that wait for a change of leadership. It also spawns the rebuild of a quarantined replica,
+/// and the replacement of a withheld candidacy.
 async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     let Some(mut receiver) = group.upgrade().map(|group| group.raft.server_metrics()) else {
         return;
     };
-    let mut leader = None;
+
+    let mut last_leader = None;
     loop {
+        // The group is held only within this block, so that the wait below does not keep it alive.
         {
             let Some(group) = group.upgrade() else { return };
-            let (now, config) = {
+            let (current_leader, config) = {
                 let metrics = receiver.borrow_watched();
                 (metrics.current_leader, metrics.membership_config.clone())
             };
-            if now.is_some() && now != leader {
-                sometimes!(now == Some(group.node), "election: became leader");
+            if current_leader.is_some() && current_leader != last_leader {
+                sometimes!(
+                    current_leader == Some(group.node),
+                    "election: became leader"
+                );
                 group.meter.elections.increment(1);
-                leader = now;
+                last_leader = current_leader;
             }
+
             group.quiescence.wake();
             if let Some(peers) = &group.peers {
                 learn_addresses(peers, config.membership());
             }
             group.changes.notify();
         }
+
         let Some((quarantine, forgotten_terms)) = group
             .upgrade()
             .map(|group| (group.quarantine.clone(), group.forgotten_terms.clone()))
         else {
             return;
         };
-        let work = select2(quarantine.begun(), forgotten_terms.next_withheld());
+        let work = select2(quarantine.start_time(), forgotten_terms.next_withheld());
         match select2(receiver.changed(), work).await {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,
@@ -662,7 +709,7 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
     }
 }
 
-/// Tells the peers where those members are of which they know no address.
+/// Registers the address of each member for which the peers have none yet.
 fn learn_addresses<R: Runtime>(peers: &Peers<R>, members: &Membership<u64, Address>) {
     for (id, Address(address)) in members.nodes().filter(|(_, address)| !address.0.is_empty()) {
         if peers.address(*id).is_none() {
@@ -671,12 +718,13 @@ fn learn_addresses<R: Runtime>(peers: &Peers<R>, members: &Membership<u64, Addre
     }
 }
 
-/// Checks that log and state belong together. If somebody put back an old copy of one of them, acknowledged writes
+/// Checks that log and state belong together. If an operator has put back an old copy of one of them, acknowledged writes
 /// would be lost.
-fn check(log: &GroupLog, position: &AppliedPosition) -> Result<(), Error> {
+fn check_log_matches_state(log: &GroupLog, position: &AppliedPosition) -> Result<(), Error> {
     let purged = log.tail().purged();
     let last = log.tail().last();
     let id = log.id();
+
     let reason = if position.applied < purged {
         format!(
             "group {id}: the state ends at {:?}, but the log begins after {purged:?}; is it an old copy?",
@@ -690,10 +738,11 @@ fn check(log: &GroupLog, position: &AppliedPosition) -> Result<(), Error> {
     } else {
         return Ok(());
     };
+
     Err(StorageError::Corrupt(reason).into())
 }
 
-/// Why a group did not start: what the disk said first, else what openraft says.
+/// The error of a failed start. A storage failure takes precedence, since openraft's error only follows from it.
 fn start_failure<C: openraft::RaftTypeConfig>(health: &Health, fatal: &Fatal<C>) -> Error {
     match (health.first(), fatal) {
         (Some(error), _) => Error::Storage(error),
@@ -702,22 +751,24 @@ fn start_failure<C: openraft::RaftTypeConfig>(health: &Health, fatal: &Fatal<C>)
     }
 }
 
-/// A proposal under way.
+/// Counts a proposal and its bytes as in flight, until it is dropped.
 struct ProposalGuard<'a, R: Runtime, M: Machine>(&'a Inner<R, M>, usize);
 
 impl<'a, R: Runtime, M: Machine> ProposalGuard<'a, R, M> {
+    /// Admits a proposal of this size, or fails with [`Error::Busy`] if too many or too large ones are in flight.
     fn admit(inner: &'a Inner<R, M>, bytes: usize) -> Result<Self, Error> {
         let pending = inner.pending.fetch_add(1, Ordering::Relaxed);
         let pending_bytes = inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // Undone when dropped.
+        // The guard is made before the checks, so that its drop also takes back the counts of a refused proposal.
         let admitted = Self(inner, bytes);
+
         if pending >= inner.config.max_pending {
             return Err(Error::Busy {
                 pending,
                 limit: inner.config.max_pending,
             });
         }
-        // One that is larger than the limit may go alone.
+        // A proposal that is larger than the limit is admitted if it is the only one.
         if pending_bytes > 0 && pending_bytes.saturating_add(bytes) > inner.config.max_pending_bytes
         {
             return Err(Error::Busy {
@@ -725,6 +776,7 @@ impl<'a, R: Runtime, M: Machine> ProposalGuard<'a, R, M> {
                 limit: inner.config.max_pending_bytes,
             });
         }
+
         Ok(admitted)
     }
 }

@@ -40,26 +40,26 @@ use crate::state::quarantine::Quarantine;
 use crate::state::snapshot::{OutgoingSnapshot, Transfers};
 use crate::wire::rpc::{self, Append, AppendReply, Method};
 use crate::wire::types::{Address, Data, LeaderId, LogEntry, LogId, Snapshot, Types, Vote, size};
-use crate::wire::vote_limit::VOTE_WITHIN;
+use crate::wire::vote_limit::VOTE_TIMEOUT;
 
-/// Appends on their way to one peer.
+/// The most appends that are in flight to one peer.
 const PIPELINE: Knob<usize> = Knob::new("replication: appends in flight", 8, &[2, 32]);
-/// An append that is not answered in this time counts as lost, and its entries are sent again. A slow disk needs less,
-/// also if it has to store a new leader's vote before. Peers that are gone are noticed sooner, since their connection
-/// is silent.
-const APPEND_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of an append, after which its entries are sent again. A slow disk needs less, also if it has to persist a
+/// new leader's vote first. A peer that is gone is noticed sooner, since its connection is silent.
+const APPEND_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group network: append within",
     Duration::from_secs(6),
 );
 
 const _: () = assert!(
-    3 * SYNC_MAX.production().as_millis() < APPEND_WITHIN.production().as_millis(),
+    3 * SYNC_MAX.production().as_millis() < APPEND_TIMEOUT.production().as_millis(),
     "a slow disk would get all entries again"
 );
 
-/// A large append gets a second more for each MiB. Otherwise a slow link would be sent it again and again.
-fn append_within(bytes: usize) -> Duration {
-    APPEND_WITHIN.get()
+/// The timeout of an append of this size. A large one gets a second more for each MiB, or a slow link would be sent it
+/// again and again.
+fn append_timeout(bytes: usize) -> Duration {
+    APPEND_TIMEOUT.get()
         + Duration::from_secs((bytes.saturating_sub(LARGE_FRAME_BYTES.get()) >> 20) as u64)
 }
 
@@ -74,12 +74,13 @@ pub(crate) struct Network<R: Runtime, M: Machine> {
     pub quarantine: Arc<Quarantine>,
     pub snapshot_bytes_per_second: u64,
     pub tell_commits_within: Duration,
-    pub cut: Arc<PendingPurge>,
+    pub pending_purge: Arc<PendingPurge>,
     pub sent: Arc<LastSendTimes<R>>,
     pub confirmations: Arc<Confirmations>,
     pub forgotten_terms: Arc<ForgottenTerms>,
-    /// By node.
+    /// The last acknowledgement of each peer. It is kept here because it must outlive openraft's clients.
     pub acknowledged: BTreeMap<u64, Arc<LastAck>>,
+    /// The memory quota of large appends in flight.
     pub appends: Quota,
     pub lazy: Arc<LazyFollowers<R, M>>,
 }
@@ -95,9 +96,9 @@ pub(crate) struct PendingPurge(Mutex<PurgeTarget>);
 #[derive(Default)]
 struct PurgeTarget {
     /// The last index that was to be purged.
-    asked: u64,
+    requested_upto: u64,
     /// Entries before this index are not sent any more.
-    due: u64,
+    unsendable_before: u64,
 }
 
 impl PendingPurge {
@@ -105,26 +106,27 @@ impl PendingPurge {
         with(&mut lock(&self.0))
     }
 
-    /// The log is to be purged up to an index. If the last such request was not carried out yet, those entries are not
-    /// sent any more.
+    /// Notes a request to purge the log up to `upto`, while it is purged up to `purged`. If the previous request was not
+    /// carried out yet, its entries are not sent any more.
     pub fn ask(&self, purged: u64, upto: u64) {
-        self.with(|wanted| {
-            if purged < wanted.asked {
-                wanted.due = wanted.asked + 1;
+        self.with(|target| {
+            if purged < target.requested_upto {
+                target.unsendable_before = target.requested_upto + 1;
             }
-            wanted.asked = upto;
+            target.requested_upto = upto;
         });
     }
 
+    /// Whether this entry must not be sent any more, because a purge waits for it.
     fn is_due(&self, index: u64) -> bool {
-        self.with(|wanted| index < wanted.due)
+        self.with(|target| index < target.unsendable_before)
     }
 }
 
 /// When each peer was last sent something, which is as good as a heartbeat.
 ///
-/// Not when something was last proposed: a peer whose disk is slow has so many appends to answer that it is sent none
-/// for seconds.
+/// The time of the last proposal would not do: a peer whose disk is slow has so many appends to answer that it is sent
+/// none for seconds.
 pub(crate) struct LastSendTimes<R: Runtime>(Mutex<BTreeMap<u64, R::Instant>>);
 
 impl<R: Runtime> Default for LastSendTimes<R> {
@@ -134,33 +136,38 @@ impl<R: Runtime> Default for LastSendTimes<R> {
 }
 
 impl<R: Runtime> LastSendTimes<R> {
-    fn now(&self, node: u64) {
+    fn record(&self, node: u64) {
         lock(&self.0).insert(node, R::Instant::now());
     }
 
-    /// When the last one of these nodes had its turn; none if one of them never had.
+    /// The time since which each of these nodes was sent something: the earliest of their last sends. None if one of them
+    /// was never sent anything.
     pub fn to_all(&self, mut nodes: impl Iterator<Item = u64>) -> Option<R::Instant> {
         let sent = lock(&self.0);
         let first = *sent.get(&nodes.next()?)?;
-        nodes.try_fold(first, |least, node| {
-            sent.get(&node).map(|at| least.min(*at))
+        nodes.try_fold(first, |earliest, node| {
+            sent.get(&node).map(|at| earliest.min(*at))
         })
     }
 }
 
-/// The last entry that a peer acknowledged to a leader, which is this node in one of its terms.
+/// The last entry that a follower has acknowledged to a leader. The leader keeps one for each peer, and a follower one for
+/// itself. An acknowledgement holds for one leader id only.
 #[derive(Default)]
 pub(crate) struct LastAck(Mutex<Option<(LeaderId, Option<LogId>)>>);
 
 impl LastAck {
-    fn with<T>(&self, leader: LeaderId, look: impl FnOnce(&mut Option<LogId>) -> T) -> T {
-        let mut known = lock(&self.0);
-        if known.is_none_or(|(of, _)| of != leader) {
-            *known = Some((leader, None));
+    /// Gives access to the last entry acknowledged to `leader`. What was acknowledged to another leader is dropped first.
+    fn with<T>(&self, leader: LeaderId, access: impl FnOnce(&mut Option<LogId>) -> T) -> T {
+        let mut last_ack = lock(&self.0);
+        if last_ack.is_none_or(|(acked_leader, _)| acked_leader != leader) {
+            *last_ack = Some((leader, None));
         }
-        look(known.as_mut().map_or(&mut None, |(_, last)| last))
+
+        access(last_ack.as_mut().map_or(&mut None, |(_, last)| last))
     }
 
+    /// Records that the log up to `entry` was acknowledged to `leader`.
     pub fn add(&self, leader: LeaderId, entry: Option<LogId>) {
         self.with(leader, |last| *last = entry.max(*last));
     }
@@ -169,13 +176,13 @@ impl LastAck {
         *lock(&self.0) = None;
     }
 
-    /// Whether an entry was acknowledged, so that its lack means that it was lost.
+    /// Whether `entry` was acknowledged to `leader`. A follower that lacks such an entry has lost it.
     pub fn has(&self, leader: LeaderId, entry: LogId) -> bool {
         self.with(leader, |last| *last >= Some(entry))
     }
 }
 
-/// The way to one peer.
+/// openraft's client for one peer. Its fields are copied from [`Network`].
 pub(crate) struct Peer<R: Runtime, M: Machine> {
     id: u64,
     group: u32,
@@ -186,7 +193,7 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     quarantine: Arc<Quarantine>,
     snapshot_bytes_per_second: u64,
     tell_commits_within: Duration,
-    cut: Arc<PendingPurge>,
+    pending_purge: Arc<PendingPurge>,
     sent: Arc<LastSendTimes<R>>,
     confirmations: Arc<Confirmations>,
     forgotten_terms: Arc<ForgottenTerms>,
@@ -195,8 +202,9 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     lazy: Arc<LazyFollowers<R, M>>,
 }
 
-/// What came of an append.
+/// The follower's answer to an append, or the failure of the call.
 type AppendOutcome<C> = Result<StreamAppendResult<C>, RPCError<C>>;
+/// Shorthand for the openraft types of a group.
 type T<R, M> = Types<R, <M as Machine>::Reply>;
 
 impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
@@ -209,6 +217,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
         {
             peers.set_address(id, address.0.clone());
         }
+
         Peer {
             id,
             group: self.group,
@@ -219,7 +228,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             quarantine: self.quarantine.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             tell_commits_within: self.tell_commits_within,
-            cut: self.cut.clone(),
+            pending_purge: self.pending_purge.clone(),
             sent: self.sent.clone(),
             confirmations: self.confirmations.clone(),
             forgotten_terms: self.forgotten_terms.clone(),
@@ -230,8 +239,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
     }
 }
 
-/// A failed call as openraft sees it: it waits before it tries an unreachable peer again, and not after another
-/// failure.
+/// Translates a failed call for openraft, which backs off after `Unreachable` and retries at once after `Network`.
 pub(crate) fn failed<R: Runtime, P: Send + Sync + 'static>(
     error: &PeerError,
 ) -> RPCError<Types<R, P>> {
@@ -244,23 +252,25 @@ pub(crate) fn failed<R: Runtime, P: Send + Sync + 'static>(
     }
 }
 
+/// Calls the Raft service of a node. Fails at once if this node has no peers or has withdrawn from them.
 async fn call<R: Runtime>(
     peers: Option<Peers<R>>,
     node: u64,
     message: Bytes,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Bytes, PeerError> {
     match peers {
         Some(peers) if peers.is_withdrawn() => {
             Err(PeerError::Unreachable("this node is withdrawn".into()))
         }
-        Some(peers) => peers.call(node, RAFT_SERVICE, message, within).await,
+        Some(peers) => peers.call(node, RAFT_SERVICE, message, timeout).await,
         None => Err(PeerError::Unreachable(
             "the group has no way to peers".into(),
         )),
     }
 }
 
+/// Alerts operators that a follower lacks entries which it has acknowledged.
 fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
     let address = peers.address(node).unwrap_or_default();
     peers.note(format!(
@@ -270,7 +280,7 @@ fn report_loss<R: Runtime>(peers: &Peers<R>, node: u64) {
     ));
 }
 
-/// An answer that cannot be read.
+/// The error for an answer that cannot be decoded.
 fn garbled<R: Runtime, P: Send + Sync + 'static>(
     error: impl std::error::Error,
 ) -> RPCError<Types<R, P>> {
@@ -278,7 +288,9 @@ fn garbled<R: Runtime, P: Send + Sync + 'static>(
 }
 
 impl<R: Runtime, M: Machine> Peer<R, M> {
-    /// Waits for the memory of an append, and reads the entry of a placeholder. That stays if the follower is down or the entry is gone.
+    /// Reserves the memory of a large append, waiting if need be. If the append holds the placeholder of a large entry, this
+    /// reads the entry from disk. The placeholder stays if the follower is down or the entry is gone, and [`Self::append`]
+    /// then fails.
     async fn prepare(&self, entries: &mut Vec<LogEntry>) -> Option<Reservation> {
         let Some(id) = entries
             .first()
@@ -290,12 +302,14 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                 .reserve_if_large(self.id, entries.iter().map(size).sum())
                 .await;
         };
+
         let has_route = self
             .peers
             .as_ref()
             .is_some_and(|peers| peers.has_route(self.id));
         let (_, bytes) = self.log.tail().large.next(id.index).filter(|_| has_route)?;
         let memory = self.appends.reserve_if_large(self.id, bytes).await;
+
         match Box::pin(self.log.clone().load_chunk::<R>(id.index..id.index + 1)).await {
             Ok(read) if read.first().is_some_and(|entry| entry.log_id == id) => *entries = read,
             Ok(_) => {}
@@ -309,19 +323,20 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         &self,
         request: AppendEntriesRequest<T<R, M>>,
     ) -> impl Future<Output = AppendOutcome<T<R, M>>> + Send + use<R, M> {
-        let (peers, node, group) = (self.peers.clone(), self.id, self.group);
-        let (acknowledged, cut, sent) = (
-            self.acknowledged.clone(),
-            self.cut.clone(),
-            self.sent.clone(),
-        );
+        let peers = self.peers.clone();
+        let node = self.id;
+        let group = self.group;
+        let acknowledged = self.acknowledged.clone();
+        let pending_purge = self.pending_purge.clone();
+        let sent = self.sent.clone();
         let confirmations = self.confirmations.clone();
+
         async move {
             let mut append = Append::from(request);
             if append
                 .entries
                 .first()
-                .is_some_and(|first| cut.is_due(first.log_id.index))
+                .is_some_and(|first| pending_purge.is_due(first.log_id.index))
             {
                 sometimes!("replication: follower too far behind for the log");
                 let behind = format!("node {node} is too far behind and must take the whole state");
@@ -329,37 +344,46 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                     behind,
                 ))));
             }
+
             if append.entries.iter().any(is_placeholder) {
                 sometimes!("replication: large entry not read for a follower");
                 return Err(failed(&PeerError::Unreachable(format!(
                     "node {node} is down, or its next entry is gone"
                 ))));
             }
+
             let last = append
                 .entries
                 .last()
                 .map(|entry| entry.log_id)
                 .or(append.prev);
-            sent.now(node);
-            // Asked before it is sent: an acknowledgement that comes meanwhile may be newer than the answer.
+            sent.record(node);
+            // This is checked before the append is sent: an acknowledgement that comes meanwhile may be newer than the answer.
             let must_match = append
                 .prev
                 .is_some_and(|prev| acknowledged.has(append.vote.leader_id, prev));
+
             let message = append.encode(group);
             measure!("append", message.len());
+            // The message has a copy of the entries, so their memory is freed before the wait.
             drop(std::mem::take(&mut append.entries));
-            let (within, sequence) = (append_within(message.len()), confirmations.next_sequence());
-            let answer = call(peers.clone(), node, message, within).await;
+
+            let timeout = append_timeout(message.len());
+            let sequence = confirmations.next_sequence();
+            let answer = call(peers.clone(), node, message, timeout).await;
             let answer = answer.map_err(|error| {
-                peers
-                    .iter()
-                    .for_each(|peers| divergence::report(peers, group, node, &error));
+                if let Some(peers) = &peers {
+                    divergence::report(peers, group, node, &error);
+                }
                 failed(&error)
             })?;
             let reply = AppendReply::decode(answer).map_err(garbled)?;
+
+            // A conflict, too, confirms that the peer still follows this leader.
             if !matches!(reply, AppendReply::HigherVote(_)) {
                 confirmations.add(node, append.vote.leader_id.term, sequence);
             }
+
             Ok(match reply {
                 AppendReply::Done => {
                     acknowledged.add(append.vote.leader_id, last);
@@ -374,7 +398,9 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
                     Some(prev) if must_match => {
                         sometimes!("replication: follower has lost acknowledged entries");
                         acknowledged.forget();
-                        peers.iter().for_each(|peers| report_loss(peers, node));
+                        if let Some(peers) = &peers {
+                            report_loss(peers, node);
+                        }
                         Err(StreamAppendError::Conflict(prev))
                     }
                     Some(prev) => {
@@ -391,13 +417,14 @@ impl<R: Runtime, M: Machine> Peer<R, M> {
         }
     }
 
+    /// Sends a request for a vote or a pre-vote, and decodes the answer.
     async fn ask_vote(
         &self,
         method: Method,
         request: VoteRequest<T<R, M>>,
     ) -> Result<VoteResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::vote(self.group, method, &request);
-        let answer = call(self.peers.clone(), self.id, message, VOTE_WITHIN.get())
+        let answer = call(self.peers.clone(), self.id, message, VOTE_TIMEOUT.get())
             .await
             .map_err(|error| failed(&error))?;
         rpc::read_vote_answer(answer).map_err(garbled)
@@ -430,6 +457,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         S: Stream<Item = AppendEntriesRequest<T<R, M>>> + OptionalSend + Unpin + 'static,
     {
         let peer = &*self;
+
         // After a follower has lost entries and got a snapshot, openraft's old stream asks for purged entries without end.
         // Ending it makes openraft go on behind the snapshot. A heartbeat may look the same, and is the last of its stream.
         let input = Box::pin(stream::unfold(
@@ -440,6 +468,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
                 if let Some(pause) = pause {
                     R::sleep(pause).await;
                 }
+
                 let request = input.next().await?;
                 let is_stale =
                     request.entries.is_empty() && request.prev_log_id < peer.log.tail().purged();
@@ -450,15 +479,21 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
                 Some((request, (!is_stale).then_some((input, pause))))
             },
         ));
+
+        // An append without entries only tells a commit, which the next entries may tell instead.
         let input = commit_notices::thinned::<R, _>(
             input,
             |request| request.entries.is_empty(),
             peer.tell_commits_within,
         );
-        // One after the other, so that they stay in order and nothing more is read while one waits.
+
+        // Appends are prepared one after the other, so that they stay in order and nothing more is read while one waits for
+        // memory.
         let input = input.then(move |mut request| async move {
             (peer.prepare(&mut request.entries).await, request)
         });
+
+        // The memory stays reserved until the append is answered.
         let send = move |(memory, request)| peer.append(request).inspect(move |_| drop(memory));
         let answers = input.map(send).buffered(PIPELINE.get());
         Box::pin(async move { Ok(Box::pin(answers) as BoxStream<'s, _>) })
@@ -506,9 +541,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         _: RPCOption,
     ) -> Result<SnapshotResponse<T<R, M>>, StreamingError<T<R, M>>> {
         let Some(peers) = self.peers.clone() else {
-            let none = AnyError::error("the group has no way to peers");
-            return Err(StreamingError::Unreachable(Unreachable::new(&none)));
+            let no_peers = AnyError::error("the group has no way to peers");
+            return Err(StreamingError::Unreachable(Unreachable::new(&no_peers)));
         };
+
         let outgoing = OutgoingSnapshot {
             group: self.group,
             node: self.id,
@@ -519,6 +555,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
             bytes_per_second: self.snapshot_bytes_per_second,
             transfer: R::random() as u64,
         };
+
         match select2(
             cancel,
             outgoing.send(vote, snapshot.meta.last_log_id.map(|id| id.index)),
@@ -526,8 +563,8 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         .await
         {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
-            Select2::Second(Ok(held)) => Ok(SnapshotResponse::new(vote_to_adopt::<R>(
-                held,
+            Select2::Second(Ok(receiver_vote)) => Ok(SnapshotResponse::new(vote_to_adopt::<R>(
+                receiver_vote,
                 vote.leader_id,
             ))),
             Select2::Second(Err(error)) => {
@@ -545,9 +582,10 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<T<R, M>>, RPCError<T<R, M>>> {
         let message = rpc::transfer(self.group, &request);
-        let answer = call(self.peers.clone(), self.id, message, APPEND_WITHIN.get())
+        let answer = call(self.peers.clone(), self.id, message, APPEND_TIMEOUT.get())
             .await
             .map_err(|error| failed(&error))?;
+
         match answer.first() {
             Some(&rpc::TRANSFER_BEGUN) => Ok(Ok(())),
             Some(_) => Ok(Err(TransferLeaderError::LogNotFlushed {

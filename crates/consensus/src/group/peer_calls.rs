@@ -1,6 +1,7 @@
-//! The calls that other members of a group make to this replica, and what it does by the clock.
+//! A replica's handlers for the calls of other members, and for the ticks of the node's timer.
 //!
-//! Most calls are answered by openraft. A state that another replica sends is stored until it is whole.
+//! Most calls are checked here and then answered by openraft. A snapshot that another replica sends is staged on disk until
+//! it is complete. A handler's `Err` is the text with which the call is refused.
 
 use std::future::ready;
 use std::pin::pin;
@@ -43,7 +44,7 @@ use crate::wire::types::{
 };
 
 /// How long a replica in quarantine waits until it knows that the state it was sent is committed.
-const COMMITTED_WITHIN: Knob<Duration> = Knob::near(
+const COMMIT_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group peer calls: committed within",
     Duration::from_secs(10),
 );
@@ -52,19 +53,20 @@ const HEARTBEAT_DELAY_MAX: Knob<Duration> = Knob::near(
     "consensus group peer calls: heartbeat delay max",
     Duration::from_secs(30),
 );
-/// Before a snapshot that did not fit begins again, so that those of other groups get its space.
+/// The pause before a snapshot that did not fit on disk is refused, and so begins again. It lets the snapshots of other
+/// groups get the space.
 const NO_ROOM_PAUSE: Knob<Duration> = Knob::near(
     "consensus group peer calls: no room pause",
     Duration::from_secs(3),
 );
 /// How long the next leader waits for its own disk before it takes over.
-const DURABLE_WITHIN: Knob<Duration> = Knob::near(
+const DURABLE_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus group peer calls: durable within",
     Duration::from_millis(2500),
 );
 
 const _: () = assert!(
-    SYNC_MAX.production().as_millis() < DURABLE_WITHIN.production().as_millis(),
+    SYNC_MAX.production().as_millis() < DURABLE_TIMEOUT.production().as_millis(),
     "nobody with a slow disk could take over"
 );
 
@@ -79,7 +81,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     syncs: Arc<Syncs<R>>,
     disk_reserve: Arc<DiskReserve>,
     sent: Arc<LastSendTimes<R>>,
-    /// The last entry that this replica reported as durable to a leader.
+    /// The last entry that this replica has acknowledged as durable to a leader.
     confirmed: Arc<LastAck>,
     floor: Arc<CommitFloor>,
     forgotten_terms: Arc<ForgottenTerms>,
@@ -91,6 +93,7 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
     quiesce_after: Option<Duration>,
     timeout: ElectionTimeout,
     timer: Arc<HeartbeatTimer<R>>,
+    /// The snapshot that is arriving, and the disk space of its parts. The lock is held during an install.
     incoming: Arc<Mutex<Option<(IncomingSnapshot, StagedBytes)>>>,
     quarantine: Arc<Quarantine>,
     digests: Arc<Digests>,
@@ -102,26 +105,14 @@ pub(crate) struct PeerCalls<R: Runtime, M: Machine> {
 
 impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
     fn clone(&self) -> Self {
-        let Self {
-            group,
-            raft,
-            machine,
-            changes,
-            quiescence,
-            quiesce_after,
-            timeout,
-            timer,
-            incoming,
-            ..
-        } = self;
         Self {
             quarantine: self.quarantine.clone(),
             digests: self.digests.clone(),
             peers: self.peers.clone(),
             transfers: self.transfers.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
-            group: *group,
-            raft: raft.clone(),
+            group: self.group,
+            raft: self.raft.clone(),
             log: self.log.clone(),
             syncs: self.syncs.clone(),
             disk_reserve: self.disk_reserve.clone(),
@@ -131,58 +122,60 @@ impl<R: Runtime, M: Machine> Clone for PeerCalls<R, M> {
             forgotten_terms: self.forgotten_terms.clone(),
             pacer: self.pacer.clone(),
             divergence: self.divergence.clone(),
-            machine: machine.clone(),
-            changes: changes.clone(),
-            quiescence: quiescence.clone(),
-            quiesce_after: *quiesce_after,
-            timeout: *timeout,
-            timer: timer.clone(),
-            incoming: incoming.clone(),
+            machine: self.machine.clone(),
+            changes: self.changes.clone(),
+            quiescence: self.quiescence.clone(),
+            quiesce_after: self.quiesce_after,
+            timeout: self.timeout,
+            timer: self.timer.clone(),
+            incoming: self.incoming.clone(),
         }
     }
 }
 
-/// What the timer finds to be due.
+/// The action that a tick finds to be due.
 enum Due {
     Nothing,
     Heartbeat,
     Election,
 }
 
-/// The text of a refusal.
-fn said(error: impl std::fmt::Display) -> String {
+/// Turns an error into the text with which a call is refused.
+fn to_refusal(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
 impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
     fn handle(&self, from: u64, method: Method, body: Bytes) -> ResponseFuture {
-        let own = self.clone();
+        let replica = self.clone();
         match method {
             Method::Append => match (body.len(), Append::decode(body)) {
-                (bytes, Ok(append)) => Box::pin(own.append(append, bytes)),
+                (bytes, Ok(append)) => Box::pin(replica.append(append, bytes)),
                 (_, Err(error)) => refused(error.to_string()),
             },
-            Method::Vote | Method::PreVote => Box::pin(own.vote(method, body)),
-            Method::TransferLeader => Box::pin(own.transfer(body)),
-            Method::SnapshotBegin => Box::pin(own.begin(from, body)),
-            Method::SnapshotPart => Box::pin(own.part(from, body)),
-            Method::SnapshotEnd => Box::pin(own.end(from, body)),
-            Method::SendState => Box::pin(own.send_state(from, body)),
+            Method::Vote | Method::PreVote => Box::pin(replica.vote(method, body)),
+            Method::TransferLeader => Box::pin(replica.transfer(body)),
+            Method::SnapshotBegin => Box::pin(replica.begin(from, body)),
+            Method::SnapshotPart => Box::pin(replica.part(from, body)),
+            Method::SnapshotEnd => Box::pin(replica.end(from, body)),
+            Method::SendState => Box::pin(replica.send_state(from, body)),
             Method::Digest => Box::pin(async move {
-                let index = digests::read_question(body).map_err(said)?;
-                Ok(digests::answer(own.digests.at(index)))
+                let index = digests::read_question(body).map_err(to_refusal)?;
+                Ok(digests::answer(replica.digests.at(index)))
             }),
-            Method::DigestMismatch => Box::pin(async move { own.mismatch(body) }),
-            Method::Committed => Box::pin(own.tell_committed(from, body)),
+            Method::DigestMismatch => Box::pin(async move { replica.mismatch(body) }),
+            Method::Committed => Box::pin(replica.tell_committed(from, body)),
             Method::Quiesce => refused("offers to quiesce concern no single group"),
         }
     }
 
     fn offer(&self) -> Option<(Offer, Vec<u64>)> {
-        let after = self.quiesce_after?;
-        if !self.quiescence.is_idle(after) {
+        let idle_time = self.quiesce_after?;
+        if !self.quiescence.is_idle(idle_time) {
             return None;
         }
+
+        // Without heartbeats no commit would be told, so the whole log must be applied here and be on every member.
         let receiver = self.raft.metrics();
         let metrics = receiver.borrow_watched();
         let term = metrics.current_term;
@@ -190,10 +183,11 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
         let applied = metrics
             .last_applied
             .filter(|applied| applied.index == last)?;
-        let settled = metrics.state.is_leader()
+        let is_settled = metrics.state.is_leader()
             && !self.quiescence.has_handed_over(term)
             && self.changes.applied_term() == term
             && metrics.membership_config == metrics.committed_membership_config;
+
         let matched = metrics.replication.as_ref()?;
         let members: Vec<u64> = metrics
             .membership_config
@@ -202,37 +196,42 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             .map(|(id, _)| *id)
             .filter(|id| *id != metrics.id)
             .collect();
-        let all = members.iter().all(|id| {
+        let are_all_caught_up = members.iter().are_all_caught_up(|id| {
             matched
                 .get(id)
                 .is_some_and(|matched| *matched == Some(applied))
         });
-        (settled && all && !members.is_empty()).then_some((
-            Offer {
-                group: self.group,
-                term,
-                last,
-            },
-            members,
-        ))
+
+        if !(is_settled && are_all_caught_up && !members.is_empty()) {
+            return None;
+        }
+
+        let offer = Offer {
+            group: self.group,
+            term,
+            last,
+        };
+        Some((offer, members))
     }
 
     fn settle(&self, offer: Offer, accepted: bool) {
+        // A proposal or an election may have come while the offer was under way.
         let still_idle = self
             .quiesce_after
-            .is_some_and(|after| self.quiescence.is_idle(after))
+            .is_some_and(|idle_time| self.quiescence.is_idle(idle_time))
             && {
                 let receiver = self.raft.metrics();
                 let metrics = receiver.borrow_watched();
-                let now = (metrics.current_term, metrics.last_log_index);
-                metrics.state.is_leader() && now == (offer.term, Some(offer.last))
+                let position = (metrics.current_term, metrics.last_log_index);
+                metrics.state.is_leader() && position == (offer.term, Some(offer.last))
             };
+
         if accepted && still_idle {
             self.quiescence.begin();
         } else if self.quiescence.wake() {
             sometimes!("quiescence: leader woke after a refused offer");
             // Members that accepted an earlier offer must hear of their leader before that offer runs out.
-            self.bring_about(Due::Heartbeat);
+            self.trigger(Due::Heartbeat);
         }
     }
 
@@ -246,13 +245,15 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             let applied = metrics.last_applied.map(|applied| applied.index);
             follows && metrics.last_log_index == Some(offer.last) && applied == Some(offer.last)
         };
+
         if accepts {
-            // Asked now, or the append that wakes the group would be refused for a round of questions. Only that append
-            // ends the questions, since an offer does not show that its leader may be followed.
+            // The questions are asked now, or the append that wakes the group would be refused during their round. Only that
+            // append ends the inquiry, since an offer does not show that its leader may be followed.
             self.ask_again(Some(self.current_vote().leader_id));
             self.timer.hear();
             self.quiescence.begin();
         }
+
         accepts
     }
 
@@ -264,48 +265,56 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
     }
 
     fn tick(&self, lost: &[SilentNode]) -> bool {
-        // The usual case, and a node may have hundreds of groups.
+        // This is the usual case, and must be cheap: a node may have hundreds of groups.
         if lost.is_empty() && self.quiescence.is_quiesced() {
             return false;
         }
+
         let due = {
             let receiver = self.raft.server_metrics();
             let metrics = receiver.borrow_watched();
             let members = metrics.membership_config.membership();
-            let votes = members.voter_ids().any(|id| id == metrics.id);
+            let is_voter = members.voter_ids().any(|id| id == metrics.id);
+
             // A replica in quarantine lets all others stand first.
-            let quarantined = self.quarantine.is_active();
-            let mut more = if quarantined {
+            let is_quarantined = self.quarantine.is_active();
+            let mut extra_wait = if is_quarantined {
                 4 * self.timeout.wait.1
             } else {
                 Duration::ZERO
             };
-            let electing = self.is_electing(&metrics.vote);
-            if electing {
-                more += ELECTION_SYNCS * self.syncs.take();
+            let is_electing = self.is_electing(&metrics.vote);
+            // The candidate that got this replica's vote needs time for the syncs of its election.
+            if is_electing {
+                extra_wait += ELECTION_SYNCS * self.syncs.take();
             }
+
+            // If the leader's node is known to be unreachable, the voters need not wait for a random timeout. They stand in turns
+            // as soon as its lease has run out.
             let lost = lost
                 .iter()
-                .find(|(node, _)| *node == metrics.vote.leader_id.node_id && !electing);
+                .find(|(node, _)| *node == metrics.vote.leader_id.node_id && !is_electing);
             let past_lease = lost.and_then(|(_, silent)| silent.checked_sub(self.timeout.lease));
             let is_turn = |past| {
                 let leader = metrics.vote.leader_id.node_id;
                 elections::is_turn(self.group, metrics.id, leader, members.voter_ids(), past)
             };
-            let quiesced = self.quiescence.is_quiesced();
+
+            let is_quiesced = self.quiescence.is_quiesced();
             if is_only_member(metrics.id, members)
                 || members.nodes().next().is_none()
                 || self.quarantine.is_dormant()
             {
+                // There is no other member to send heartbeats to or to hold an election with.
                 return false;
-            } else if votes
-                && !quarantined
+            } else if is_voter
+                && !is_quarantined
                 && past_lease.is_some_and(is_turn)
                 && self.timer.may_stand(self.timeout)
             {
                 sometimes!("election: early candidacy for an unreachable leader");
                 Due::Election
-            } else if quiesced {
+            } else if is_quiesced {
                 return false;
             } else if metrics.state.is_leader() {
                 self.floor.stop_asking();
@@ -319,22 +328,25 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
                 } else {
                     Due::Nothing
                 }
-            } else if votes
-                && self
-                    .timer
-                    .is_over(self.timeout, more + self.heartbeat_delay(&metrics.vote))
+            } else if is_voter
+                && self.timer.is_over(
+                    self.timeout,
+                    extra_wait + self.heartbeat_delay(&metrics.vote),
+                )
             {
                 Due::Election
             } else {
                 Due::Nothing
             }
         };
-        self.bring_about(due);
+
+        self.trigger(due);
         true
     }
 }
 
 impl<R: Runtime, M: Machine> PeerCalls<R, M> {
+    /// Makes the handlers of a group, which share its state.
     pub fn of(inner: &Inner<R, M>) -> Self {
         Self {
             group: inner.log.id(),
@@ -388,9 +400,11 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
     }
 
-    fn bring_about(&self, due: Due) {
+    /// Has openraft send a heartbeat or stand for election, in the background. A replica stands only if its log reaches the
+    /// commit floor.
+    fn trigger(&self, due: Due) {
         let raft = self.raft.clone();
-        // These fail only if the group has stopped.
+        // openraft's triggers fail only if the group has stopped.
         match due {
             Due::Nothing => {}
             Due::Heartbeat => R::spawn_supervised("heartbeat trigger", async move {
@@ -402,12 +416,14 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             Due::Election => {
                 self.quiescence.wake();
                 self.ask_again(None);
-                let own = self.clone();
+                let replica = self.clone();
                 R::spawn_supervised("election trigger", async move {
-                    own.floor.until_known().await;
-                    if own.has_all_commits() {
-                        own.forgotten_terms
-                            .skip_if_only_voter::<R, M>(&raft, &own.log)
+                    // The round that has just begun may raise the floor.
+                    replica.floor.until_known().await;
+                    if replica.has_all_commits() {
+                        replica
+                            .forgotten_terms
+                            .skip_if_only_voter::<R, M>(&raft, &replica.log)
                             .await;
                         drop(raft.trigger().elect(true).await);
                     }
@@ -416,8 +432,8 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         }
     }
 
-    /// Gives the call to openraft when it is first polled, so that openraft gets appends in the order in which they
-    /// came.
+    /// Handles an append or a heartbeat, whose message has `bytes` bytes. It reaches openraft when the future is first
+    /// polled, so that openraft gets appends in the order in which they came.
     async fn append(self, append: Append, bytes: usize) -> Result<Bytes, String> {
         if append
             .entries
@@ -426,12 +442,15 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         {
             return Err("an entry is of a later leader than the one that sends it".into());
         }
+
+        // openraft takes committed entries to match without comparing them, so every log id is checked before it sees them.
         let entries = append.entries.iter().map(|entry| entry.log_id);
         self.check_leader(
             append.vote,
             append.prev.into_iter().chain(append.commit).chain(entries),
         )?;
         self.floor.raise(append.commit);
+
         // The leader counts as heard now, not when the call is answered: the answer may have to wait for the disk.
         if append.vote.leader_id >= self.current_vote().leader_id {
             self.timer.hear();
@@ -439,23 +458,35 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if !append.entries.is_empty() && self.quiescence.is_quiesced() {
             self.quiescence.wake();
         }
-        let (vote, prev) = (append.vote, append.prev);
+
+        let vote = append.vote;
+        let prev = append.prev;
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
         let is_heartbeat = append.entries.is_empty();
+
+        // Entries are refused if the disk is nearly full.
         if !is_heartbeat && let Err(full) = self.disk_reserve.take(bytes) {
-            // A new leader finds the end of this log by conflicts. Only then does it send the snapshot that makes room.
+            // A conflict is still reported. A new leader finds the end of this log by conflicts, and only then sends the snapshot
+            // that makes room.
             let probe = Append {
                 entries: Vec::new(),
                 commit: None,
                 ..append
             };
-            return match self.raft.append_entries(probe.into()).await.map_err(said)? {
+            return match self
+                .raft
+                .append_entries(probe.into())
+                .await
+                .map_err(to_refusal)?
+            {
                 AppendEntriesResponse::Conflict => Ok(AppendReply::Conflict.encode()),
                 _ => Err(full),
             };
         }
-        // openraft remembers a commit also from an append that does not match, and would apply it to the log of the
-        // next leader if this one turns out to have diverged. The same holds for the append of a deposed leader, which it rejects.
+
+        // The commit is withheld from openraft unless the append may match. openraft remembers a commit also from an append
+        // that does not match, and would apply it to the log of the next leader if this one turns out to have diverged. The
+        // same holds for the append of a deposed leader, which it rejects.
         let may_match = {
             let tail = self.log.tail();
             let is_deposed = tail
@@ -464,39 +495,44 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             let fits = prev <= tail.last()
                 || tail
                     .committed()
-                    .is_none_or(|own| self.confirmed.has(vote.leader_id, own));
+                    .is_none_or(|committed| self.confirmed.has(vote.leader_id, committed));
             !is_deposed && fits
         };
-        let is_passed = may_match
+        // The pacer withholds commits too, so that the follower of a busy group applies in larger batches.
+        let passes_commit = may_match
             && self
                 .pacer
                 .passes(R::Instant::now(), !is_heartbeat, last, append.commit);
         let append = Append {
-            commit: append.commit.min(last).filter(|_| is_passed),
+            commit: append.commit.min(last).filter(|_| passes_commit),
             ..append
         };
         let mut answer = pin!(self.raft.append_entries(append.into()));
+
         // openraft answers a heartbeat only when everything before it is durable. On a slow disk under load, the leader
         // would give it up before that, and could answer no reads. But a heartbeat only asks whether this replica still
         // follows and still has its entries, and that can be answered at once if the replica has confirmed the last of
         // them already.
         if is_heartbeat && prev.is_some_and(|prev| self.confirmed.has(vote.leader_id, prev)) {
-            let asked = select2(answer.as_mut(), ready(())).await;
+            // Poll once, so that openraft gets the heartbeat in any case.
+            let first_poll = select2(answer.as_mut(), ready(())).await;
             // openraft takes up a new leader's vote before it is durable. Only a vote that is in the log may be
             // confirmed.
-            if matches!(asked, Select2::Second(())) && self.log.tail().vote() == Some(vote) {
+            if matches!(first_poll, Select2::Second(())) && self.log.tail().vote() == Some(vote) {
                 sometimes!("replication: heartbeat answered without waiting for the disk");
                 return Ok(AppendReply::Done.encode());
             }
-            if let Select2::First(answer) = asked {
-                return self.appended(answer.map_err(said)?, vote, last);
+            if let Select2::First(answer) = first_poll {
+                return self.reply_to_append(answer.map_err(to_refusal)?, vote, last);
             }
         }
-        let answer = answer.await.map_err(said)?;
-        self.appended(answer, vote, last)
+
+        let answer = answer.await.map_err(to_refusal)?;
+        self.reply_to_append(answer, vote, last)
     }
 
-    fn appended(
+    /// Encodes openraft's answer to an append that ends with `last`, and records a success as acknowledged.
+    fn reply_to_append(
         &self,
         answer: AppendEntriesResponse<Types<R, M::Reply>>,
         vote: Vote,
@@ -513,8 +549,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         Ok(answer.encode())
     }
 
+    /// Handles a request for a vote or a pre-vote. It waits for a round of the commit floor's questions, if one is due.
     async fn vote(self, method: Method, body: Bytes) -> Result<Bytes, String> {
-        let request = rpc::read_vote::<R, M::Reply>(body).map_err(said)?;
+        let request = rpc::read_vote::<R, M::Reply>(body).map_err(to_refusal)?;
         let refusal = || {
             Ok(rpc::vote_answer(&VoteResponse::<Types<R, M::Reply>>::new(
                 self.current_vote(),
@@ -522,54 +559,66 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 false,
             )))
         };
+
         self.ask_again(Some(request.vote.leader_id));
         self.floor.until_known().await;
+
         if self.quiescence.has_leader() && !request.leadership_transfer {
             sometimes!("election: vote refused by a quiesced replica");
             // The leader of a quiesced group sends no heartbeats, but its node was heard of.
             return refusal();
         }
+
+        // If the log here reaches the floor, Raft's own rule refuses every candidate that does not.
         if !self.has_all_commits() && !self.floor.is_reached_by(request.last_log_id) {
             sometimes!("election: vote refused to a candidate without a committed entry");
             return refusal();
         }
+
         let answer = match method {
             Method::PreVote => self.raft.pre_vote(request).await,
             _ => self.raft.vote(request).await,
         };
-        let answer = answer.map_err(said)?;
+        let answer = answer.map_err(to_refusal)?;
+        // A granted vote restarts the election timer, as Raft prescribes.
         if method == Method::Vote && answer.vote_granted {
             self.timer.hear();
         }
+
         Ok(rpc::vote_answer(&answer))
     }
 
+    /// Handles the leader's announcement that it hands over, which all voters get. A quarantined replica refuses it.
     async fn transfer(self, body: Bytes) -> Result<Bytes, String> {
-        let request = rpc::read_transfer(body).map_err(said)?;
+        let request = rpc::read_transfer(body).map_err(to_refusal)?;
         if self.quarantine.is_active() {
             return Ok(Bytes::from_static(&[rpc::TRANSFER_REFUSED]));
         }
-        let me = self.raft.metrics().borrow_watched().id;
-        // A trial names no entry.
+
+        let own_node = self.raft.metrics().borrow_watched().id;
+        // The probe of `Group::is_quarantined_at` names no entry, and no election follows it.
         if request.last_log_id().is_some() {
             self.timer.await_successor(self.syncs.take());
         }
         if let Some(last) = request
             .last_log_id()
-            .filter(|_| *request.to_node_id() == me)
+            .filter(|_| *request.to_node_id() == own_node)
         {
-            // openraft waits for this, too, but too short a time for a slow disk.
-            let _late = R::timeout(DURABLE_WITHIN.get(), self.log.durable(last.index)).await;
-            // Its election gets a whole timeout.
+            // The target must have the leader's last entry durably. openraft waits for that too, but not long enough for a slow
+            // disk.
+            let _late = R::timeout(DURABLE_TIMEOUT.get(), self.log.durable(last.index)).await;
+            // Restart the timer, so that the coming election gets a whole timeout.
             self.timer.hear();
         }
-        let taken = self
+
+        let outcome = self
             .raft
             .handle_transfer_leader(request)
             .await
-            .map_err(said)?;
-        sometimes!(taken.is_err(), "leader transfer: refused by the target");
-        let answer: &'static [u8] = if taken.is_ok() {
+            .map_err(to_refusal)?;
+        sometimes!(outcome.is_err(), "leader transfer: refused by the target");
+
+        let answer: &'static [u8] = if outcome.is_ok() {
             &[rpc::TRANSFER_BEGUN]
         } else {
             &[rpc::TRANSFER_REFUSED]
@@ -577,21 +626,21 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         Ok(Bytes::from_static(answer))
     }
 
-    /// Whether this replica voted for a node that is not known to lead yet. The vote may still be on its way to the
-    /// disk, when openraft does not report it.
-    fn is_electing(&self, told: &Vote) -> bool {
-        !told.committed
+    /// Whether this replica has voted for a node that is not known to lead yet. `reported` is the vote in openraft's metrics,
+    /// which lack a vote that is still on its way to the disk.
+    fn is_electing(&self, reported: &Vote) -> bool {
+        !reported.committed
             || self
                 .log
                 .tail()
                 .vote()
-                .is_some_and(|held| held.leader_id > told.leader_id)
+                .is_some_and(|held| held.leader_id > reported.leader_id)
     }
 
-    /// Refuses a leader that may be deposed without this replica's remembering it, or whose log, of which these entries
-    /// are, has diverged from the one here.
+    /// Refuses a leader that the commit floor rules out, or whose log has diverged from the one here. `named` are the log ids
+    /// in its call. A current leader that passes ends the floor's inquiry.
     fn check_leader(&self, vote: Vote, named: impl Iterator<Item = LogId>) -> Result<(), String> {
-        // openraft tells a leader of a later vote, which deposes it.
+        // A leader that the vote here rules out is let through, so that openraft tells it of that vote and deposes it.
         let has_later_vote = self
             .log
             .tail()
@@ -600,31 +649,38 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         if !has_later_vote && !self.may_follow(vote.leader_id) {
             return Err("this replica has just started, and cannot rule out a later leader".into());
         }
-        // Its commits are not those of this replica's side, and each further round of questions would tell them again.
+
+        // If the leader has diverged, the floor may be of its side of the fork, and each further round of questions would
+        // raise it again. So the floor is dropped.
         self.divergence
             .check(&self.log, self.known_commit(), vote.leader_id, named)
             .inspect_err(|_| {
                 self.floor.stop_asking();
                 self.floor.forget();
             })?;
+
+        // The replica follows from now on, unless the leader is deposed.
         if !has_later_vote {
             self.floor.stop_asking();
         }
         Ok(())
     }
 
-    /// False also while the other nodes are asked about this leader.
+    /// Whether the commit floor allows this leader. A new leader may begin a round of questions, and is refused until that
+    /// has ended.
     fn may_follow(&self, leader: LeaderId) -> bool {
         self.ask_again(Some(leader));
         self.floor.allows(leader)
     }
 
+    /// See [`CommitFloor::ask_again`].
     fn ask_again(&self, caller: Option<LeaderId>) {
         if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
             self.floor.ask_again(&peers, self.group, caller);
         }
     }
 
+    /// Answers a starting replica's question for the last committed entry.
     async fn tell_committed(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let question = Question::decode(body);
         if let Some(peers) = self.peers.as_ref().and_then(WeakPeers::upgrade) {
@@ -642,7 +698,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         self.log.tail().committed().max(in_openraft)
     }
 
-    /// Whether the log here has all that other replicas have said to be committed.
+    /// Whether the log here reaches the commit floor. False during a round of questions.
     fn has_all_commits(&self) -> bool {
         let last = self.log.tail().last();
         self.floor.is_reached_by(last)
@@ -653,23 +709,28 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         self.raft.metrics().borrow_watched().vote
     }
 
+    /// Writes a batch to the state store, without flushing it.
     async fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         let store = self.machine.range().store;
         R::disk(move || store.write(batch)).await
     }
 
+    /// Handles the first call of a snapshot transfer, which replaces any unfinished one. Answers with the vote held here if
+    /// that deposes the sender.
     async fn begin(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let Begin {
             vote,
             transfer,
             position,
-        } = Begin::decode(body).map_err(said)?;
+        } = Begin::decode(body).map_err(to_refusal)?;
+
         let held = self.current_vote();
         if held > vote {
             return Ok(snapshot::answer(&held));
         }
         self.check_leader(vote, std::iter::empty())?;
-        // Held while a state is being installed.
+
+        // An install holds the lock, and its parts must not be discarded.
         let mut incoming = self
             .incoming
             .try_lock()
@@ -681,8 +742,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         *incoming = None;
         self.write(install::discard(self.group))
             .await
-            .map_err(said)?;
-        let snapshot = IncomingSnapshot::new(from, transfer, position).map_err(said)?;
+            .map_err(to_refusal)?;
+
+        let snapshot = IncomingSnapshot::new(from, transfer, position).map_err(to_refusal)?;
         if let Err(full) = self.disk_reserve.take(0) {
             return self.delete_stale_rows(&snapshot).await.and(Err(full));
         }
@@ -690,42 +752,50 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         Ok(snapshot::answer(&vote))
     }
 
+    /// Stages the next part of the incoming snapshot on disk.
     async fn part(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        let part = Part::decode(body).map_err(said)?;
+        let part = Part::decode(body).map_err(to_refusal)?;
         sometimes!(part.number == 1, "snapshot: second part received");
+
         let mut incoming = self.incoming.lock().await;
-        let known = incoming
+        let snapshot = incoming
             .as_mut()
-            .filter(|(known, _)| (known.from, known.transfer) == (from, part.transfer));
-        let (known, staged) = known.ok_or_else(|| "a part of another transfer".to_owned())?;
+            .filter(|(snapshot, _)| (snapshot.from, snapshot.transfer) == (from, part.transfer));
+        let (snapshot, staged) = snapshot.ok_or_else(|| "a part of another transfer".to_owned())?;
+
+        // If the part does not fit, the transfer fails, and all that can be deleted makes room for the next one.
         if let Err(full) = staged.add(part.rows.len()) {
-            self.delete_stale_rows(known).await?;
+            self.delete_stale_rows(snapshot).await?;
             if incoming
                 .take()
                 .is_some_and(|(_, staged)| !staged.is_empty())
             {
                 self.write(install::discard(self.group))
                     .await
-                    .map_err(said)?;
+                    .map_err(to_refusal)?;
                 self.disk_reserve.note_garbage();
             }
             R::sleep(NO_ROOM_PAUSE.get()).await;
             return Err(full);
         }
-        let batch = known
+
+        let batch = snapshot
             .part(self.group, &self.machine.range(), part)
-            .map_err(said)?;
-        self.write(batch).await.map_err(said)?;
+            .map_err(to_refusal)?;
+        self.write(batch).await.map_err(to_refusal)?;
         Ok(snapshot::answer(&self.current_vote()))
     }
 
-    /// Makes room for a snapshot by deleting the rows that it replaces. Otherwise a node that is full of stale rows would never hear that
-    /// they were deleted. The log here ends before the snapshot, so a majority has committed that without this replica.
+    /// Makes room for a snapshot by deleting the rows that it replaces, and leaves the replica in quarantine until the
+    /// snapshot arrives. Otherwise a node that is full of stale rows would never hear that they were deleted.
+    ///
+    /// It does so only if the log here ends before the snapshot, which shows that a majority commits without this replica.
     async fn delete_stale_rows(&self, snapshot: &IncomingSnapshot) -> Result<(), String> {
         let last = self.log.tail().last();
         if self.quarantine.is_active() || last.is_none() || last >= snapshot.position.applied {
             return Ok(());
         }
+
         sometimes!("snapshot: stale rows deleted to make room");
         self.quarantine.make_dormant();
         self.changes.notify();
@@ -735,51 +805,60 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .await;
         self.quarantine.end_dormancy();
         self.disk_reserve.note_garbage();
-        deleted.map_err(said)?.map_err(said)
+        deleted.map_err(to_refusal)?.map_err(to_refusal)
     }
 
+    /// Handles the last call of a snapshot transfer: verifies the staged parts and installs them. Answers with the vote held
+    /// here afterwards.
     async fn end(self, from: u64, body: Bytes) -> Result<Bytes, String> {
-        let end = End::decode(body).map_err(said)?;
+        let end = End::decode(body).map_err(to_refusal)?;
         let mut incoming = self.incoming.lock().await;
-        let known = incoming
+        let snapshot = incoming
             .take()
-            .filter(|(known, _)| (known.from, known.transfer) == (from, end.transfer));
-        let (known, _staged) = known.ok_or_else(|| "the end of another transfer".to_owned())?;
-        let staged = known.end(&end).map_err(said)?;
-        let position = known.position;
+            .filter(|(snapshot, _)| (snapshot.from, snapshot.transfer) == (from, end.transfer));
+        let (snapshot, _staged) =
+            snapshot.ok_or_else(|| "the end of another transfer".to_owned())?;
+        let staged = snapshot.end(&end).map_err(to_refusal)?;
+
+        let position = snapshot.position;
         if position
             .applied
             .is_none_or(|applied| applied.leader_id > end.vote.leader_id)
         {
             return Err("the state is not of this leader's log".into());
         }
+
         // The parts must be durable before anything relies on them.
         let store = self.machine.range().store;
-        R::disk(move || store.flush()).await.map_err(said)?;
-        // Such a state is no snapshot for openraft: the log here may go beyond it, and would count as ending with it.
+        R::disk(move || store.flush()).await.map_err(to_refusal)?;
+
+        // A state that was requested for a rebuild bypasses openraft: the log here may go beyond it, and after a snapshot it
+        // would count as ending with it.
         if self.quarantine.has_requested(end.transfer) {
             if !self.quarantine.is_active() || self.quarantine.is_dormant() {
                 self.write(install::discard(self.group))
                     .await
-                    .map_err(said)?;
+                    .map_err(to_refusal)?;
                 return Err("the state is not needed any more".into());
             }
             self.rebuild(staged, position).await?;
             return Ok(snapshot::answer(&self.current_vote()));
         }
+
         // Appends may have overtaken the transfer, and an install would take openraft's record of what is written backwards. If the log
         // matches, this commits it, and the state is not needed. If not, it cuts what conflicts.
         let last = self.log.tail().last();
         if last > position.applied {
             sometimes!("snapshot: log has passed the state that arrives");
-            let (prev_log_id, leader_commit) = (position.applied, position.applied);
+            let prev_log_id = position.applied;
+            let leader_commit = position.applied;
             let commit = AppendEntriesRequest {
                 vote: end.vote,
                 prev_log_id,
                 entries: Vec::new(),
                 leader_commit,
             };
-            self.raft.append_entries(commit).await.map_err(said)?;
+            self.raft.append_entries(commit).await.map_err(to_refusal)?;
         }
 
         let meta = SnapshotMeta {
@@ -794,21 +873,23 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .raft
             .install_full_snapshot(end.vote, accepted)
             .await
-            .map_err(said)?;
+            .map_err(to_refusal)?;
+
         // If the state was not newer than the own one, openraft did not install it, and its parts are still there.
         self.write(install::discard(self.group))
             .await
-            .map_err(said)?;
+            .map_err(to_refusal)?;
         self.disk_reserve.note_garbage();
         Ok(snapshot::answer(&answer.vote))
     }
 
-    /// As the leader: sends the state to a replica in quarantine, under the number that it asked for. Answers when the
-    /// state is in place there.
+    /// As the leader: sends the state to a replica in quarantine, under the transfer id that it has chosen. Answers when the
+    /// state is installed there.
     async fn send_state(self, from: u64, body: Bytes) -> Result<Bytes, String> {
         let transfer = Input::raw(body, "request for a state")
             .u64()
-            .map_err(said)?;
+            .map_err(to_refusal)?;
+
         let vote = self.current_vote();
         let leads = self.raft.is_leader() && self.changes.applied_term() == vote.leader_id.term;
         let peers = self
@@ -817,6 +898,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .and_then(WeakPeers::upgrade)
             .filter(|_| leads && !self.quarantine.is_active());
         let peers = peers.ok_or_else(|| "this node does not lead the group".to_owned())?;
+
         {
             let receiver = self.raft.metrics();
             let metrics = receiver.borrow_watched();
@@ -828,6 +910,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             {
                 return Err(format!("node {from} is no member of the group yet"));
             }
+
             // A state is installed when the log there has reached it, which a log that ends before this one begins never
             // does: openraft sends such a replica a snapshot, and this transfer would be in its way.
             let matched = metrics
@@ -842,14 +925,14 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
                 ));
             }
         }
+
         if self.transfers.has(from) {
             return Err("a state is on its way".into());
         }
-        let (machine, transfers, quarantine) = (
-            self.machine.clone(),
-            self.transfers.clone(),
-            self.quarantine.clone(),
-        );
+
+        let machine = self.machine.clone();
+        let transfers = self.transfers.clone();
+        let quarantine = self.quarantine.clone();
         let bytes_per_second = self.snapshot_bytes_per_second;
         let outgoing = OutgoingSnapshot {
             group: self.group,
@@ -861,7 +944,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             bytes_per_second,
             transfer,
         };
-        outgoing.send(vote, None).await.map_err(said)?;
+        outgoing.send(vote, None).await.map_err(to_refusal)?;
         Ok(Bytes::new())
     }
 
@@ -871,8 +954,9 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         staged: StagedSnapshot,
         position: AppliedPosition,
     ) -> Result<(), String> {
-        let wanted = position.applied.map(|applied| applied.index);
-        let deadline = R::Instant::now() + COMMITTED_WITHIN.get();
+        let state_index = position.applied.map(|applied| applied.index);
+        let deadline = R::Instant::now() + COMMIT_TIMEOUT.get();
+
         // A state must not be ahead of what this replica knows to be committed.
         while self
             .raft
@@ -880,7 +964,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             .borrow_watched()
             .last_applied
             .map(|applied| applied.index)
-            < wanted
+            < state_index
         {
             if R::Instant::now() >= deadline {
                 return Err("the log here is behind the state".into());
@@ -894,18 +978,23 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             )
             .await;
         }
+
         let rebuilt = self
             .raft
             .with_state_machine(move |applier| Box::pin(applier.rebuild(staged, position)))
             .await;
-        rebuilt.map_err(said)?.map_err(said)
+        rebuilt.map_err(to_refusal)?.map_err(to_refusal)
     }
 
     /// The leader says which digest most replicas have at a checkpoint. If it is another one here, this replica goes
     /// into quarantine.
     fn mismatch(&self, body: Bytes) -> Result<Bytes, String> {
-        let (index, digest) = digests::read_mismatch(body).map_err(said)?;
-        if self.digests.at(index).is_some_and(|own| own != digest) {
+        let (index, digest) = digests::read_mismatch(body).map_err(to_refusal)?;
+        if self
+            .digests
+            .at(index)
+            .is_some_and(|own_digest| own_digest != digest)
+        {
             self.quarantine.begin(&digests::differs(index));
             self.changes.notify();
         }

@@ -109,7 +109,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
                 .borrow_watched()
                 .purged
                 .map_or(0, |purged| purged.index);
-            self.0.cut.ask(purged, upto);
+            self.0.pending_purge.ask(purged, upto);
             raft.trigger()
                 .purge_log(upto)
                 .await

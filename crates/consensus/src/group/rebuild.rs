@@ -3,8 +3,8 @@
 //! Only the replica's state is in doubt; its log and its votes are sound. So it stays a voter and goes on to
 //! acknowledge entries. It does not apply them, but they stay in its log, which is purged only up to what the state has
 //! durably. When the rows of another replica have arrived whole, they replace the replica's own, and the later entries
-//! are applied from the log. Until then openraft's count of applied entries is ahead of the state, so whoever reads
-//! must also ask whether the replica is in quarantine.
+//! are applied from the log. Until then openraft's count of applied entries is ahead of the state, so every reader
+//! must also check whether the replica is in quarantine.
 //!
 //! A leader in quarantine hands over first. A replica in quarantine stands for election only after all others had their
 //! chance: if its log is the only one that has everything, it must lead until another one has caught up. If the group
@@ -21,28 +21,28 @@ use mainstay_runtime::Runtime;
 use crate::group::Inner;
 use crate::peer::RAFT_SERVICE;
 use crate::state::install;
-use crate::state::snapshot::INSTALL_WITHIN;
+use crate::state::snapshot::INSTALL_TIMEOUT;
 use crate::wire::rpc::{self, Method};
 use crate::{Group, Machine};
 
-/// A failed attempt is repeated after this.
+/// The pause between two attempts to rebuild.
 const RETRY_AFTER: Knob<Duration> = Knob::near(
     "consensus group rebuild: retry after",
     Duration::from_millis(500),
 );
-/// The leader answers a request for its state when the state is in place.
-const REBUILD_WITHIN: Knob<Duration> = Knob::new(
+/// The timeout of a request for the leader's state. The leader answers only when the state is installed here.
+const REBUILD_TIMEOUT: Knob<Duration> = Knob::new(
     "consensus group rebuild: rebuild within",
     Duration::from_secs(600),
     &[Duration::from_secs(660)],
 );
 
 const _: () = assert!(
-    REBUILD_WITHIN.production().as_secs() >= INSTALL_WITHIN.production().as_secs(),
+    REBUILD_TIMEOUT.production().as_secs() >= INSTALL_TIMEOUT.production().as_secs(),
     "a state would be asked for while one comes"
 );
 
-/// Asks the leader to send its state, under this number.
+/// Encodes the request that the leader send its state. `transfer` is the id by which this replica will recognise it.
 fn request(group: u32, transfer: u64) -> Bytes {
     let mut out = rpc::head(group, Method::SendState, 8);
     out.put_u64(transfer);
@@ -51,12 +51,13 @@ fn request(group: u32, transfer: u64) -> Bytes {
 
 impl<R: Runtime, M: Machine> Group<R, M> {
     /// Puts the replica here in quarantine: it serves nothing until it is rebuilt from the leader's. If it leads, it
-    /// hands over first. Answers false if the group has no other member, since then nothing can be rebuilt.
+    /// hands over first. Returns false, and does nothing, if the group has no other member to rebuild it from.
     pub fn quarantine(&self, reason: &str) -> bool {
         self.begin_quarantine(reason, None)
     }
 
-    /// The same for a replica that differs from that of `sound_node`. If it leads, it hands over to that node.
+    /// Like [`Self::quarantine`], for a replica that differs from that of `sound_node`. If it leads, it hands over to that
+    /// node.
     pub fn quarantine_as_diverged(&self, reason: &str, sound_node: u64) -> bool {
         self.begin_quarantine(reason, Some(sound_node))
     }
@@ -65,6 +66,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         if self.0.peers.is_none() || self.is_single_node() {
             return false;
         }
+
         self.0.quarantine.begin_with(reason, sound_node);
         self.0.changes.notify();
         true
@@ -98,31 +100,43 @@ impl<R: Runtime, M: Machine> Group<R, M> {
 
 /// Rebuilds a replica in quarantine. Ends when the replica is sound again, or the task of a later quarantine takes over.
 pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
-    let (mut kept, mut own) = (false, None);
+    let mut is_persisted = false;
+    let mut generation = None;
+
     loop {
         let Some(group) = group.upgrade().map(Group) else {
             return;
         };
+
+        // Every quarantine spawns this task, which takes the next generation in its first pass. Only the latest task may go
+        // on, or two would ask the leader for its state at once.
         let rebuilds = &group.0.quarantine.rebuilds;
-        if *own.get_or_insert_with(|| rebuilds.fetch_add(1, Ordering::AcqRel) + 1)
+        if *generation.get_or_insert_with(|| rebuilds.fetch_add(1, Ordering::AcqRel) + 1)
             != rebuilds.load(Ordering::Acquire)
         {
             return;
         }
+
+        // A dormant replica is no member, and needs no state.
         let Some(reason) = group.quarantined().filter(|_| !group.is_dormant()) else {
             return;
         };
         sometimes!("quarantine: rebuild attempted");
+
+        // There is no other replica to copy from.
         if group.is_single_node() {
             group.0.log.health().fatal(&reason);
         }
-        if !kept {
-            kept = keep(&group, &reason).await;
+
+        // Persist the quarantine first: after a restart the doubtful rows must not be served.
+        if !is_persisted {
+            is_persisted = persist_quarantine(&group, &reason).await;
             if group.quarantined().is_none() {
                 // A snapshot was installed meanwhile.
                 return;
             }
         }
+
         let leader = group.leader().filter(|leader| *leader != group.0.node);
         if group.is_leader() {
             sometimes!("quarantine: leader hands over its group");
@@ -131,27 +145,34 @@ pub(crate) async fn run<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
             let transfer = R::random() as u64;
             group.0.quarantine.expect(transfer);
             let message = request(group.0.log.id(), transfer);
+
+            // The call may take minutes, and must not keep a stopped group alive. If it fails, the next pass retries.
             drop(group);
-            // If it fails it is tried again.
             let _rebuilt = peers
-                .call(leader, RAFT_SERVICE, message, REBUILD_WITHIN.get())
+                .call(leader, RAFT_SERVICE, message, REBUILD_TIMEOUT.get())
                 .await;
         }
+
         R::sleep(RETRY_AFTER.get()).await;
     }
 }
 
-/// Stores that the replica is in quarantine, so that it still is after a restart.
-async fn keep<R: Runtime, M: Machine>(group: &Group<R, M>, reason: &str) -> bool {
-    let (id, range, reason) = (group.0.log.id(), group.0.machine.range(), reason.to_owned());
+/// Persists the quarantine, so that it is still in force after a restart. Returns false if the write failed.
+async fn persist_quarantine<R: Runtime, M: Machine>(group: &Group<R, M>, reason: &str) -> bool {
+    let id = group.0.log.id();
+    let range = group.0.machine.range();
+    let reason = reason.to_owned();
     let quarantine = group.0.quarantine.clone();
-    let kept = R::disk(move || install::store_quarantine(id, &range, &reason)).await;
+    let stored = R::disk(move || install::store_quarantine(id, &range, &reason)).await;
+
     if !quarantine.is_active() {
-        // It was rebuilt meanwhile.
-        let (id, range) = (group.0.log.id(), group.0.machine.range());
+        // The replica was rebuilt meanwhile, so the write may have come after the install deleted the stored quarantine.
+        let id = group.0.log.id();
+        let range = group.0.machine.range();
         return R::disk(move || install::delete_quarantine(id, &range))
             .await
             .is_ok();
     }
-    kept.is_ok()
+
+    stored.is_ok()
 }

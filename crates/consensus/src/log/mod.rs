@@ -31,7 +31,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::metrics::LogMeter;
 use crate::scheduling::let_others_run;
-use crate::wire::vote_limit::VOTE_WITHIN;
+use crate::wire::vote_limit::VOTE_TIMEOUT;
 pub use disk_reserve::DiskReserve;
 pub(crate) use disk_reserve::StagedBytes;
 use group_log::GroupLog;
@@ -63,7 +63,7 @@ pub(crate) const SYNC_MAX: Knob<Duration> =
 
 // A voter may wait for a sync that is under way, for that of another vote, and for its own.
 const _: () = assert!(
-    3 * SYNC_MAX.production().as_millis() < VOTE_WITHIN.production().as_millis(),
+    3 * SYNC_MAX.production().as_millis() < VOTE_TIMEOUT.production().as_millis(),
     "with slow disks no group would get a leader"
 );
 

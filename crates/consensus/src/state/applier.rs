@@ -34,14 +34,16 @@ use crate::wire::types::{
 };
 use crate::{Entry, Machine};
 
-/// Entries, and bytes of them, applied as one batch.
+/// The most entries that are applied as one batch.
 const BATCH_ENTRIES: Knob<usize> = Knob::new("apply: entries of a batch", 256, &[1, 3]);
+/// A batch ends when its entries have this many bytes.
 pub(crate) const BATCH_BYTES: Knob<usize> =
     Knob::new("apply: bytes of entries of a batch", 4 << 20, &[1, 2_048]);
 
+/// The channel for an entry's reply. None unless the entry was proposed on this node.
 type Responder<R, M> = Option<ApplyResponder<Types<R, <M as Machine>::Reply>>>;
 
-/// Closes when the applier is gone, so that nothing is applied any more.
+/// Closes the semaphore when the applier is dropped, which tells `Group::stop` that nothing is applied any more.
 pub(crate) struct Alive(pub Arc<Semaphore>);
 
 impl Drop for Alive {
@@ -68,10 +70,12 @@ pub(crate) struct Applier<R: Runtime, M: Machine> {
 }
 
 impl<R: Runtime, M: Machine> Applier<R, M> {
-    /// Applies what an earlier process has committed and the state lacks. openraft would read that 64 entries at a time, whatever their size.
+    /// Applies the entries that an earlier process has committed and the state lacks. To be called before openraft starts,
+    /// which would read them 64 at a time, whatever their size.
     pub async fn replay_committed(&mut self) -> Result<(), io::Error> {
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let end = after(self.log.tail().committed());
+
         while after(self.position.applied) < end && !self.quarantine.is_active() {
             let next = after(self.position.applied);
             let entries = self
@@ -89,6 +93,7 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
                     self.log.id()
                 )));
             }
+
             self.apply(futures_util::stream::iter(
                 entries
                     .into_iter()
@@ -97,39 +102,41 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             ))
             .await?;
         }
+
         // After a quarantine has begun, openraft passes the remaining entries once more.
         self.skipped = None;
         Ok(())
     }
 
     /// Applies entries. A replica in quarantine skips them, and applies them from its log when it is rebuilt.
-    async fn take(
+    async fn apply_or_skip(
         &mut self,
         entries: Vec<LogEntry>,
-        waiting: Vec<Responder<R, M>>,
+        responders: Vec<Responder<R, M>>,
     ) -> Result<(), io::Error> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
             return Ok(());
         };
+
         if !self.quarantine.is_active() {
-            // The first batch of a new group says itself who the members are.
+            // The applied position of a new group has no members yet: its first batch names them.
             let names_others = |entry: &LogEntry| matches!(&entry.payload, EntryPayload::Membership(members) if members.nodes().count() > 1);
             let can_be_rebuilt = self.can_be_rebuilt() || entries.iter().any(names_others);
-            match self.apply_batch(entries, waiting).await {
+            match self.apply_batch(entries, responders).await {
                 Err(StorageError::Corrupt(reason)) if can_be_rebuilt => {
                     sometimes!("quarantine: damage found during apply");
                     self.quarantine.begin(&reason);
                     self.changes.notify();
                 }
-                done => return done.map_err(|error| self.log.health().failed(error)),
+                outcome => return outcome.map_err(|error| self.log.health().failed(error)),
             }
         } else {
-            // What came of them is not known here.
-            waiting
-                .into_iter()
-                .flatten()
-                .for_each(|waiting| waiting.send(None));
+            // The outcome of these entries is unknown here, and their proposers are told so.
+            for responder in responders.into_iter().flatten() {
+                responder.send(None);
+            }
         }
+
         debug_assert!(
             self.skipped < Some(last),
             "a rebuilt replica applies all entries up to the last that it skipped"
@@ -143,15 +150,18 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.position.membership.membership().nodes().count() > 1
     }
 
+    /// Applies consecutive entries, once they are durable in the log here, and sends their replies. `responders` is empty, or
+    /// has one element for each entry.
     async fn apply_batch(
         &mut self,
         entries: Vec<LogEntry>,
-        waiting: Vec<Responder<R, M>>,
+        responders: Vec<Responder<R, M>>,
     ) -> Result<(), StorageError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last().map(|entry| entry.log_id))
         else {
             return Ok(());
         };
+
         let next = self.position.applied.map_or(0, |applied| applied.index + 1);
         assert!(
             first.log_id.index == next,
@@ -159,22 +169,28 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             first.log_id
         );
         debug_assert!(
-            waiting.is_empty() || waiting.len() == entries.len(),
+            responders.is_empty() || responders.len() == entries.len(),
             "each entry has its place for a reply"
         );
+
+        // A majority may have committed these entries without this node. The state must not get ahead of the durable log.
         self.log.durable(last.index).await;
         debug_assert!(
             self.log.tail().last() >= Some(last),
             "after a power loss the state would be ahead of the log"
         );
         let _spans = spans::applies(&entries);
-        let (mut rest, mut waiting) = (&entries[..], waiting.into_iter());
+
+        let mut rest = &entries[..];
+        let mut responders = responders.into_iter();
         loop {
-            match self.apply_first(rest, &mut waiting) {
+            match self.apply_first(rest, &mut responders) {
                 Ok(count) if count == rest.len() => return Ok(()),
                 Ok(count) => rest = &rest[count..],
                 Err(error) => {
-                    waiting.flatten().for_each(|waiting| waiting.send(None));
+                    for responder in responders.flatten() {
+                        responder.send(None);
+                    }
                     return Err(error);
                 }
             }
@@ -186,19 +202,18 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
     fn apply_first(
         &mut self,
         entries: &[LogEntry],
-        waiting: &mut impl Iterator<Item = Responder<R, M>>,
+        responders: &mut impl Iterator<Item = Responder<R, M>>,
     ) -> Result<usize, StorageError> {
-        let (commands, begun) = (
-            entries.iter().map(to_machine).collect::<Vec<_>>(),
-            R::Instant::now(),
-        );
+        let commands = entries.iter().map(to_machine).collect::<Vec<_>>();
+        let start_time = R::Instant::now();
         let position_after = |count: usize| {
             let mut position = self.position.clone();
-            entries[..count]
-                .iter()
-                .for_each(|entry| advance(&mut position, entry));
+            for entry in &entries[..count] {
+                advance(&mut position, entry);
+            }
             position
         };
+
         sometimes!("apply: about to apply committed entries");
         let replies = self
             .machine
@@ -209,11 +224,13 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
             "the machine applied {count} of {} entries",
             entries.len()
         );
-        let took = begun.elapsed();
+
+        let took = start_time.elapsed();
         self.meter.applied(count, took);
         self.machine.was_busy(count, took);
         self.position = position_after(count);
         self.changes.applied(commands[count - 1].term);
+
         sometimes!("apply: applied but not yet answered");
         for (command, reply) in commands.iter().zip(replies) {
             assert_eq!(
@@ -221,18 +238,19 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
                 reply.is_some(),
                 "exactly the commands have replies"
             );
-            if let Some(waiting) = waiting.next().flatten() {
-                waiting.send(reply);
+            if let Some(responder) = responders.next().flatten() {
+                responder.send(reply);
             }
         }
         Ok(count)
     }
 
-    /// The durable applied position, if anything is durable.
+    /// The durable applied position, as the description of a snapshot. None if nothing is durable yet.
     fn durable(&self) -> Result<Option<SnapshotMeta>, io::Error> {
         let position = read_position(self.machine.durable())
             .map_err(|error| self.log.health().failed(error))?;
         self.log.note_position(&position);
+
         let meta = |applied| SnapshotMeta {
             last_log_id: Some(applied),
             last_membership: position.membership,
@@ -240,16 +258,20 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         Ok(position.applied.map(meta))
     }
 
+    /// Replaces the state by a snapshot that openraft has accepted, and lifts any quarantine.
     async fn install(&mut self, staged: StagedSnapshot) -> Result<(), StorageError> {
         // openraft may have cut off the end of the log just now. That must be durable before the state is ahead of the
         // log.
         self.node_log.barrier().await?;
         self.quarantine.keep_evidence::<R, M>(&self.machine).await;
+
+        // The counter is odd while the rows are being replaced, see `Group::installs`.
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         let position =
             install::run::<R>(&self.log, &self.node_log, self.machine.range(), staged).await?;
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
         self.machine.replaced()?;
+
         assert!(
             position.applied >= self.position.applied,
             "an install took back what was applied"
@@ -271,20 +293,28 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         staged: StagedSnapshot,
         new: AppliedPosition,
     ) -> Result<(), StorageError> {
-        let upto = self
+        let last_skipped = self
             .skipped
             .max(self.position.applied.map(|applied| applied.index))
             .unwrap_or_default();
-        let from = new.applied.map(|applied| applied.index).unwrap_or_default();
-        if !self.quarantine.is_active() || from > upto || new.applied < self.log.tail().purged() {
+        let state_index = new.applied.map(|applied| applied.index).unwrap_or_default();
+
+        // The log here must go on where the new state ends: the state may be neither ahead of the entries that openraft has
+        // handed over, nor behind the purged ones.
+        if !self.quarantine.is_active()
+            || state_index > last_skipped
+            || new.applied < self.log.tail().purged()
+        {
             return Err(StorageError::Io(format!(
-                "a state at {from} does not fit to a log up to {upto}"
+                "a state at {state_index} does not fit to a log up to {last_skipped}"
             )));
         }
-        self.skipped = Some(upto);
+
+        self.skipped = Some(last_skipped);
         // Skipped entries were not waited for, and after a power loss the state must not be ahead of the log.
-        self.log.durable(from).await;
+        self.log.durable(state_index).await;
         self.quarantine.keep_evidence::<R, M>(&self.machine).await;
+
         // An install that has begun must be finished from these very parts, which the next transfer would replace. So
         // a failure stops the node, and its start installs them again.
         self.changes.installs.fetch_add(1, Ordering::AcqRel);
@@ -298,22 +328,30 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
                 .applied
                 .map_or(0, |applied| applied.leader_id.term),
         );
-        let mut next = from + 1;
-        while next <= upto {
-            let entries = self.log.clone().load_chunk::<R>(next..upto + 1).await?;
+
+        // Apply the entries after the new state, which were skipped or applied to the old rows.
+        let mut next = state_index + 1;
+        while next <= last_skipped {
+            let entries = self
+                .log
+                .clone()
+                .load_chunk::<R>(next..last_skipped + 1)
+                .await?;
             let lacks = || StorageError::Io(format!("the log no longer has entry {next}"));
             entries
                 .first()
                 .filter(|first| first.log_id.index == next)
                 .ok_or_else(lacks)?;
+
             next += entries.len() as u64;
             sometimes!("quarantine: skipped entries applied after a rebuild");
             self.apply_batch(entries, Vec::new()).await?;
         }
+
         debug_assert!(
             self.position
                 .applied
-                .is_some_and(|applied| applied.index >= upto),
+                .is_some_and(|applied| applied.index >= last_skipped),
             "all that was skipped is made up"
         );
         sometimes!("quarantine: replica rebuilt");
@@ -334,31 +372,33 @@ impl<R: Runtime, M: Machine> Applier<R, M> {
         self.machine.replaced()
     }
 
-    /// Begins to hash the rows as they are at a checkpoint. Returns as soon as they may change again.
+    /// Begins to hash the rows at a checkpoint, in the background. Returns as soon as the machine has fixed them in a view,
+    /// so that the next entry may be applied.
     async fn checkpoint(&self, index: u64) {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let (machine, digests, quarantine) = (
-            self.machine.clone(),
-            self.digests.clone(),
-            self.quarantine.clone(),
-        );
+        let (view_sender, view_taken) = tokio::sync::oneshot::channel();
+        let machine = self.machine.clone();
+        let digests = self.digests.clone();
+        let quarantine = self.quarantine.clone();
         let can_be_rebuilt = self.can_be_rebuilt();
+
         R::spawn_supervised("state digest", async move {
             let digest = R::disk(move || {
-                let mut tell = Some(tell);
+                let mut view_sender = Some(view_sender);
                 machine.digest(&mut || {
-                    // Nobody waits any more if the group stops.
-                    let _waits = tell.take().map(|tell| tell.send(()));
+                    // The send fails only if the group has stopped.
+                    let _waits = view_sender.take().map(|view_sender| view_sender.send(()));
                 })
             });
             match digest.await {
                 Ok(digest) => digests.add(index, digest),
                 Err(StorageError::Corrupt(reason)) if can_be_rebuilt => quarantine.begin(&reason),
-                // The next one may work.
+                // This replica counts as silent in this comparison, and the next one may work.
                 Err(_) => {}
             }
         });
-        let _taken = told.await;
+
+        // If hashing fails before it has a view, the sender is dropped, which ends this wait too.
+        let _taken = view_taken.await;
     }
 }
 
@@ -376,24 +416,30 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
             + Unpin
             + OptionalSend,
     {
-        let (mut batch, mut waiting, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut responders = Vec::new();
+        let mut bytes = 0;
+
         while let Some((entry, responder)) = entries.try_next().await? {
             bytes += size(&entry);
             let index = entry.log_id.index;
-            let checkpoint = matches!(&entry.payload, EntryPayload::Normal(data) if digests::is_checkpoint(&data.0));
+            let is_checkpoint = matches!(&entry.payload, EntryPayload::Normal(data) if digests::is_checkpoint(&data.0));
             batch.push(entry);
-            waiting.push(responder);
+            responders.push(responder);
             sometimes!(batch.len() == BATCH_ENTRIES.get(), "apply: batch is full");
-            if checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES.get() {
-                self.take(std::mem::take(&mut batch), std::mem::take(&mut waiting))
+
+            // A checkpoint ends its batch, so that all replicas hash the rows at exactly that entry.
+            if is_checkpoint || batch.len() == BATCH_ENTRIES.get() || bytes >= BATCH_BYTES.get() {
+                self.apply_or_skip(std::mem::take(&mut batch), std::mem::take(&mut responders))
                     .await?;
                 bytes = 0;
             }
-            if checkpoint && !self.quarantine.is_active() {
+            if is_checkpoint && !self.quarantine.is_active() {
                 self.checkpoint(index).await;
             }
         }
-        self.take(batch, waiting).await
+
+        self.apply_or_skip(batch, responders).await
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Self::SnapshotBuilder> {
@@ -415,6 +461,7 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
             "an install went back from {applied:?} to {:?}",
             meta.last_log_id
         );
+
         let Data::Staged(staged) = data else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -434,7 +481,7 @@ impl<R: Runtime, M: Machine> RaftStateMachine<Types<R, M::Reply>> for Applier<R,
     }
 }
 
-/// An entry as the machine gets it.
+/// Converts an entry for the machine. Checkpoints and Raft's own entries have no data.
 pub(crate) fn to_machine(entry: &LogEntry) -> Entry {
     let data = match &entry.payload {
         EntryPayload::Normal(command) => {
@@ -461,7 +508,7 @@ pub(crate) fn advance(position: &mut AppliedPosition, entry: &LogEntry) {
     }
 }
 
-/// Answers the snapshot that was there when openraft asked for one to be made.
+/// openraft's snapshot builder. It only returns the durable position at the time when openraft asked for a snapshot.
 pub(crate) struct SnapshotMaker(Option<SnapshotMeta>);
 
 impl<R: Runtime, P: Send + Sync + 'static> RaftSnapshotBuilder<Types<R, P>> for SnapshotMaker {

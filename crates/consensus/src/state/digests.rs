@@ -13,8 +13,8 @@ use mainstay_storage::StorageError;
 use crate::wire::codec::Input;
 use crate::wire::rpc::{self, Method};
 
-/// Digests that are remembered.
-const KEPT: usize = 4;
+/// How many of the latest digests a replica remembers.
+const DIGESTS_KEPT: usize = 4;
 
 /// Whether an entry with these data is a checkpoint.
 pub(crate) fn is_checkpoint(data: &[u8]) -> bool {
@@ -26,18 +26,21 @@ pub(crate) fn is_checkpoint(data: &[u8]) -> bool {
 pub(crate) struct Digests(Mutex<BTreeMap<u64, u64>>);
 
 impl Digests {
+    /// Records the digest at the checkpoint `index`, and evicts the oldest ones.
     pub fn add(&self, index: u64, digest: u64) {
-        let mut known = lock(&self.0);
-        let other = known.insert(index, digest);
+        let mut digests = lock(&self.0);
+        let previous = digests.insert(index, digest);
         debug_assert!(
-            other.is_none(),
+            previous.is_none(),
             "the leader may have compared the rows as they were at another time"
         );
-        while known.len() > KEPT {
-            known.pop_first();
+
+        while digests.len() > DIGESTS_KEPT {
+            digests.pop_first();
         }
     }
 
+    /// The digest at this checkpoint. None while it is being computed, and after it was evicted.
     pub fn at(&self, index: u64) -> Option<u64> {
         lock(&self.0).get(&index).copied()
     }
@@ -50,6 +53,7 @@ pub(crate) fn question(group: u32, index: u64) -> Bytes {
     out.freeze()
 }
 
+/// Decodes a [`question`] into the checkpoint's index.
 pub(crate) fn read_question(body: Bytes) -> Result<u64, StorageError> {
     let mut input = Input::raw(body, "question for a digest");
     let index = input.u64()?;
@@ -57,7 +61,7 @@ pub(crate) fn read_question(body: Bytes) -> Result<u64, StorageError> {
     Ok(index)
 }
 
-/// What the leader tells a replica whose digest is not that of most others: theirs.
+/// Encodes the leader's notice to a replica that differs. `digest` is the majority's.
 pub(crate) fn mismatch(group: u32, index: u64, digest: u64) -> Bytes {
     let mut out = rpc::head(group, Method::DigestMismatch, 16);
     out.put_u64(index);
@@ -65,6 +69,7 @@ pub(crate) fn mismatch(group: u32, index: u64, digest: u64) -> Bytes {
     out.freeze()
 }
 
+/// Decodes a [`mismatch`] into the checkpoint's index and the majority's digest.
 pub(crate) fn read_mismatch(body: Bytes) -> Result<(u64, u64), StorageError> {
     let mut input = Input::raw(body, "digest mismatch");
     let mismatch = (input.u64()?, input.u64()?);
@@ -72,7 +77,7 @@ pub(crate) fn read_mismatch(body: Bytes) -> Result<(u64, u64), StorageError> {
     Ok(mismatch)
 }
 
-/// Why a replica that differs is in quarantine.
+/// The quarantine reason of a replica that differs at this checkpoint.
 pub(crate) fn differs(index: u64) -> String {
     let condition = mainstay_base::Reason::ReplicaDiverged.text();
     format!("{condition}{index} are not those of the other replicas")
@@ -85,6 +90,7 @@ pub(crate) fn answer(digest: Option<u64>) -> Bytes {
     })
 }
 
+/// Decodes an [`answer`].
 pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(answer.try_into().ok()?))
 }

@@ -28,14 +28,16 @@ use crate::wire::types::StagedSnapshot;
 
 /// The first bytes of the keys that this module uses. No machine's keys begin so.
 const SPACE: [u8; 4] = [0xff; 4];
-/// The flag; its value is the number of parts.
+/// The key kind of the *installing* flag, whose value is the number of parts.
 const INSTALLING: u8 = 0;
+/// The key kind of a staged part.
 const PART: u8 = 1;
-/// Why the replica is in quarantine.
+/// The key kind of a persisted quarantine, whose value is the reason.
 const QUARANTINE: u8 = 2;
-/// The replica is dormant.
+/// The key kind of the flag that the replica is dormant.
 const DORMANT: u8 = 3;
 
+/// The key of one of this module's rows. `number` is a part's number, and 0 for the other kinds.
 fn key(group: u32, kind: u8, number: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(17);
     key.extend_from_slice(&SPACE);
@@ -45,19 +47,22 @@ fn key(group: u32, kind: u8, number: u64) -> Vec<u8> {
     key
 }
 
-/// A state that is arriving.
+/// The receiver's record of a snapshot transfer that is under way.
 pub(crate) struct IncomingSnapshot {
+    /// The sender's node.
     pub from: u64,
+    /// The transfer's id.
     pub transfer: u64,
     /// How far the state has applied the log.
     pub position: AppliedPosition,
     /// The number of the part that is expected next.
     next: u64,
+    /// The running hash of the parts so far.
     digest: Xxh3,
 }
 
-fn corrupt(why: &str) -> StorageError {
-    StorageError::Corrupt(format!("a state from another replica: {why}"))
+fn corrupt(reason: &str) -> StorageError {
+    StorageError::Corrupt(format!("a state from another replica: {reason}"))
 }
 
 impl IncomingSnapshot {
@@ -72,7 +77,7 @@ impl IncomingSnapshot {
         })
     }
 
-    /// Accepts the next part, and answers the batch that stores it.
+    /// Accepts the next part, and returns the batch that stages it. Fails if it is out of order, or has keys outside `range`.
     pub fn part(
         &mut self,
         group: u32,
@@ -85,19 +90,23 @@ impl IncomingSnapshot {
                 self.next, part.number
             )));
         }
-        let own = |(key, _): &(Vec<u8>, Bytes)| *key >= range.from && *key < range.to;
-        if !snapshot::rows(part.rows.clone())?.iter().all(own) {
+
+        // All groups share the store, so a key outside the range would overwrite another group's row.
+        let is_in_range = |(key, _): &(Vec<u8>, Bytes)| *key >= range.from && *key < range.to;
+        if !snapshot::rows(part.rows.clone())?.iter().all(is_in_range) {
             return Err(corrupt("rows of another group"));
         }
         debug_assert!(range.from < range.to, "a group has keys of its own");
+
         self.digest.update(&part.rows);
         self.next += 1;
+
         let mut batch = StateBatch::new();
         batch.put(key(group, PART, part.number), part.rows);
         Ok(batch)
     }
 
-    /// Checks that everything has arrived.
+    /// Checks the number and the hash of the parts that have arrived against the sender's.
     pub fn end(&self, end: &End) -> Result<StagedSnapshot, StorageError> {
         if (end.parts, end.digest) != (self.next, self.digest.digest()) {
             return Err(corrupt("something is missing"));
@@ -113,7 +122,8 @@ pub(crate) fn stored_quarantine(
 ) -> Result<Option<String>, StorageError> {
     let reason = range.store.get(&key(group, QUARANTINE, 0))?;
     let reason = reason.map(|reason| String::from_utf8_lossy(&reason).into_owned());
-    // Nothing is wrong with such a replica: its state ends before the entry, and its log has the rest.
+    // A quarantine for a deeply nested entry does not outlast a restart. Nothing is wrong with such a replica: its state
+    // ends before the entry, and its log has the rest.
     Ok(reason.filter(|reason| Reason::of(reason) != Some(Reason::DeepEntry)))
 }
 
@@ -122,7 +132,7 @@ pub(crate) fn keys_of(group: u32) -> Range<Vec<u8>> {
     key(group, INSTALLING, 0)..key(group, u8::MAX, 0)
 }
 
-/// Stores that the replica is in quarantine.
+/// Persists that the replica is in quarantine. Durable when this returns.
 pub(crate) fn store_quarantine(
     group: u32,
     range: &StateRange,
@@ -157,7 +167,7 @@ pub(crate) fn delete_quarantine(group: u32, range: &StateRange) -> Result<(), St
     range.store.write(batch)
 }
 
-/// Deletes the parts that have arrived so far.
+/// The batch that deletes all staged parts of a group.
 pub(crate) fn discard(group: u32) -> StateBatch {
     let mut batch = StateBatch::new();
     batch.delete_range(key(group, PART, 0), key(group, PART + 1, 0));
@@ -197,24 +207,25 @@ pub(crate) fn interrupted(
 
 /// Deletes the parts of an install that was never begun, if there are any.
 pub(crate) fn forget(group: u32, range: &StateRange) -> Result<(), StorageError> {
-    let mut found = false;
+    let mut has_parts = false;
     range.store.scan(
         &key(group, PART, 0),
         &key(group, PART + 1, 0),
         &mut |_, _| {
-            found = true;
+            has_parts = true;
             false
         },
     )?;
-    sometimes!(found, "snapshot: staged parts discarded at the start");
-    if found {
+
+    sometimes!(has_parts, "snapshot: staged parts discarded at the start");
+    if has_parts {
         range.store.write(discard(group))
     } else {
         Ok(())
     }
 }
 
-/// Replaces the state of a replica in quarantine, and answers the new applied position. Unlike [`run`] it does not
+/// Replaces the state of a replica in quarantine, and returns the new applied position. Unlike [`run`] it does not
 /// purge the log, which has everything up to the new state and beyond.
 pub(crate) async fn rebuild<R: Runtime>(
     group: u32,
@@ -231,7 +242,7 @@ pub(crate) async fn rebuild<R: Runtime>(
     .await
 }
 
-/// Replaces the state and purges the log up to the new one. Answers the new applied position.
+/// Replaces the state by the staged parts, and purges the log up to the new state. Returns the new applied position.
 pub(crate) async fn run<R: Runtime>(
     log: &Arc<GroupLog>,
     node_log: &Log<R>,
@@ -239,16 +250,18 @@ pub(crate) async fn run<R: Runtime>(
     staged: StagedSnapshot,
 ) -> Result<AppliedPosition, StorageError> {
     let group = log.id();
-    let own = range.clone();
+    let disk_range = range.clone();
     R::disk(move || {
-        replace(group, &own, &staged)?;
-        own.store.flush()
+        replace(group, &disk_range, &staged)?;
+        disk_range.store.flush()
     })
     .await?;
+
     let position = position(&range)?;
     let applied = position
         .applied
         .ok_or_else(|| corrupt("nothing was applied to it"))?;
+
     log.note_position(&position);
     if log.tail().purged() < Some(applied) {
         log.clone().purge(applied).await?;
@@ -258,6 +271,7 @@ pub(crate) async fn run<R: Runtime>(
         log.tail().purged() >= Some(applied),
         "a group does not start with a state that is ahead of its log"
     );
+
     R::disk(move || finish(group, &range)).await?;
     Ok(position)
 }
@@ -278,13 +292,16 @@ fn replace(group: u32, range: &StateRange, staged: &StagedSnapshot) -> Result<()
         range.to.as_slice() <= &SPACE[..],
         "the parts would be deleted with the old rows"
     );
+
     sometimes!("snapshot: install begins");
+    // The flag is set in the batch that deletes the old rows, so no crash leaves missing rows without it.
     let mut batch = StateBatch::new();
     let mut count = BytesMut::with_capacity(8);
     count.put_u64(staged.parts);
     batch.put(key(group, INSTALLING, 0), count.freeze());
     batch.delete_range(range.from.clone(), range.to.clone());
     range.store.write(batch)?;
+
     let parts: Range<u64> = 0..staged.parts;
     for number in parts {
         let part = range
@@ -452,7 +469,7 @@ mod tests {
         );
         let position = IncomingSnapshot::new(2, 1, Bytes::from_static(b"no position")).err();
         assert!(
-            matches!(&position, Some(StorageError::Corrupt(why)) if why.contains("position")),
+            matches!(&position, Some(StorageError::Corrupt(reason)) if reason.contains("position")),
             "{position:?}"
         );
     }

@@ -15,17 +15,19 @@ use tokio::sync::Notify;
 
 use crate::state::machine::Machine;
 
-/// The reason of a dormant replica.
+/// The quarantine reason of a dormant replica.
 const NO_MEMBER: &str = "this node is no member of the group";
-/// The same once it is needed again.
+/// The quarantine reason of a replica that was dormant and is needed again.
 const ROWS_DELETED: &str = "its rows were deleted, and it waits for those of the leader";
 
-/// Requests for a state that are remembered. One is repeated twice a second while the leader is still sending an earlier one.
+/// How many requests for a state are remembered. A request is retried twice a second, under a new id, while the leader
+/// still serves an earlier one.
 const REQUESTS_KEPT: usize = 2_048;
 
 /// The quarantine of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine {
+    /// Whether `state` has a reason. It is a copy that can be read without the lock.
     active: AtomicBool,
     state: Mutex<State>,
     /// Notified when the replica is to be rebuilt.
@@ -34,12 +36,13 @@ pub(crate) struct Quarantine {
     pub rebuilds: AtomicU64,
     /// How often the replica has got a sound state, see [`Self::sound_period`].
     recoveries: AtomicU64,
-    /// The numbers of the transfers that this replica has asked a leader for, also in earlier quarantines.
+    /// The ids of the transfers that this replica has requested, newest first, also in earlier quarantines.
     requested: Mutex<VecDeque<u64>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
+    /// Why the replica is in quarantine. None if it is not.
     reason: Option<String>,
     dormant: bool,
     /// A node whose replica is known to be right where this one is wrong.
@@ -47,7 +50,7 @@ struct State {
 }
 
 impl Quarantine {
-    /// The flag and the reason change together, while this is held: a quarantine that begins as another one ends is not lost.
+    /// Locks the state. `active` changes only under this lock, so a quarantine that begins as another one ends is not lost.
     fn lock(&self) -> MutexGuard<'_, State> {
         let state = lock(&self.state);
         debug_assert_eq!(
@@ -58,12 +61,12 @@ impl Quarantine {
         state
     }
 
-    /// Puts the replica in quarantine. The first reason stays.
+    /// Puts the replica in quarantine. If it is there already, the first reason stays.
     pub fn begin(&self, reason: &str) {
         self.begin_with(reason, None);
     }
 
-    /// The same, with the node whose replica is right where this one is wrong, if that is known.
+    /// Like [`Self::begin`], and remembers a node that is known to have a sound replica.
     pub fn begin_with(&self, reason: &str, sound_node: Option<u64>) {
         let mut state = self.lock();
         state.sound_node = sound_node.or(state.sound_node);
@@ -79,7 +82,7 @@ impl Quarantine {
         self.lock().sound_node
     }
 
-    /// The replica has a sound state again.
+    /// Lifts the quarantine, since the replica has a sound state again.
     pub fn end(&self) {
         let mut state = self.lock();
         *state = State::default();
@@ -109,7 +112,7 @@ impl Quarantine {
             .filter(|reason| reason != NO_MEMBER && reason != ROWS_DELETED)
     }
 
-    /// Lets the machine keep its rows, if they are in doubt. Whatever replaces or deletes them calls this first.
+    /// Lets the machine save its rows as evidence, if they are in doubt. Call this before replacing or deleting them.
     pub async fn keep_evidence<R: Runtime, M: Machine>(&self, machine: &Arc<M>) {
         if let Some(reason) = self.fault() {
             let machine = Arc::clone(machine);
@@ -122,7 +125,7 @@ impl Quarantine {
         self.begun.notified().await;
     }
 
-    /// The node is no member any more: the replica stays in quarantine, and is not rebuilt.
+    /// Marks the replica dormant, since its node is no member any more. It stays in quarantine, and is not rebuilt.
     pub fn make_dormant(&self) {
         let mut state = self.lock();
         *state = State {
@@ -133,7 +136,7 @@ impl Quarantine {
         self.active.store(true, Ordering::Release);
     }
 
-    /// The node is to be a member again: a dormant replica is rebuilt now.
+    /// Has a dormant replica rebuilt, since its node is to be a member again. Does nothing to any other replica.
     pub fn end_dormancy(&self) {
         let mut state = self.lock();
         if state.dormant {
@@ -150,12 +153,13 @@ impl Quarantine {
         self.is_active() && self.lock().dormant
     }
 
-    /// The replica asks the leader for its state, under this number.
+    /// Records the id of a transfer that the replica is about to request from the leader.
     pub fn expect(&self, transfer: u64) {
         debug_assert!(
             self.is_active(),
             "only a replica in quarantine asks for a state"
         );
+
         let mut requested = lock(&self.requested);
         requested.truncate(REQUESTS_KEPT - 1);
         requested.push_front(transfer);

@@ -24,7 +24,7 @@ use crate::wire::codec::{self, AppliedPosition, Input};
 use crate::wire::rpc::{self, Method};
 use crate::wire::types::Vote;
 
-/// Bytes of rows in one part; a single row may be larger.
+/// The target size of a part. The row that reaches it ends the part, so a part may be larger.
 pub(crate) const PART_BYTES: Knob<usize> = Knob::new(
     "snapshot: bytes of a part",
     PART_BYTES_MAX,
@@ -36,43 +36,43 @@ const _: () = assert!(
     PART_BYTES_MAX < BODY_BYTES_MAX / 2,
     "a call could not hold a part that ends with a large row"
 );
-/// What a transfer is assumed to hold: a view with its cache, and copies of a part.
+/// The memory that a transfer reserves: for a view with its cache, and for copies of a part.
 const TRANSFER_BYTES: usize = 16 << 20;
 /// A receiver that takes no entry for so many compactions is treated as any follower that is down.
 const STALLS_MAX: u32 = 4;
-/// A part that is not answered in this time has failed, and the transfer with it.
-const PART_WITHIN: Knob<Duration> = Knob::near(
+/// The timeout of a part. If it passes, the whole transfer has failed.
+const PART_TIMEOUT: Knob<Duration> = Knob::near(
     "consensus state snapshot: part within",
     Duration::from_secs(20),
 );
-/// The receiver installs all parts before it answers the last call.
-pub(crate) const INSTALL_WITHIN: Knob<Duration> = Knob::new(
+/// The timeout of the last call, which the receiver answers only when it has installed all parts.
+pub(crate) const INSTALL_TIMEOUT: Knob<Duration> = Knob::new(
     "consensus state snapshot: install within",
     Duration::from_secs(600),
     &[Duration::from_secs(40)],
 );
 
-/// Begins a transfer.
+/// The first message of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Begin {
     pub vote: Vote,
-    /// Tells transfers apart.
+    /// The transfer's random id.
     pub transfer: u64,
     /// The applied position of the state, as the machine stores it.
     pub position: Bytes,
 }
 
-/// Some of the rows.
+/// A message with the next rows of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     pub transfer: u64,
-    /// From 0, without a gap.
+    /// The part's number, counted from 0 without a gap.
     pub number: u64,
     /// As [`put_row`] writes them.
     pub rows: Bytes,
 }
 
-/// Ends a transfer, and says what must have arrived.
+/// The last message of a transfer, which says what must have arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct End {
     pub vote: Vote,
@@ -170,7 +170,8 @@ pub fn rows(part: Bytes) -> Result<Vec<(Vec<u8>, Bytes)>, StorageError> {
     Ok(rows)
 }
 
-/// Reads the next rows of a range, about a megabyte, and the key at which those after them begin. None at the end.
+/// Reads the first rows of `from..to` as one part. Also returns the key at which the next part begins. None if the range
+/// has no rows.
 ///
 /// # Errors
 /// If they cannot be read.
@@ -190,20 +191,23 @@ pub fn read_part(
         out.is_empty() || last.as_slice() >= from,
         "a part begins where the one before ended"
     );
-    // The first key after the last.
+
+    // With a zero byte appended, the last key becomes the smallest key after it.
     last.push(0);
     Ok((!out.is_empty()).then(|| (out.freeze(), last)))
 }
 
-/// The transfers that a group has under way, by receiver and number: the index after which each receiver will need the log.
+/// A group's outgoing snapshot transfers. They keep the log from being purged where their receivers will need it.
 #[derive(Debug)]
 pub(crate) struct Transfers {
+    /// The index after which the receiver will need the log, by receiver and transfer id.
     under_way: Mutex<BTreeMap<(u64, u64), u64>>,
     /// Receivers that have installed a state and may not have caught up since.
     recovering: Mutex<BTreeMap<u64, Progress>>,
     memory: Quota,
 }
 
+/// How far a receiver has caught up since its install.
 #[derive(Debug)]
 struct Progress {
     index: u64,
@@ -224,7 +228,8 @@ impl Transfers {
         lock(&self.under_way)
     }
 
-    /// Adds a transfer, until what this answers is dropped. A node may get two at a time: one that openraft sends, and one that it asked for.
+    /// Lists a transfer until the returned guard is dropped. A node may get two at a time: one that openraft sends, and one
+    /// that it has requested.
     fn register(self: &Arc<Self>, node: u64, transfer: u64, index: u64) -> TransferGuard {
         self.lock().insert((node, transfer), index);
         TransferGuard(self.clone(), (node, transfer))
@@ -239,6 +244,7 @@ impl Transfers {
     /// is. A receiver counts until it has reached `caught_up`, or stands still.
     pub fn low_water_mark(&self, matched: &BTreeMap<u64, u64>, caught_up: u64) -> Option<u64> {
         let under_way = self.lock().values().min().copied();
+
         let mut recovering = lock(&self.recovering);
         recovering.retain(|node, progress| {
             let Some(index) = matched.get(node).copied() else {
@@ -252,6 +258,7 @@ impl Transfers {
             progress.index = progress.index.max(index);
             progress.index < caught_up && progress.stalls <= STALLS_MAX
         });
+
         recovering
             .values()
             .map(|progress| progress.index)
@@ -273,16 +280,17 @@ impl Drop for TransferGuard {
     }
 }
 
-/// One transfer.
+/// The sender's side of one transfer.
 pub(crate) struct OutgoingSnapshot<R: Runtime, M> {
     pub group: u32,
+    /// The receiver.
     pub node: u64,
     pub peers: Peers<R>,
     pub machine: Arc<M>,
     pub transfers: Arc<Transfers>,
     pub quarantine: Arc<Quarantine>,
     pub bytes_per_second: u64,
-    /// Tells transfers apart.
+    /// The transfer's random id.
     pub transfer: u64,
 }
 
@@ -300,23 +308,27 @@ pub(crate) enum TransferError {
 }
 
 impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
-    /// Sends the state as it is now. Answers the vote that the receiver holds in the end.
+    /// Sends the state as it is now. Returns the vote that the receiver holds in the end.
     ///
-    /// `resumes_after`: the index of openraft's snapshot. It goes on from there though the rows are newer, and would send the state
-    /// again if those entries were purged.
+    /// `resumes_after` is the index of openraft's snapshot, and None for a rebuild. openraft goes on from there though the
+    /// rows are newer, and would send the state again if those entries were purged.
     pub async fn send(self, vote: Vote, resumes_after: Option<u64>) -> Result<Vote, TransferError> {
-        let (transfer, index) = (self.transfer, resumes_after.unwrap_or(u64::MAX));
+        let transfer = self.transfer;
+        let index = resumes_after.unwrap_or(u64::MAX);
         let _registered = self.transfers.register(self.node, transfer, index);
-        // Few at a time also need less of the receiver's disk, and each ends before the log has passed it.
+        // The quota limits how many transfers run at once. Few at a time also need less of the receiver's disk, and each ends
+        // before the log has passed it.
         let _memory = self
             .transfers
             .memory
             .reserve(&self.node.to_string(), TRANSFER_BYTES)
             .await;
+
         let range = self.machine.range();
         let sound_period = self.ensure_sound()?;
         let (view, position) = export::<R>(range.clone()).await?;
         let decoded: AppliedPosition = read_position(Ok(position.clone()))?;
+
         // The last entry may be of a later leader. The receiver would not accept it from the leader of this vote.
         let applied = decoded
             .applied
@@ -324,20 +336,19 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
         let (Some(_), Some(position)) = (applied, position) else {
             return Err(TransferError::Unfit);
         };
-        let held = self
-            .call(
-                Begin {
-                    vote,
-                    transfer,
-                    position,
-                }
-                .encode(self.group),
-                PART_WITHIN.get(),
-            )
+
+        let begin = Begin {
+            vote,
+            transfer,
+            position,
+        };
+        let receiver_vote = self
+            .call(begin.encode(self.group), PART_TIMEOUT.get())
             .await?;
-        if held > vote {
-            return Ok(held);
+        if receiver_vote > vote {
+            return Ok(receiver_vote);
         }
+
         let (parts, digest) = self.send_rows(transfer, view, range).await?;
         debug_assert!(
             parts > 0,
@@ -349,76 +360,81 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
             return Err(TransferError::Quarantined);
         }
 
-        let held = self
-            .call(
-                End {
-                    vote,
-                    transfer,
-                    parts,
-                    digest,
-                }
-                .encode(self.group),
-                INSTALL_WITHIN.get(),
-            )
+        let end = End {
+            vote,
+            transfer,
+            parts,
+            digest,
+        };
+        let receiver_vote = self
+            .call(end.encode(self.group), INSTALL_TIMEOUT.get())
             .await?;
+
+        // The log is kept for the receiver while it catches up.
         lock(&self.transfers.recovering)
             .extend(resumes_after.map(|index| (self.node, Progress { index, stalls: 0 })));
-        Ok(held)
+        Ok(receiver_vote)
     }
 
+    /// Fails if this replica is in quarantine, and otherwise returns its [sound period](Quarantine::sound_period).
+    ///
     /// A leader in quarantine only passes its log on. With its state, two replicas would be wrong and outvote the sound one.
-    /// Returns the [period](Quarantine::sound_period) in which the replica is sound.
     fn ensure_sound(&self) -> Result<u64, TransferError> {
         self.quarantine
             .sound_period()
             .ok_or(TransferError::Quarantined)
     }
 
-    async fn call(&self, message: Bytes, within: Duration) -> Result<Vote, TransferError> {
+    /// Sends one message of the transfer, and returns the vote that the receiver holds.
+    async fn call(&self, message: Bytes, timeout: Duration) -> Result<Vote, TransferError> {
         let answer = self
             .peers
-            .call(self.node, RAFT_SERVICE, message, within)
+            .call(self.node, RAFT_SERVICE, message, timeout)
             .await?;
         Ok(codec::read_vote(answer)?)
     }
 
-    /// Sends all rows. Answers how many parts they were, and their hash.
+    /// Sends all rows, at the configured rate. Returns the number of parts and their hash.
     async fn send_rows(
         &self,
         transfer: u64,
         mut view: Box<dyn StateView>,
         range: StateRange,
     ) -> Result<(u64, u64), TransferError> {
-        let (begun, mut digest, mut sent) = (R::Instant::now(), Xxh3::new(), 0_u64);
+        let start_time = R::Instant::now();
+        let mut digest = Xxh3::new();
+        let mut bytes_sent = 0_u64;
         let mut from = range.from;
+
         for number in 0.. {
             let to = range.to.clone();
-            let (back, part) = R::disk(move || {
+            let (returned_view, part) = R::disk(move || {
                 let part = read_part(&*view, &from, &to);
                 (view, part)
             })
             .await;
-            view = back;
+            view = returned_view;
             let Some((rows, next)) = part? else {
-                // Dropped away from the async workers: it may hold files.
+                // The view may hold files, so it is dropped on a disk thread.
                 R::disk(move || drop(view)).await;
                 return Ok((number, digest.digest()));
             };
+
             from = next;
             digest.update(&rows);
-            sent += rows.len() as u64;
-            self.call(
-                Part {
-                    transfer,
-                    number,
-                    rows,
-                }
-                .encode(self.group),
-                PART_WITHIN.get(),
-            )
-            .await?;
-            let due = Duration::from_secs_f64(sent as f64 / self.bytes_per_second.max(1) as f64);
-            let elapsed = R::Instant::now() - begun;
+            bytes_sent += rows.len() as u64;
+            let part = Part {
+                transfer,
+                number,
+                rows,
+            };
+            self.call(part.encode(self.group), PART_TIMEOUT.get())
+                .await?;
+
+            // Sleep for as long as the transfer is ahead of its rate limit.
+            let due =
+                Duration::from_secs_f64(bytes_sent as f64 / self.bytes_per_second.max(1) as f64);
+            let elapsed = R::Instant::now() - start_time;
             if due > elapsed {
                 R::sleep(due - elapsed).await;
             }
@@ -427,7 +443,7 @@ impl<R: Runtime, M: Machine> OutgoingSnapshot<R, M> {
     }
 }
 
-/// A view of the state, and its applied position.
+/// Opens a read-only view of the state, and reads the applied position in it.
 async fn export<R: Runtime>(
     range: StateRange,
 ) -> Result<(Box<dyn StateView>, Option<Bytes>), StorageError> {
@@ -446,7 +462,7 @@ mod tests {
     #[test]
     fn of_two_transfers_to_a_node_the_end_of_one_leaves_the_other() {
         let transfers = Arc::new(Transfers::new(Quota::new(1, 1)));
-        let sent = transfers.register(2, 10, 100);
+        let bytes_sent = transfers.register(2, 10, 100);
         let asked = transfers.register(2, 11, 90);
         drop(asked);
         assert_eq!(
@@ -456,7 +472,7 @@ mod tests {
             ),
             (true, Some(100))
         );
-        drop(sent);
+        drop(bytes_sent);
         assert_eq!(
             (
                 transfers.has(2),

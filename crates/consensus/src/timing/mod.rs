@@ -10,7 +10,7 @@ use mainstay_runtime::Runtime;
 use crate::peer::Peers;
 use router::Router;
 
-/// Starts both loops for a node's groups, if they do not run yet.
+/// Starts the tasks that all groups of a node share, unless they run already.
 pub(crate) fn start<R: Runtime>(peers: &Peers<R>) {
     if Router::of(peers).starts_timers() {
         R::spawn_supervised("peer relay", crate::peer::relay::run(peers.downgrade()));

@@ -4,7 +4,7 @@
 //! That timeout is some hundred milliseconds here. If a disk needs as long for a sync, no vote ever arrives in time,
 //! and no group gets a leader. openraft has no setting for this limit alone, and the timeout must stay short because it
 //! is also the leader's lease. So openraft is configured with a duration that nothing else uses ([`VOTE_MARKER`]), and this
-//! runtime replaces a timeout of exactly that length by [`VOTE_WITHIN`].
+//! runtime replaces a timeout of exactly that length by [`VOTE_TIMEOUT`].
 //!
 //! Likewise it gives up a heartbeat after the interval between two, so no read would be confirmed over a longer round
 //! trip ([`HEARTBEAT_MARKER`]).
@@ -21,7 +21,7 @@ use mainstay_runtime::{AsyncRuntime, OptionalSend, Runtime};
 pub(crate) const VOTE_MARKER: Duration = Duration::from_millis(397);
 /// The timeout of a request for a vote: a voter may have to wait for a sync that is under way, for another vote, and then for this
 /// one.
-pub(crate) const VOTE_WITHIN: Knob<Duration> = Knob::new(
+pub(crate) const VOTE_TIMEOUT: Knob<Duration> = Knob::new(
     "consensus wire vote limit: vote within",
     Duration::from_secs(6),
     &[Duration::from_secs(7)],
@@ -36,7 +36,7 @@ const HEARTBEAT_TIMEOUT: Knob<Duration> = Knob::near(
 );
 
 const _: () = assert!(
-    VOTE_MARKER.as_millis() < VOTE_WITHIN.production().as_millis(),
+    VOTE_MARKER.as_millis() < VOTE_TIMEOUT.production().as_millis(),
     "votes would get less time, not more"
 );
 
@@ -78,7 +78,7 @@ impl<Rt: Runtime> AsyncRuntime for LongVotes<Rt> {
         future: F,
     ) -> Self::Timeout<R, F> {
         let limit = match duration {
-            VOTE_MARKER => VOTE_WITHIN.get(),
+            VOTE_MARKER => VOTE_TIMEOUT.get(),
             HEARTBEAT_MARKER => HEARTBEAT_TIMEOUT.get(),
             other => other,
         };
