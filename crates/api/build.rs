@@ -13,10 +13,11 @@ mod temporal;
 use std::error::Error;
 
 use prost::Message;
-use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
+use prost_types::{DescriptorProto, FileDescriptorSet};
 use protox::Compiler;
 
+/// The folder of Mainstay's own proto files.
 const OWN_PROTOS: &str = "../../proto";
 const OWN_FILES: [&str; 18] = [
     "mainstay/log/v1/activity.proto",
@@ -48,8 +49,9 @@ const BOXED: [&str; 7] = [
     ".temporal.api.workflowservice.v1.StartWorkflowExecutionResponse.eager_workflow_task",
     ".temporal.api.workflowservice.v1.RespondWorkflowTaskCompletedResponse.workflow_task",
 ];
+/// The folders of `temporalio-protos` in which imports are looked up.
 const TEMPORAL_INCLUDES: [&str; 4] = ["api_upstream", "testsrv_upstream", "grpc", ""];
-/// Besides our own files.
+/// The files of `temporalio-protos` that are compiled, with all that they import.
 const ROOTS: [&str; 6] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
@@ -61,8 +63,9 @@ const ROOTS: [&str; 6] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={OWN_PROTOS}");
-    // It pins the version of Temporal's files.
+    // The manifest pins the version of Temporal's files.
     println!("cargo:rerun-if-changed=Cargo.toml");
+
     let temporal = temporal::proto_directory()?;
     let includes = TEMPORAL_INCLUDES
         .iter()
@@ -72,10 +75,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         .include_imports(true)
         .open_files(ROOTS.iter().chain(&OWN_FILES))?
         .file_descriptor_set();
+
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(format!("{out}/reflection.bin"), set.encode_to_vec())?;
     std::fs::write(format!("{out}/addressed.rs"), addressed(&set))?;
     std::fs::write(format!("{out}/schema.rs"), schema::table(&set)?)?;
+
     let mut config = prost_build::Config::new();
     for field in BOXED {
         config.boxed(field);
@@ -91,59 +96,28 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes `NamespaceRequest` for the requests of the services: which workflow a request is about, as far as it says so.
+/// The source of an `impl NamespaceRequest` for each request of the public services.
 fn addressed(set: &FileDescriptorSet) -> String {
-    let mut text = String::new();
     let packages = [
         "temporal.api.workflowservice.v1",
         "temporal.api.operatorservice.v1",
         "mainstay.admin.v1",
     ];
-    for file in set
+    let files = set
         .file
         .iter()
-        .filter(|file| packages.contains(&file.package()))
-    {
-        for message in file
+        .filter(|file| packages.contains(&file.package()));
+
+    let mut text = String::new();
+    for file in files {
+        let module = format!("crate::pb::{}", file.package().replace('.', "::"));
+        let requests = file
             .message_type
             .iter()
-            .filter(|message| message.name().ends_with("Request"))
-        {
-            let has = |name: &str, kind: Type| {
-                message
-                    .field
-                    .iter()
-                    .any(|f| f.name() == name && f.r#type() == kind)
-            };
-            let mut methods = String::new();
-            for field in ["namespace", "workflow_id"]
-                .into_iter()
-                .filter(|field| has(field, Type::String))
-            {
-                methods += &format!("fn {field}(&self) -> &str {{ &self.{field} }}\n");
-            }
-            if has("task_token", Type::Bytes) {
-                methods += "fn task_token(&self) -> &[u8] { &self.task_token }\n";
-            }
-            let named_by_id = [
-                ("DescribeNamespaceRequest", "id"),
-                ("DeleteNamespaceRequest", "namespace_id"),
-            ];
-            if let Some((_, field)) = named_by_id.iter().find(|(name, _)| message.name() == *name) {
-                methods += &format!("fn namespace_id(&self) -> &str {{ &self.{field} }}\n");
-            }
-            let execution = ["workflow_execution", "execution"]
-                .into_iter()
-                .find(|field| has(field, Type::Message));
-            if let Some(field) = execution.filter(|_| !has("workflow_id", Type::String)) {
-                for part in ["workflow_id", "run_id"] {
-                    let read = format!(
-                        "self.{field}.as_ref().map_or(\"\", |execution| execution.{part}.as_str())"
-                    );
-                    methods += &format!("fn {part}(&self) -> &str {{ {read} }}\n");
-                }
-            }
-            let module = format!("crate::pb::{}", file.package().replace('.', "::"));
+            .filter(|message| message.name().ends_with("Request"));
+
+        for message in requests {
+            let methods = address_methods(message);
             text += &format!(
                 "impl crate::NamespaceRequest for {module}::{} {{\n{methods}}}\n",
                 message.name()
@@ -151,4 +125,48 @@ fn addressed(set: &FileDescriptorSet) -> String {
         }
     }
     text
+}
+
+/// The source of the methods that say which namespace and workflow a request is about, as far as it has fields for that.
+fn address_methods(message: &DescriptorProto) -> String {
+    let has_field = |name: &str, kind: Type| {
+        message
+            .field
+            .iter()
+            .any(|field| field.name() == name && field.r#type() == kind)
+    };
+    let mut methods = String::new();
+
+    for field in ["namespace", "workflow_id"] {
+        if has_field(field, Type::String) {
+            methods += &format!("fn {field}(&self) -> &str {{ &self.{field} }}\n");
+        }
+    }
+    if has_field("task_token", Type::Bytes) {
+        methods += "fn task_token(&self) -> &[u8] { &self.task_token }\n";
+    }
+
+    // These two requests may name their namespace by its id.
+    let named_by_id = [
+        ("DescribeNamespaceRequest", "id"),
+        ("DeleteNamespaceRequest", "namespace_id"),
+    ];
+    if let Some((_, field)) = named_by_id.iter().find(|(name, _)| message.name() == *name) {
+        methods += &format!("fn namespace_id(&self) -> &str {{ &self.{field} }}\n");
+    }
+
+    // A request without a workflow id of its own may have one in a nested execution.
+    let execution = ["workflow_execution", "execution"]
+        .into_iter()
+        .find(|field| has_field(field, Type::Message));
+    if let Some(field) = execution.filter(|_| !has_field("workflow_id", Type::String)) {
+        for part in ["workflow_id", "run_id"] {
+            let read = format!(
+                "self.{field}.as_ref().map_or(\"\", |execution| execution.{part}.as_str())"
+            );
+            methods += &format!("fn {part}(&self) -> &str {{ {read} }}\n");
+        }
+    }
+
+    methods
 }

@@ -24,6 +24,7 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
             &mut messages,
         );
     }
+
     let methods = set
         .file
         .iter()
@@ -31,28 +32,36 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
         .flat_map(|service| &service.method);
     let requests: BTreeSet<&str> = methods.map(|method| method.input_type()).collect();
     let holders = failure_holders(&messages);
+
+    // A field names its message type by that type's index in the sorted table.
     let mut sorted: Vec<_> = messages
         .iter()
-        .map(|(full, (package, message))| (*package, &full[package.len() + 2..], full, *message))
+        .map(|(full_name, (package, message))| {
+            (
+                *package,
+                &full_name[package.len() + 2..],
+                full_name,
+                *message,
+            )
+        })
         .collect();
     sorted.sort_by_key(|(package, name, ..)| (*package, *name));
-    let places: BTreeMap<&str, usize> = sorted
+    let indexes: BTreeMap<&str, usize> = sorted
         .iter()
         .enumerate()
-        .map(|(at, (.., full, _))| (full.as_str(), at))
+        .map(|(index, (.., full_name, _))| (full_name.as_str(), index))
         .collect();
 
     let mut text = format!("static MESSAGES: [Schema; {}] = [\n", sorted.len());
-    for (package, name, full, message) in sorted {
-        let (is_request, holds_failure) = (
-            requests.contains(full.as_str()),
-            holders.contains(full.as_str()),
-        );
+    for (package, name, full_name, message) in sorted {
+        let is_request = requests.contains(full_name.as_str());
+        let holds_failure = holders.contains(full_name.as_str());
         write!(
             text,
             "Schema {{ package: {package:?}, name: {name:?}, is_request: {is_request}, "
         )?;
         write!(text, "holds_failure: {holds_failure}, fields: &[")?;
+
         let mut fields: Vec<_> = message.field.iter().collect();
         fields.sort_by_key(|field| field.number());
         for field in fields {
@@ -60,18 +69,16 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
                 Type::String => "String".to_owned(),
                 Type::Bytes => "Bytes".to_owned(),
                 Type::Message => {
-                    let place = places
+                    let index = indexes
                         .get(field.type_name())
                         .ok_or_else(|| format!("{} is unknown", field.type_name()))?;
-                    format!("Message({place})")
+                    format!("Message({index})")
                 }
                 _ => "Number".to_owned(),
             };
-            let (number, name, is_repeated) = (
-                field.number(),
-                field.name(),
-                field.label() == Label::Repeated,
-            );
+            let number = field.number();
+            let name = field.name();
+            let is_repeated = field.label() == Label::Repeated;
             write!(
                 text,
                 "Field {{ number: {number}, name: {name:?}, kind: Kind::{kind}, is_repeated: {is_repeated} }},"
@@ -82,6 +89,7 @@ pub fn table(set: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(text + "];\n")
 }
 
+/// Adds the messages that are declared in `scope`, with their nested ones.
 fn collect<'a>(
     package: &'a str,
     scope: &str,
@@ -89,27 +97,29 @@ fn collect<'a>(
     messages: &mut Messages<'a>,
 ) {
     for message in declared {
-        let full = format!("{scope}.{}", message.name());
-        collect(package, &full, &message.nested_type, messages);
-        messages.insert(full, (package, message));
+        let full_name = format!("{scope}.{}", message.name());
+        collect(package, &full_name, &message.nested_type, messages);
+        messages.insert(full_name, (package, message));
     }
 }
 
 /// The messages that can contain a `Failure` at any depth. An `Any` can: updates are answered in one.
 fn failure_holders<'a>(messages: &'a Messages<'_>) -> BTreeSet<&'a str> {
     let mut holders = BTreeSet::from([FAILURE, ANY]);
+
+    // Add the messages that have a holder as a field, until none is added.
     loop {
-        let known = holders.len();
-        for (full, (_, message)) in messages {
+        let count_before = holders.len();
+        for (full_name, (_, message)) in messages {
             if message
                 .field
                 .iter()
                 .any(|field| holders.contains(field.type_name()))
             {
-                holders.insert(full);
+                holders.insert(full_name);
             }
         }
-        if holders.len() == known {
+        if holders.len() == count_before {
             return holders;
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use prost_build::{Service, ServiceGenerator};
 
+/// The service generator that prost calls for each service.
 #[derive(Default)]
 pub struct Generator {
     /// The messages that have a codec. Some belong to several methods.
@@ -17,7 +18,10 @@ impl ServiceGenerator for Generator {
     fn generate(&mut self, service: Service, text: &mut String) {
         let mut methods = String::new();
         for method in &service.methods {
-            let (name, request, response) = (&method.name, &method.input_type, &method.output_type);
+            let name = &method.name;
+            let request = &method.input_type;
+            let response = &method.output_type;
+
             for (proto_name, message) in [
                 (&method.input_proto_type, request),
                 (&method.output_proto_type, response),
@@ -26,6 +30,7 @@ impl ServiceGenerator for Generator {
                     *text += &format!("crate::grpc::codec!({message});\n");
                 }
             }
+
             let path = format!(
                 "/{}.{}/{}",
                 service.package, service.proto_name, method.proto_name
@@ -41,7 +46,9 @@ impl ServiceGenerator for Generator {
                  {{ crate::grpc::{call}(&mut self.0, {path:?}, request.into_request()) }}\n"
             );
         }
-        let (module, client) = (snake_case(&service.name), format!("{}Client", service.name));
+
+        let module = snake_case(&service.name);
+        let client = format!("{}Client", service.name);
         *text += &format!(
             "pub mod {module}_client {{\ncrate::grpc::client!({client});\n\
              impl<T: crate::grpc::Transport> {client}<T> {{\n{methods}}}\n}}\n"
@@ -49,6 +56,7 @@ impl ServiceGenerator for Generator {
     }
 }
 
+/// Turns `SomeName` into `some_name`.
 fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {

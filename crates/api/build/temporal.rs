@@ -26,7 +26,8 @@ pub fn proto_directory() -> Result<PathBuf, Box<dyn Error>> {
         )
         .into());
     }
-    // Without a JSON library, which would be compiled once more for this script.
+
+    // The JSON is searched as text, since a JSON library would be compiled once more for this script.
     let metadata = String::from_utf8(output.stdout)?;
     let manifests = metadata
         .split("\"manifest_path\":\"")
@@ -38,6 +39,7 @@ pub fn proto_directory() -> Result<PathBuf, Box<dyn Error>> {
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with(PACKAGE))
     });
+
     Ok(package
         .ok_or_else(|| format!("`cargo metadata` does not list {PACKAGE}"))?
         .join("protos"))

@@ -89,7 +89,7 @@ impl Condition {
             Self::Fenced =>               [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Refuse, Run],
             // The keys of a cluster that stays readable must be revocable.
             Self::Superseded =>           [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Refuse, Run,    Run],
-            // Stopping the backup is the way out if the bucket stays away.
+// Stopping the backup is the way out if the bucket stays unreachable.
             Self::LeaseExpired =>         [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::MetadataBehind =>       [Refuse, Refuse, Refuse,  Refuse, Refuse, Refuse, Refuse, Run,    Run,    Run],
             Self::PromotionUnchecked =>   [Entry,  Entry,  Entry,   Entry,  Entry,  Entry,  Entry,  Run,    Run,    Run],
@@ -119,7 +119,7 @@ impl Condition {
         matches!(self.verdict(kind), Verdict::Refuse)
     }
 
-    /// The condition that a phase of the fence is. None while the fence is open.
+    /// The condition that holds in this phase of the fence. None while the fence is open.
     #[must_use]
     pub const fn of_fence(phase: Phase) -> Option<Self> {
         match phase {

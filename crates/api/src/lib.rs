@@ -32,7 +32,7 @@ pub use pb::mainstay::peer::v1 as peer;
 pub use pb::mainstay::record::v1 as record;
 pub use pb::temporal::api as temporal;
 
-/// The key in the metadata of a search attribute that has its registered type, if its client has named another as `type`.
+/// The key under which a search attribute's metadata has its registered type, if the client has given another one as `type`.
 pub const INDEXED_TYPE: &str = "mainstayIndexedType";
 
 /// The encoded `FileDescriptorSet` of everything served, for gRPC reflection and for tables made from descriptors.

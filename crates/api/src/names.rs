@@ -3,11 +3,11 @@
 /// A name of the proto files (`SOME_NAME`) as Temporal writes it in texts (`SomeName`).
 #[must_use]
 pub fn camel(name: &str) -> String {
-    let word = |word: &str| {
+    let capitalize = |word: &str| {
         let (first, rest) = word.split_at(word.len().min(1));
         first.to_ascii_uppercase() + &rest.to_ascii_lowercase()
     };
-    name.split('_').map(word).collect()
+    name.split('_').map(capitalize).collect()
 }
 
 #[cfg(test)]

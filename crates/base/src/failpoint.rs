@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::sync::lock;
 
-/// What such a panic says.
+/// The message of an injected panic.
 pub const PANIC: &str = "the failpoint of a test";
 
 /// The workflow id to panic for; none by default. All clones share it, so a test can set it in a running node.
@@ -12,7 +12,7 @@ pub const PANIC: &str = "the failpoint of a test";
 pub struct Failpoint(Arc<Mutex<Option<String>>>);
 
 impl Failpoint {
-    /// Sets it, or turns it off.
+    /// Sets the workflow id to panic for. None turns the failpoint off.
     pub fn set(&self, workflow_id: Option<String>) {
         *lock(&self.0) = workflow_id;
     }

@@ -33,7 +33,7 @@ macro_rules! sometimes {
     }};
 }
 
-/// Tells the simulator's oracles the bytes of one piece of work.
+/// Reports the size in bytes of one piece of work to the simulator's oracles. In this build it is not evaluated.
 #[cfg(not(feature = "simulation"))]
 #[macro_export]
 macro_rules! measure {
@@ -42,7 +42,7 @@ macro_rules! measure {
     }};
 }
 
-/// Tells the simulator's oracles the bytes of one piece of work.
+/// Reports the size in bytes of one piece of work to the simulator's oracles.
 #[cfg(feature = "simulation")]
 #[macro_export]
 macro_rules! measure {
@@ -73,7 +73,7 @@ pub enum Fact<'a> {
     Called { service: u16, body: &'a [u8] },
 }
 
-/// Tells a fact to the simulator's oracles. Elsewhere it is not evaluated.
+/// Reports a fact to the simulator's oracles. Outside the simulator the closure is not called.
 #[inline]
 pub fn tell<'a>(fact: impl FnOnce() -> Fact<'a>) {
     #[cfg(feature = "simulation")]
@@ -121,17 +121,17 @@ mod simulated {
         marks
     }
 
-    /// Sets who is told of the marks that this thread reaches.
+    /// Sets the observer of the marks that this thread reaches.
     pub fn observe(observer: fn(&'static str)) {
         OBSERVER.set(observer);
     }
 
-    /// Sets who is told what this thread [measures](crate::measure).
+    /// Sets the observer of what this thread [measures](crate::measure).
     pub fn observe_bytes(observer: fn(&'static str, usize)) {
         BYTES_OBSERVER.set(observer);
     }
 
-    /// Sets who is [told](super::tell) the facts of this thread.
+    /// Sets the observer of the facts that this thread [reports](super::tell).
     pub fn observe_facts(observer: Option<fn(super::Fact<'_>)>) {
         FACT_OBSERVER.set(observer);
     }

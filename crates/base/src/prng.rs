@@ -38,6 +38,7 @@ impl Prng {
         RunId::from_random(self.bits())
     }
 
+    /// The next 128 bits.
     fn bits(&mut self) -> u128 {
         (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
     }

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Slots in every cluster, for ever. Shards are ranges of them and can be moved and split; this number cannot.
+/// The number of slots in every cluster. Shards are ranges of them and can be moved and split, but this number never changes.
 pub const SLOT_COUNT: u16 = 16_384;
 
 const _: () = assert!(SLOT_COUNT.is_power_of_two());
@@ -18,6 +18,7 @@ impl Slot {
         text.extend_from_slice(namespace_id.as_bytes());
         text.push(0);
         text.extend_from_slice(entity_id.as_bytes());
+
         Self((xxh3_64(&text) & u64::from(SLOT_COUNT - 1)) as u16)
     }
 

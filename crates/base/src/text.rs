@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// A file's content as UTF-8, without a byte order mark. A file that is not marked as UTF-16 is not validated.
 ///
 /// # Errors
-/// If its UTF-16 is invalid: the text, with replacement characters.
+/// If its UTF-16 is invalid. The error is the text, with replacement characters.
 pub fn to_utf8(file: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let text = match file {
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),

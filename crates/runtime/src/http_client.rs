@@ -18,7 +18,7 @@ pub enum HttpError {
     TooLarge,
 }
 
-/// A response under way.
+/// The future of a response, with its whole body.
 pub type ResponseFuture<'a> =
     Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'a>>;
 
@@ -32,7 +32,7 @@ pub enum WithCredentials {
     Completion,
 }
 
-/// An extension of a request: the shares of the node that sends it.
+/// An extension of a request: the sending node's limits on memory and connections.
 #[derive(Clone, Debug)]
 pub struct CallShares {
     /// A large response waits unread until its origin has a reservation here.

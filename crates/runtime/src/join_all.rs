@@ -16,6 +16,7 @@ where
     join_collected(Vec::from_iter(futures))
 }
 
+/// Each future writes its result into its own slot, so all of them can be boxed as futures of `()`.
 async fn join_collected<F>(futures: Vec<F>) -> Vec<F::Output>
 where
     F: Future<Output: Send> + Send,
@@ -45,6 +46,7 @@ where
     try_join_collected(Vec::from_iter(futures))
 }
 
+/// Like [`join_collected`], except that an error is the boxed future's own result.
 async fn try_join_collected<F, T, E>(futures: Vec<F>) -> Result<Vec<T>, E>
 where
     F: Future<Output = Result<T, E>> + Send,

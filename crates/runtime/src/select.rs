@@ -1,7 +1,7 @@
-//! Waiting for the first of two things.
+//! Waits for the first of two futures.
 //!
 //! openraft's own `select2` is an async block, which stores each of its futures twice: as it was given, and as it is
-//! awaited. A poll nests three of them, so 150 kB were moved for each call. This one stores its futures once.
+//! awaited. A worker's poll nests three of them, which would move 150 kB for each call. This one stores its futures once.
 
 use std::future::Future;
 use std::pin::Pin;

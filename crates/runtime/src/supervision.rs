@@ -14,7 +14,7 @@ pub fn supervised<R: Runtime, T: Send + 'static>(
 ) -> impl Future<Output = T> + Send + 'static {
     poll_fn(move |context| {
         catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|panic| {
-            // In a task of its own: a simulated node crashes by a panic, and must not give a second reason.
+            // The process is ended from a task of its own: a simulated node crashes by a panic, and must not give a second reason.
             drop(R::spawn(async move { R::fatal(&panic_message(name)) }));
             resume_unwind(panic)
         })

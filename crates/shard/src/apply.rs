@@ -111,12 +111,12 @@ pub enum Effect {
     Noted(Note),
 }
 
-/// What came of one entry.
+/// The result of applying one entry.
 #[derive(Debug)]
 pub struct EntryOutcome {
-    /// For whoever proposed it.
+    /// The answer for the entry's proposer.
     pub reply: Result<Reply, Error>,
-    /// In the order in which they happened.
+    /// What the leader must do, in the order of the changes that caused it.
     pub effects: Vec<Effect>,
 }
 
@@ -124,24 +124,27 @@ pub struct EntryOutcome {
 pub struct Shard {
     pub(crate) keys: Keys,
     pub(crate) store: Arc<dyn StateStore>,
-    /// The newest feature level that is known here.
+    /// The newest feature level that this release knows.
     pub(crate) newest: u32,
-    /// Entries up to this one are never discarded for a failure here.
+    /// The last entry that another release has written. A failure up to it stops the replica, see [`Self::inheriting`].
     pub(crate) inherited_through: u64,
-    /// No entry is discarded for a failure here.
+    /// Whether a failed entry fails its batch instead of being discarded, see [`Self::strict`].
     pub(crate) is_strict: bool,
     /// Entries that are discarded without being tried.
     pub(crate) known_discards: BTreeSet<u64>,
     pub(crate) failpoint: Failpoint,
+    /// The keys written while a split copies rows. None if they are not tracked.
     pub(crate) changed: Mutex<Option<ChangedKeys>>,
-    /// Never held while the store is read or written, since async tasks take it.
+    /// The running digest of a split. The lock is never held while the store is read or written, since async tasks take it.
     pub(crate) slot_digests: Mutex<SlotDigests>,
     /// Held while a batch is digested and written. Only threads that may block take it.
     pub(crate) write_lock: Mutex<()>,
     pub(crate) commands: CommandCounts,
 }
 
-/// What one pass over a batch works on.
+/// The state of one attempt to apply a batch. It is dropped as a whole if an entry fails.
+///
+/// The fields beside the overlay cache rows that every entry needs.
 #[derive(Clone)]
 pub(crate) struct Pass<'a> {
     pub(crate) overlay: Overlay<'a>,
@@ -153,7 +156,7 @@ pub(crate) struct Pass<'a> {
 }
 
 impl Shard {
-    /// The shard with this number.
+    /// Opens the shard with this number over `store`. It reads nothing yet.
     #[must_use]
     pub fn new(number: u32, store: Arc<dyn StateStore>) -> Self {
         Self {
@@ -171,7 +174,7 @@ impl Shard {
         }
     }
 
-    /// The same as a release has it that knows no level after this one.
+    /// Makes the shard behave like a release whose newest feature level is `newest`.
     #[must_use]
     pub fn knowing(self, newest: u32) -> Self {
         Self { newest, ..self }
@@ -198,7 +201,7 @@ impl Shard {
         self.store.get(&self.keys.applied())
     }
 
-    /// The same, as it would be after a crash now.
+    /// The applied position that is persisted, and so would be there after a crash now.
     ///
     /// # Errors
     /// If the store fails.
@@ -221,7 +224,7 @@ impl Shard {
         self.store.flush()
     }
 
-    /// The shard's time: of its last entry, in nanoseconds.
+    /// The shard's time in nanoseconds: the latest that any applied entry had.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -241,8 +244,10 @@ impl Shard {
         self.apply_first(entries, usize::MAX, &|_| mark.clone())
     }
 
-    /// The same up to the entry at which `bytes_max` of rows were looked up or written. A small entry may do both with a large row,
-    /// and its changes and its reply stay in memory until the batch ends. `mark_after` gets the number of applied entries.
+    /// Like [`Self::apply`], but stops after the entry with which `bytes_max` of rows were read or written. It applies at least
+    /// one. `mark_after` gets the number of applied entries, and returns the position to store.
+    ///
+    /// The limit bounds memory: a small entry may touch a large row, and its changes and its reply stay until the batch ends.
     ///
     /// # Errors
     /// As [`Self::apply`].
@@ -252,33 +257,43 @@ impl Shard {
         bytes_max: usize,
         mark_after: &dyn Fn(usize) -> Bytes,
     ) -> Result<Vec<EntryOutcome>, StorageError> {
-        // Positions between them hold what concerns the group alone, such as a change of its members.
+        // Indexes may have gaps, where the log has entries for Raft alone, such as a change of members.
         assert!(
             entries.is_sorted_by(|(one, _), (next, _)| one < next),
             "entries are applied in the log's order, each once"
         );
-        let mut failed = BTreeMap::new();
+
+        // Why entries have failed, by index. Each failure adds one, so the passes come to an end.
+        let mut failures = BTreeMap::new();
         'pass: loop {
             let mut pass = self.begin_pass()?;
             let mut applied = Vec::with_capacity(entries.len());
+
             for (log_index, bytes) in entries {
                 if !applied.is_empty() && pass.overlay.bytes.get() >= bytes_max {
                     sometimes!("apply: batch cut at its byte limit");
                     break;
                 }
-                let before = pass.overlay.bytes.get();
-                match self.apply_or_discard(&mut pass, *log_index, bytes, failed.get(log_index))? {
-                    Ok(done) => applied.push(done),
+
+                let bytes_before = pass.overlay.bytes.get();
+                match self.apply_or_discard(
+                    &mut pass,
+                    *log_index,
+                    bytes,
+                    failures.get(log_index),
+                )? {
+                    Ok(outcome) => applied.push(outcome),
                     Err(reason) => {
                         sometimes!("apply: batch repeated without a failed entry");
-                        failed.insert(*log_index, reason);
+                        failures.insert(*log_index, reason);
                         continue 'pass;
                     }
                 }
                 measure!("entry", bytes.len());
-                measure!("rows of an entry", pass.overlay.bytes.get() - before);
+                measure!("rows of an entry", pass.overlay.bytes.get() - bytes_before);
             }
             measure!("rows of a batch", pass.overlay.bytes.get());
+
             let Pass {
                 mut overlay,
                 now_ns,
@@ -295,10 +310,14 @@ impl Shard {
         }
     }
 
+    /// Begins a pass from the rows in the store.
     fn begin_pass(&self) -> Result<Pass<'_>, StorageError> {
         let mut overlay = Overlay::new(self.keys, self.store.as_ref());
         overlay.failpoint = self.failpoint.get();
-        let (now_ns, serving, level) = (self.now()?, ServedSlots::read(&overlay)?, self.level()?);
+
+        let now_ns = self.now()?;
+        let serving = ServedSlots::read(&overlay)?;
+        let level = self.level()?;
         Ok(Pass {
             discards: isolation::discards(&overlay)?,
             fence: fence::read(&overlay)?,
@@ -309,7 +328,9 @@ impl Shard {
         })
     }
 
-    /// `failure`: why the entry failed in an earlier pass. The inner error says why it failed in this one, which is spoilt then.
+    /// Applies one entry, or discards it if it is known to fail. `failure` says why it failed in an earlier pass.
+    ///
+    /// The inner error says why it failed in this pass, which the caller must then drop. The outer one stops the replica.
     fn apply_or_discard(
         &self,
         pass: &mut Pass<'_>,
@@ -326,17 +347,21 @@ impl Shard {
                     .map(Ok);
             }
         };
+
         pass.now_ns = pass.now_ns.max(entry.now_ns);
+        // The target of a split takes over the time of its source.
         if let Some(Op::EndArrival(end)) = op_of(&entry) {
             pass.now_ns = pass.now_ns.max(end.now_ns);
         }
-        let raised = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
-        sometimes!(raised.is_some(), "shard: feature level raised");
+
+        let level_effect = level::raise(&mut pass.overlay, &mut pass.level, self.newest, &entry)?;
+        sometimes!(level_effect.is_some(), "shard: feature level raised");
         let entry = Entry {
             version: pass.level,
             ..entry
         };
-        let mut done = match op_of(&entry) {
+
+        let mut outcome = match op_of(&entry) {
             Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => {
                 sometimes!("isolation: discards confirmed");
                 Ok(isolation::confirm(pass, verdict)?)
@@ -346,11 +371,15 @@ impl Shard {
             }
             _ => isolation::guard(pass, |pass| self.apply_entry(pass, log_index, entry))?,
         };
-        done.iter_mut()
-            .for_each(|done| done.effects.extend(raised.clone()));
-        Ok(done)
+
+        if let Ok(outcome) = &mut outcome {
+            outcome.effects.extend(level_effect);
+        }
+        Ok(outcome)
     }
 
+    /// Runs an entry's command: returns the remembered reply of a repetition, refuses what the shard must not do now, and
+    /// otherwise executes it and remembers its reply. It may panic, so callers wrap it in [`isolation::guard`].
     pub(crate) fn apply_entry(
         &self,
         pass: &mut Pass<'_>,
@@ -361,7 +390,9 @@ impl Shard {
             entry.version <= self.newest,
             "an entry of a level that is not known here stops the replica"
         );
-        let (now_ns, isolates) = (pass.now_ns, pass.isolates());
+
+        let now_ns = pass.now_ns;
+        let isolates = pass.isolates();
         let context = Context {
             now: Timestamp::from_nanos(now_ns),
             seed: (u128::from(entry.seed_high) << 64) | u128::from(entry.seed_low),
@@ -369,7 +400,8 @@ impl Shard {
             version: entry.version,
             limits: entry.limits(),
         };
-        // A command comes with `force` because it was discarded without.
+
+        // A repeated command gets its first reply. The exception is one that was discarded and is now retried with `force`.
         let is_forced = isolates && entry.command.as_ref().is_some_and(|command| command.force);
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
         if let Some(reply) =
@@ -382,25 +414,29 @@ impl Shard {
             });
         }
         outcomes::forget(&mut pass.overlay, log_index, now_ns)?;
+
         let mut command = entry.command.unwrap_or_default();
-        // Not remembered: a retry may come after the fence is lifted.
+        // This refusal is not remembered, since a retry may come after the fence is lifted.
         if let Err(refusal) = fence::ensure_not_fenced(&pass.fence, command.op.as_ref()) {
             return Ok(EntryOutcome {
                 reply: Err(refusal),
                 effects: Vec::new(),
             });
         }
-        // Not remembered: the shard that serves the entity answers.
-        let Admission::But(left_out) = pass.serving.admit(&mut command) else {
+
+        // Nor is this one: the shard that serves the entity answers the retry.
+        let Admission::AllExcept(left_out) = pass.serving.admit(&mut command) else {
             sometimes!("shard: command for a slot that has moved");
             return Ok(EntryOutcome {
                 reply: Err(Error::Moved),
                 effects: Vec::new(),
             });
         };
+
         self.commands.add(&command);
         let mut effects = Vec::new();
-        // Not remembered either: a retry may come after the hold.
+
+        // Nor this one: a retry may come after the hold has ended.
         let deferred = match isolation::admit(pass, &mut command, &mut effects)? {
             Ok(deferred) => deferred,
             Err(refusal) => {
@@ -411,6 +447,7 @@ impl Shard {
                 });
             }
         };
+
         let Pass {
             overlay, serving, ..
         } = pass;
@@ -425,6 +462,8 @@ impl Shard {
         } else {
             apply_in_engine(&context, overlay, serving, &mut command, &mut effects)?
         };
+
+        // The later entries of this batch must obey the new fence.
         if let Some(Effect::FenceChanged(changed)) = effects.last() {
             pass.fence.clone_from(changed);
         }
@@ -434,12 +473,15 @@ impl Shard {
         {
             reply = Err(refusal);
         }
+
         debug_assert!(
             effects
                 .iter()
                 .all(|effect| has_row(overlay, effect, &effects)),
             "a new leader, who has only the rows, would not carry it out"
         );
+
+        // The gaps are filled in the reverse order of the removals, since each list has the positions of its own time.
         leave_gaps(&mut reply, &deferred, &isolation::DEFERRED);
         leave_gaps(&mut reply, &left_out, &MessageOutcome::default());
         outcomes::remember(overlay, &entry.command_id, &reply);
@@ -454,20 +496,23 @@ impl Shard {
         self.digest_of(self.store.as_ref())
     }
 
-    /// The same of a view of its store.
+    /// Like [`Self::digest`], of a view of the shard's store.
     ///
     /// # Errors
     /// If the view fails.
     pub fn digest_of(&self, view: &dyn StateView) -> Result<u64, StorageError> {
         let mut hash = xxhash_rust::xxh3::Xxh3::new();
         let (from, to) = self.keys.whole();
+
         view.scan(&from, &to, &mut |key, value| {
+            // The lengths keep apart rows whose concatenations are equal.
             for part in [key, value] {
                 hash.update(&(part.len() as u64).to_be_bytes());
                 hash.update(part);
             }
             true
         })?;
+
         Ok(hash.digest())
     }
 }
@@ -515,12 +560,14 @@ fn is_served(serving: &ServedSlots, change: &Change) -> bool {
     }
 }
 
-/// Whether what an effect of an entry tells is also there as a row, if it is not undone by the same entry.
-fn has_row(overlay: &Overlay<'_>, effect: &Effect, all: &[Effect]) -> bool {
+/// For an assertion: whether the row that an effect announces is there. `all_effects` are those of the same entry, which
+/// may have removed a message again.
+fn has_row(overlay: &Overlay<'_>, effect: &Effect, all_effects: &[Effect]) -> bool {
     let keys = overlay.keys;
+
     let key = match effect {
         Effect::TaskAdded(row) => keys.task(row),
-        Effect::MessageAdded { id, .. } if !all.contains(&Effect::MessageRemoved(*id)) => {
+        Effect::MessageAdded { id, .. } if !all_effects.contains(&Effect::MessageRemoved(*id)) => {
             keys.message(*id)
         }
         Effect::NamespacePut(record) => keys.namespace(&record.id),
@@ -528,10 +575,11 @@ fn has_row(overlay: &Overlay<'_>, effect: &Effect, all: &[Effect]) -> bool {
         Effect::DeploymentPut(record) => keys.deployment(&record.namespace_id, &record.name),
         _ => return true,
     };
+
     overlay.value(&key).map_or(true, |value| value.is_some())
 }
 
-/// Runs the engine on a command, and writes its changes.
+/// Runs the engine on a command, and writes its changes to the overlay. The inner error is the engine's refusal.
 fn apply_in_engine(
     context: &Context,
     overlay: &mut Overlay<'_>,
@@ -545,6 +593,7 @@ fn apply_in_engine(
         // The engine refuses it, unless it repeats a start that has happened or the limit is gone.
         start.permit = None;
     }
+
     let freed_name = ended_grants::name_freed_by(overlay, command.op.as_ref())?;
     let outcome =
         engine::apply(context, overlay, command).map_err(|fault| corrupt("apply", fault))?;
@@ -553,6 +602,7 @@ fn apply_in_engine(
     {
         effects.extend(ended_grants::end_all(context, overlay, name)?);
     }
+
     for change in outcome.changes {
         debug_assert!(
             is_served(serving, &change),
@@ -570,7 +620,9 @@ fn apply_in_engine(
         effects.extend(effect(change));
     }
     effects.extend(outcome.notes.into_iter().map(Effect::Noted));
+
     if let Some(Op::RemoveNamespace(removed)) = &command.op {
+        // The engine does not know these rows of a namespace, so the shard removes them.
         sometimes!("namespace deletion: removed from a shard");
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
         permits::remove_fences(overlay, &removed.namespace_id, [])?;
@@ -583,12 +635,16 @@ fn apply_in_engine(
                 overlay,
                 &overlay.keys.rows(&entity, Table::TaskQueueConfig, None),
             )?;
-            configs.into_iter().for_each(|(key, _)| overlay.delete(key));
+            for (key, _) in configs {
+                overlay.delete(key);
+            }
         }
     }
+
     Ok(outcome.reply)
 }
 
+/// The effect that tells the leader of a change, if it needs to know.
 fn effect(change: Change) -> Option<Effect> {
     match change {
         Change::AddTask(row) => Some(Effect::TaskAdded(row)),
@@ -633,6 +689,7 @@ fn effect(change: Change) -> Option<Effect> {
     }
 }
 
+/// Decodes the row of the shard's time. It is 0 before the first entry.
 pub(crate) fn decode_now(value: Option<Bytes>) -> Result<i64, StorageError> {
     let Some(value) = value else { return Ok(0) };
     let bytes = <[u8; 8]>::try_from(value.as_ref()).map_err(|e| corrupt("the shard's time", e))?;

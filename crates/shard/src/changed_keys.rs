@@ -1,4 +1,5 @@
-//! The keys that a replica writes while a split copies its rows. So the freeze waits for those rows, and not for a comparison of all.
+//! The keys that a replica writes while a split copies its rows. With them, the freeze lasts only until those rows are copied
+//! again, and needs no comparison of all rows.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +10,14 @@ use mainstay_storage::{StateBatch, StateOp, StorageError};
 use crate::Shard;
 use crate::moving::{Section, Slots};
 
+/// The memory limit of the tracked keys. Beyond it tracking is given up.
 const BYTES_MAX: Knob<usize> = Knob::new("split: bytes of changed keys", 16 << 20, &[64 << 10]);
-/// What a key takes beside its bytes.
+/// The memory that a tracked key takes beyond its bytes.
 const KEY_OVERHEAD: usize = 48;
 
-/// Without the shard's number.
+/// The keys that were written since they were last taken, without the shard's number.
 pub(crate) struct ChangedKeys {
+    /// The key ranges that are tracked.
     sections: Vec<Section>,
     keys: BTreeSet<Vec<u8>>,
     bytes: usize,
@@ -27,7 +30,7 @@ impl Shard {
     /// Begins to track the writes that may concern these slots.
     ///
     /// # Errors
-    /// If they are no slots.
+    /// If a slot's number is out of range.
     pub fn track_changes(&self, slots: (u32, u32)) -> Result<ChangeTracker<'_>, StorageError> {
         let sections = Slots::of(slots.0, slots.1)?.sections().into();
         let earlier = lock(&self.changed).replace(ChangedKeys {
@@ -39,6 +42,7 @@ impl Shard {
             earlier.is_none(),
             "two trackers would take each other's keys"
         );
+
         Ok(ChangeTracker(self))
     }
 
@@ -55,7 +59,8 @@ impl Shard {
         drop(lock(&self.write_lock));
     }
 
-    /// Async tasks take the lock of the keys, so it is not held during the write, which may hang.
+    /// Adds the keys of a batch, or gives up tracking if it cannot. The lock of the keys is released before the write, which
+    /// may hang, since async tasks take it.
     fn track(&self, batch: &StateBatch) {
         let mut changed = lock(&self.changed);
         if changed
@@ -69,25 +74,28 @@ impl Shard {
 }
 
 impl ChangedKeys {
-    /// False if the batch cannot be tracked.
+    /// Adds the keys of a batch, less their first `prefix` bytes. Returns false if the batch deletes a range, or the keys pass
+    /// their memory limit.
     fn add(&mut self, batch: &StateBatch, prefix: usize) -> bool {
         batch.ops().iter().all(|op| {
             let (StateOp::Put(key, _) | StateOp::Delete(key)) = op else {
                 return false;
             };
+
             let key = key.get(prefix..).unwrap_or_default();
             if self.sections.iter().any(|section| section.contains(key))
                 && self.keys.insert(key.to_vec())
             {
                 self.bytes += key.len() + KEY_OVERHEAD;
             }
+
             self.bytes <= BYTES_MAX.get()
         })
     }
 }
 
 impl ChangeTracker<'_> {
-    /// Whether the keys should be taken now.
+    /// Whether the keys should be taken now, well before their limit. Also true once tracking was given up.
     #[must_use]
     pub fn is_filling(&self) -> bool {
         lock(&self.0.changed)
@@ -95,7 +103,7 @@ impl ChangeTracker<'_> {
             .is_none_or(|changed| changed.bytes > BYTES_MAX.get() / 16)
     }
 
-    /// The keys that were written since the last call. None once there were too many.
+    /// Takes the keys that were written since the last call. None once tracking was given up.
     #[must_use]
     pub fn take(&self) -> Option<BTreeSet<Vec<u8>>> {
         lock(&self.0.changed).as_mut().map(|changed| {

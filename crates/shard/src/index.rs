@@ -33,7 +33,7 @@ pub enum ListSpace {
     Activities = 5,
 }
 
-/// A place in a list: of the last row that was seen.
+/// A position in a list: that of the last row which the reader has seen.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListPosition {
     /// Start or close time of that row, in nanoseconds.
@@ -43,7 +43,7 @@ pub struct ListPosition {
 }
 
 impl ListPosition {
-    /// Of a row.
+    /// The position of this row.
     #[must_use]
     pub fn of(row: &VisibilityRecord) -> Self {
         let time_ns = if ListSpace::of(row) == ListSpace::Closed {
@@ -58,7 +58,7 @@ impl ListPosition {
     }
 }
 
-/// Writes one change of the engine.
+/// Translates one change of the engine into writes to the overlay.
 pub(crate) fn write(overlay: &mut Overlay<'_>, change: &Change) -> Result<(), StorageError> {
     let keys = overlay.keys;
     match change {
@@ -102,13 +102,15 @@ pub fn message_id(message: &EntityMessage) -> Option<MessageId> {
     })
 }
 
-/// Sets a low-water mark and forgets the outcomes of what is settled.
+/// Stores the low-water mark of a source slot, and deletes the outcomes of its messages below the mark. Both happen in one
+/// entry, so a late copy of a message meets either its outcome or the mark.
 fn raise_low_water_mark(overlay: &mut Overlay<'_>, lowest: MessageId) -> Result<(), StorageError> {
     let keys = overlay.keys;
     overlay.put(
         keys.message_low_water_mark(lowest.source_slot),
         Bytes::copy_from_slice(&lowest.sequence.to_be_bytes()),
     );
+
     let mut settled = Vec::new();
     let from = keys.message_outcome(MessageId {
         sequence: 0,
@@ -118,7 +120,9 @@ fn raise_low_water_mark(overlay: &mut Overlay<'_>, lowest: MessageId) -> Result<
         settled.push(key.to_vec());
         true
     })?;
-    settled.into_iter().for_each(|key| overlay.delete(key));
+    for key in settled {
+        overlay.delete(key);
+    }
     Ok(())
 }
 
@@ -136,7 +140,7 @@ impl ListSpace {
         }
     }
 
-    /// Whether a plan leads to no row of this list.
+    /// Whether a query's plan rules out every row of this list.
     #[must_use]
     pub fn is_excluded(self, plan: &Plan) -> bool {
         match plan.openness {
@@ -146,7 +150,7 @@ impl ListSpace {
         }
     }
 
-    /// The times between which a plan's rows of this list are.
+    /// The time range of this list that a query's plan needs to read.
     #[must_use]
     pub fn span(self, plan: &Plan) -> Span {
         match self {
@@ -230,12 +234,14 @@ impl Shard {
         let prefix = self.keys().list_space(namespace_id, space);
         let from = match position {
             None => prefix.clone(),
-            Some(at) => after(
-                &self
-                    .keys()
-                    .list(namespace_id, space, at.time_ns, &at.run_id),
-            ),
+            Some(position) => after(&self.keys().list(
+                namespace_id,
+                space,
+                position.time_ns,
+                &position.run_id,
+            )),
         };
+
         self.records("a list row", &from, &after(&prefix), visit)
     }
 
@@ -248,12 +254,14 @@ impl Shard {
         namespace_id: &str,
         run_id: &str,
     ) -> Result<Option<VisibilityRecord>, StorageError> {
+        // The row under the run's id holds the key of its list row.
         let Some(key) = self
             .store()
             .get(&self.keys().listed(namespace_id, run_id))?
         else {
             return Ok(None);
         };
+
         self.store()
             .get(&key)?
             .map(|row| crate::decode("a list row", &row))
@@ -272,6 +280,7 @@ impl Shard {
         self.records("a namespace", &from, &after(&from), visit)
     }
 
+    /// Decodes and visits the rows in `from..to`, until `visit` returns false. `what` names a row that does not decode.
     pub(crate) fn records<M: NamedMessage>(
         &self,
         what: &str,
@@ -279,15 +288,15 @@ impl Shard {
         to: &[u8],
         visit: &mut dyn FnMut(M) -> bool,
     ) -> Result<(), StorageError> {
-        let mut failed = None;
+        let mut decode_error = None;
         self.store()
             .scan(from, to, &mut |_, value| match decode(what, value) {
                 Ok(record) => visit(record),
                 Err(error) => {
-                    failed = Some(error);
+                    decode_error = Some(error);
                     false
                 }
             })?;
-        failed.map_or(Ok(()), Err)
+        decode_error.map_or(Ok(()), Err)
     }
 }

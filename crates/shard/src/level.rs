@@ -34,10 +34,12 @@ impl Shard {
     }
 }
 
+/// Decodes the row of the feature level.
 fn decode(value: Option<Bytes>) -> Result<u32, StorageError> {
     let Some(value) = value else {
         return Ok(features::FIRST);
     };
+
     let bytes =
         <[u8; 4]>::try_from(value.as_ref()).map_err(|e| corrupt("the shard's feature level", e))?;
     Ok(u32::from_be_bytes(bytes))
@@ -57,6 +59,7 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             .messages
             .retain(|message| !message.outcome.as_ref().is_some_and(is_deferred));
     }
+
     if level < features::BELOW_MARK_OUTCOME
         && let Some(Op::AcknowledgeMessages(acknowledged)) = &mut command.op
     {
@@ -68,21 +71,29 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
                 .is_some_and(mainstay_engine::is_below_mark)
         });
     }
+
     if level < features::CONDITIONAL_MEMBER_CHANGES
         && let Some(Op::PutMember(put)) = &mut command.op
     {
         put.expected_epoch = 0;
     }
+
     if level < features::AUTO_SCALING {
         match &mut command.op {
-            Some(Op::PutSplit(put)) => put.split.iter_mut().for_each(|split| split.reason.clear()),
-            Some(Op::PutReplicas(put)) => put
-                .replicas
-                .iter_mut()
-                .for_each(|replicas| replicas.load_move = None),
+            Some(Op::PutSplit(put)) => {
+                if let Some(split) = &mut put.split {
+                    split.reason.clear();
+                }
+            }
+            Some(Op::PutReplicas(put)) => {
+                if let Some(replicas) = &mut put.replicas {
+                    replicas.load_move = None;
+                }
+            }
             _ => {}
         }
     }
+
     if level < features::ABORTABLE_SPLITS
         && let Some(Op::PutSplit(put)) = &mut command.op
         && let Some(split) = &mut put.split
@@ -91,16 +102,19 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
         split.abort = None;
         split.verified_digest = None;
     }
+
     if level < features::REPLACEMENTS_DURING_SPLITS
         && let Some(Op::PutReplicas(put)) = &mut command.op
     {
         put.includes_split_target = false;
     }
+
     if level < features::TOKEN_SOURCES
         && let Some(Op::EndNexusAttempt(attempt)) = &mut command.op
     {
         attempt.token_source = None;
     }
+
     if level < features::LINKS_END_WITH_SECRETS
         && let Some(Op::PutAccess(put)) = &mut command.op
         && let Some(put_access::Row::Access(settings)) = &mut put.row
@@ -109,32 +123,36 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             link.key_secret_hash.clear();
         }
     }
+
     if level < features::NEXUS
         && let Some(Op::CompleteWorkflowTask(complete)) = &mut command.op
     {
         complete.nexus = None;
     }
+
     if level < features::ACTIVITY_CONTROLS {
-        command
-            .reserved_polls
-            .iter_mut()
-            .for_each(|poll| poll.worker = None);
+        for poll in &mut command.reserved_polls {
+            poll.worker = None;
+        }
     }
+
     if level < features::PRINCIPALS {
         command.principal = None;
-        command
-            .reserved_polls
-            .iter_mut()
-            .for_each(|poll| poll.principal = None);
+        for poll in &mut command.reserved_polls {
+            poll.principal = None;
+        }
     }
+
     if level < features::BACKUPS
         && let Some(Op::FireTimers(fire)) = &mut command.op
     {
         fire.missed_until_ns = 0;
     }
+
     if level < features::WORKFLOW_VERSIONS {
         drop_versions(command);
     }
+
     if level < features::LOST_MAJORITIES
         && let Some(Op::DeliverMessages(delivery)) = &mut command.op
     {
@@ -146,6 +164,7 @@ pub fn fit(level: u32, command: &mut Command) -> Result<(), Error> {
             }
         }
     }
+
     command
         .op
         .as_ref()
@@ -161,10 +180,13 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
              from rising"
         ))
     };
-    // Only a node that is at the level proposes these, and their senders would give up after a final refusal.
+
+    // This refusal can be retried. It is for operations that only a node at the level proposes, and whose senders would give
+    // up after a final refusal.
     let lagging = || {
         Error::Unavailable("this node does not know yet that the feature level has risen".into())
     };
+
     Err(match op {
         _ if level < features::ACTIVITY_CONTROLS && has_newer_activities(op) => lagging(),
         Op::ImportWorkflow(import) if level < features::FORKS && import.fork.is_some() => {
@@ -175,13 +197,16 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
                 && put
                     .namespace
                     .as_ref()
-                    .is_some_and(|it| it.migration.is_some()) =>
+                    .is_some_and(|namespace| namespace.migration.is_some()) =>
         {
             lagging()
         }
         Op::PutNamespace(put)
             if level < features::ARCHIVAL
-                && put.namespace.as_ref().is_some_and(|it| it.archival != 0) =>
+                && put
+                    .namespace
+                    .as_ref()
+                    .is_some_and(|namespace| namespace.archival != 0) =>
         {
             lagging()
         }
@@ -204,7 +229,7 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         }
         // Without its question the message would be answered as if there were no such child.
         Op::DeliverMessages(delivery)
-            if level < features::OPERATION_IMPORT_WORKFLOW && asks(delivery) =>
+            if level < features::OPERATION_IMPORT_WORKFLOW && asks_for_child(delivery) =>
         {
             lagging()
         }
@@ -224,43 +249,51 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
     })
 }
 
-/// Whether an operation has something of standalone activities or of the controls of a namespace. It would mean something else without that.
-/// Only a node that is at the level proposes it.
+/// Whether an operation uses a field of standalone activities or of a namespace's activity controls. It would mean something
+/// else without that field. Only a node that is at the level proposes it.
 fn has_newer_activities(op: &Op) -> bool {
-    let by_id = |target: &Option<ActivityTarget>| matches!(target.as_ref().and_then(|it| it.target.as_ref()), Some(Target::ById(by_id)) if by_id.is_standalone);
+    let by_id = |target: &Option<ActivityTarget>| {
+        let target = target.as_ref().and_then(|target| target.target.as_ref());
+        matches!(target, Some(Target::ById(by_id)) if by_id.is_standalone)
+    };
+
     match op {
-        Op::StartActivityTask(c) => {
-            c.permit.is_some() || !c.sdk_name.is_empty() || !c.sdk_version.is_empty()
+        Op::StartActivityTask(command) => {
+            command.permit.is_some()
+                || !command.sdk_name.is_empty()
+                || !command.sdk_version.is_empty()
         }
-        Op::CompleteActivity(c) => by_id(&c.target),
-        Op::FailActivity(c) => by_id(&c.target),
-        Op::CancelActivity(c) => by_id(&c.target),
-        Op::HeartbeatActivity(c) => by_id(&c.target),
-        Op::OperateActivities(c) => c.is_standalone || !c.request_id.is_empty(),
-        Op::PutNamespace(c) => c.namespace.as_ref().is_some_and(|it| {
-            !it.queue_limits.is_empty() || !it.rules.is_empty() || it.lost_worker_timeout_ns != 0
+        Op::CompleteActivity(command) => by_id(&command.target),
+        Op::FailActivity(command) => by_id(&command.target),
+        Op::CancelActivity(command) => by_id(&command.target),
+        Op::HeartbeatActivity(command) => by_id(&command.target),
+        Op::OperateActivities(command) => command.is_standalone || !command.request_id.is_empty(),
+        Op::PutNamespace(command) => command.namespace.as_ref().is_some_and(|namespace| {
+            !namespace.queue_limits.is_empty()
+                || !namespace.rules.is_empty()
+                || namespace.lost_worker_timeout_ns != 0
         }),
         Op::StartStandaloneActivity(_) => true,
         _ => false,
     }
 }
 
-/// Whether a child is to begin with its parent's clock.
+/// Whether a delivery starts a child that inherits its parent's clock.
 fn passes_clock_on(delivery: &DeliverMessages) -> bool {
     delivery.messages.iter().any(
         |message| matches!(&message.body, Some(Body::StartChild(start)) if start.clock.is_some()),
     )
 }
 
-/// Whether a workflow that goes on from a backup asks for a child.
-fn asks(delivery: &DeliverMessages) -> bool {
+/// Whether a delivery has the question for a child that a workflow asks when it goes on from a backup.
+fn asks_for_child(delivery: &DeliverMessages) -> bool {
     delivery
         .messages
         .iter()
         .any(|message| matches!(message.body, Some(Body::AskChild(_))))
 }
 
-/// Takes out what a leader and other workflows say of versions of workers.
+/// Clears the fields of worker versioning, which a leader or another workflow has filled in.
 fn drop_versions(command: &mut Command) {
     command.queue_versions.clear();
     for task in command
@@ -268,19 +301,19 @@ fn drop_versions(command: &mut Command) {
         .iter_mut()
         .filter_map(|speculative| speculative.task.as_mut())
     {
-        (task.target, task.target_changed) = (None, false);
+        task.target = None;
+        task.target_changed = false;
     }
+
     match &mut command.op {
         Some(Op::StartWorkflowTask(start)) => start.target = None,
         Some(Op::StartActivityTask(start)) => start.workflow_target = None,
         Some(Op::DeliverMessages(delivery)) => {
             for message in &mut delivery.messages {
                 if let Some(Body::StartChild(start)) = &mut message.body {
-                    (
-                        start.pinned_version,
-                        start.upgrading_from,
-                        start.is_version_absent,
-                    ) = (None, None, false);
+                    start.pinned_version = None;
+                    start.upgrading_from = None;
+                    start.is_version_absent = false;
                 }
             }
         }
@@ -291,17 +324,18 @@ fn drop_versions(command: &mut Command) {
 /// Raises the shard's level to the entry's, if that is higher, before the entry is applied.
 ///
 /// # Errors
-/// If only a later release knows what the entry means. Whoever went on without it would have other rows than the other replicas.
+/// If only a later release knows what the entry means. A replica that skipped it would have other rows than the rest.
 pub(crate) fn raise(
     overlay: &mut Overlay<'_>,
     level: &mut u32,
     newest: u32,
     entry: &Entry,
 ) -> Result<Option<Effect>, StorageError> {
-    let wanted = entry.version.max(*level);
-    if wanted > newest {
-        return Err(too_new(wanted));
+    let new_level = entry.version.max(*level);
+    if new_level > newest {
+        return Err(too_new(new_level));
     }
+    // An operation that this release does not know decodes as none.
     if entry
         .command
         .as_ref()
@@ -309,18 +343,20 @@ pub(crate) fn raise(
     {
         return Err(too_new(newest + 1));
     }
-    if wanted == *level {
+
+    if new_level == *level {
         return Ok(None);
     }
-    debug_assert!(wanted > *level, "a feature level never falls");
-    *level = wanted;
+    debug_assert!(new_level > *level, "a feature level never falls");
+    *level = new_level;
     overlay.put(
         overlay.keys.level(),
-        Bytes::copy_from_slice(&wanted.to_be_bytes()),
+        Bytes::copy_from_slice(&new_level.to_be_bytes()),
     );
-    Ok(Some(Effect::LevelRaised(wanted)))
+    Ok(Some(Effect::LevelRaised(new_level)))
 }
 
+/// The error for data of a level that this release does not know. It names the release to run.
 fn too_new(level: u32) -> StorageError {
     let needed = match features::first_release_with(level) {
         Some(release) => format!("release {release} or a later one"),

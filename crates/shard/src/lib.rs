@@ -76,22 +76,22 @@ const _: () = assert!(
     "one voter more than an odd number bears no more failures"
 );
 
-/// A store's failure, as the engine passes it on.
+/// Converts a store's failure into the engine's error type.
 fn fault(error: StorageError) -> Fault {
     Fault(error.to_string())
 }
 
-/// Bytes that do not decode.
+/// The error for stored bytes that do not decode. `what` names the row.
 fn corrupt(what: &str, why: impl std::fmt::Display) -> StorageError {
     StorageError::Corrupt(format!("{what}: {why}"))
 }
 
-/// What a row holds.
+/// Decodes a row's value. `what` names the row in the error.
 fn decode<M: NamedMessage>(what: &str, value: &[u8]) -> Result<M, StorageError> {
     decode_stored(Bytes::copy_from_slice(value)).map_err(|error| corrupt(what, error))
 }
 
-/// As [`decode`], of a row that need not be there.
+/// Like [`decode`], but a missing row gives the default.
 fn decode_or_default<M: NamedMessage>(what: &str, value: Option<Bytes>) -> Result<M, StorageError> {
     value.map_or_else(|| Ok(M::default()), |value| decode(what, &value))
 }

@@ -4,8 +4,8 @@
 //! is made again by the target, and taken back by the source, as when the row is written. What belongs to no slot is copied
 //! whole and never removed: namespaces, outcomes and low-water marks of messages, outcomes of commands.
 //!
-//! The source's replica and the target's on one node are compared, and what differs is sent. So it does not matter how much was copied
-//! before, by whom, or where they stopped. What is written after a comparison has begun is sent by its keys ([`crate::changed_keys`]).
+//! The source's replica and the target's on one node are compared, and what differs is sent. So it does not matter how much earlier
+//! leaders have copied. What is written after a comparison has begun is sent by its keys ([`crate::changed_keys`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,26 +21,28 @@ use crate::overlay::Overlay;
 use crate::serving::{ServedSlots, slot_of_row, slot_of_task, slot_of_timer};
 use crate::{Shard, corrupt, decode, listed};
 
-/// Rows that one comparison looks at, and bytes that it finds, at most; but one row more.
+/// One page of a comparison ends after this many rows of the source.
 const LOOKED_AT_MAX: Knob<usize> = Knob::new("split: rows compared at once", 4_000, &[32, 256]);
+/// A page also ends with the row at which it has this many bytes.
 const BYTES_MAX: Knob<usize> =
     Knob::new("split: bytes copied at once", 512 << 10, &[4_096, 32_768]);
-/// Rows that one entry looks at when it removes some.
+/// The most rows that one `DropSlots` entry scans.
 const DROP_LOOKED_AT_MAX: Knob<usize> =
     Knob::new("split: rows scanned by a drop", 20_000, &[64, 512]);
 
-/// The rows of some slots within the keys of a shard, which are without its number here.
+/// A range of slots, `from..to`. The keys that its methods take and return are without the shard's number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slots {
     from: u16,
     to: u16,
 }
 
-/// Some keys, in order.
+/// A range of keys, `from..to`, that a split copies.
 pub(crate) struct Section {
     pub(crate) from: Vec<u8>,
     pub(crate) to: Vec<u8>,
-    /// Whether the target has exactly these rows in the end; else it has at least them.
+    /// True if the target must have exactly the source's rows of the slots, which the source then deletes. False for rows
+    /// that belong to no slot, of which the target may have more.
     pub(crate) is_exact: bool,
 }
 
@@ -59,7 +61,7 @@ impl Slots {
         })
     }
 
-    /// What is to be moved, in the order of keys.
+    /// The key ranges that a split of these slots copies, in the order of keys.
     pub(crate) fn sections(self) -> [Section; 10] {
         let by_slot = |space: u8| {
             let key = |slot: u16| [&[space][..], &slot.to_be_bytes()].concat();
@@ -74,6 +76,7 @@ impl Slots {
             to: vec![space + 1],
             is_exact,
         };
+
         let sections = [
             by_slot(keys::ENTITY),
             whole(keys::TASK, true),
@@ -93,13 +96,14 @@ impl Slots {
         sections
     }
 
-    /// Whether a row of a section is of these slots.
+    /// Whether a row of one of the [sections](Self::sections) belongs to these slots. Tasks, timers and lists are not keyed by
+    /// slot, so their values are decoded.
     pub(crate) fn has(self, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
         let slot = match key.first().copied() {
             Some(keys::TASK) => slot_of_task(&decode::<TaskRow>(WHAT, value)?),
             Some(keys::TIMER) => slot_of_timer(&decode::<TimerRow>(WHAT, value)?),
             Some(keys::LIST) => slot_of_row(&decode::<VisibilityRecord>(WHAT, value)?),
-            // The range of keys says it.
+            // Other sections are bounded by slot, or are copied whole.
             _ => return Ok(true),
         };
         Ok((self.from..self.to).contains(&slot))
@@ -109,23 +113,23 @@ impl Slots {
 /// What a row is called that does not decode.
 const WHAT: &str = "a row that moves";
 
-/// Is shown rows, and answers whether to go on.
+/// A callback that gets the key and the value of each row, and returns whether to go on.
 pub(crate) type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, StorageError> + 'a;
 
-/// How two shards differ in a part of the rows that move.
+/// One page of the comparison of a split's source with its target.
 #[derive(Debug, Default)]
 pub struct Differences {
-    /// What makes the target like the source.
+    /// The writes and deletions that make the target like the source.
     pub rows: Vec<ImportedRow>,
-    /// How many of them change what the target must have exactly.
+    /// How many of them are in sections that the target must have exactly.
     pub exact: usize,
-    /// Where to go on; none at the end.
+    /// The position of the next page. None after the last one.
     pub next: Option<Vec<u8>>,
 }
 
 impl Shard {
-    /// Compares the rows of some slots with those of the shard that takes them over, behind a position (at first an empty one).
-    /// Blocks.
+    /// Compares one page of the rows of `slots` with those in `target`, the shard that takes them over. `position` is empty
+    /// for the first page, and then [`Differences::next`]. Blocks.
     ///
     /// # Errors
     /// If a store fails or holds bytes that do not decode.
@@ -138,30 +142,37 @@ impl Shard {
         self.await_write();
 
         let slots = Slots::of(slots.0, slots.1)?;
-        let mut found = Differences::default();
-        let (mut looked_at, mut bytes) = (0, 0);
+        let mut differences = Differences::default();
+        let mut looked_at = 0;
+        let mut bytes = 0;
+
         for section in slots.sections() {
             let from = section.from.max(position.to_vec());
             if from >= section.to {
                 continue;
             }
-            let (mut rows, mut last) = (BTreeMap::new(), None);
+
+            // Read the source's rows until the section ends or the page is full.
+            let mut rows = BTreeMap::new();
+            let mut next_key = None;
             self.scan_rows(&from, &section.to, &mut |key, value| {
                 looked_at += 1;
                 if slots.has(key, value)? {
                     bytes += key.len() + value.len();
                     rows.insert(key.to_vec(), Bytes::copy_from_slice(value));
                 }
-                let go_on = looked_at < LOOKED_AT_MAX.get() && bytes < BYTES_MAX.get();
-                last = (!go_on).then(|| after_key(key));
-                Ok(go_on)
+                let has_room = looked_at < LOOKED_AT_MAX.get() && bytes < BYTES_MAX.get();
+                next_key = (!has_room).then(|| after_key(key));
+                Ok(has_room)
             })?;
-            let until = last.as_ref().unwrap_or(&section.to);
-            let mut gone = Vec::new();
+
+            // In the same range of keys, drop the rows that the target has already, and find those that only it has.
+            let until = next_key.as_ref().unwrap_or(&section.to);
+            let mut deletions = Vec::new();
             target.scan_rows(&from, until, &mut |key, value| {
                 match rows.get(key) {
                     Some(same) if same == value => drop(rows.remove(key)),
-                    None if section.is_exact => gone.push(ImportedRow {
+                    None if section.is_exact => deletions.push(ImportedRow {
                         key: key.to_vec().into(),
                         value: None,
                     }),
@@ -169,30 +180,36 @@ impl Shard {
                 }
                 Ok(true)
             })?;
+
             if section.is_exact {
-                found.exact += gone.len() + rows.len();
+                differences.exact += deletions.len() + rows.len();
             }
-            sometimes!(!gone.is_empty(), "split: copied row is gone at the source");
-            found.rows.extend(gone);
+            sometimes!(
+                !deletions.is_empty(),
+                "split: copied row is gone at the source"
+            );
+            differences.rows.extend(deletions);
             let put = |(key, value): (Vec<u8>, Bytes)| ImportedRow {
                 key: key.into(),
                 value: Some(value),
             };
-            found.rows.extend(rows.into_iter().map(put));
-            if last.is_some() {
+            differences.rows.extend(rows.into_iter().map(put));
+
+            if next_key.is_some() {
                 debug_assert!(
-                    last.as_deref() > Some(position),
+                    next_key.as_deref() > Some(position),
                     "a comparison goes on behind where it began"
                 );
                 sometimes!("split: comparison continues on another page");
-                found.next = last;
-                return Ok(found);
+                differences.next = next_key;
+                return Ok(differences);
             }
         }
-        Ok(found)
+        Ok(differences)
     }
 
-    /// Takes the first of some changed keys, and returns what makes the target like the source in them. Blocks.
+    /// Removes a page of keys from the front of `keys`, and returns the writes and deletions that make the target like the
+    /// source in them. Blocks.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
@@ -204,7 +221,10 @@ impl Shard {
         self.await_write();
 
         let slots = Slots::of(slots.0, slots.1)?;
-        let (sections, mut rows, mut bytes) = (slots.sections(), Vec::new(), 0);
+        let sections = slots.sections();
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+
         while bytes < BYTES_MAX.get()
             && let Some(key) = keys.pop_first()
         {
@@ -241,7 +261,7 @@ impl Shard {
         self.scan_rows_in(self.store(), from, to, visit)
     }
 
-    /// The same in a view of the shard's store.
+    /// Like [`Self::scan_rows`], in a view of the shard's store.
     pub(crate) fn scan_rows_in(
         &self,
         view: &dyn StateView,
@@ -249,16 +269,18 @@ impl Shard {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        let mut failed = None;
+        let mut failure = None;
         let number = self.keys().number();
-        let (from, to) = ([&number, from].concat(), [&number, to].concat());
+        let from = [&number, from].concat();
+        let to = [&number, to].concat();
+
         view.scan(&from, &to, &mut |key, value| {
             visit(key.get(number.len()..).unwrap_or_default(), value).unwrap_or_else(|error| {
-                failed = Some(error);
+                failure = Some(error);
                 false
             })
         })?;
-        failed.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -272,12 +294,13 @@ fn mark_that_replaces(key: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// The first key behind one.
+/// The smallest key after this one.
 fn after_key(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Takes rows in. Those that come again, or from somebody who does not copy any more, are skipped.
+/// Applies an `ImportRows` entry in the target. It is skipped unless it is the next one of the current session, so a
+/// repetition or a former leader's late proposal changes nothing.
 pub(crate) fn import(
     overlay: &mut Overlay<'_>,
     serving: &mut ServedSlots,
@@ -287,8 +310,10 @@ pub(crate) fn import(
     if !serving.takes_from(import.session) || import.number != serving.0.number + 1 {
         return Ok(effects);
     }
+
     serving.0.number = import.number;
     serving.write(overlay);
+
     for row in &import.rows {
         let key = [&overlay.keys.number()[..], &row.key].concat();
         match (row.key.first().copied(), &row.value) {
@@ -310,7 +335,8 @@ pub(crate) fn import(
     Ok(effects)
 }
 
-/// Removes a list's row and what leads to it. It may be gone: its run is listed elsewhere now.
+/// Removes a list's row with its postings, pointer and counters. The row may be gone already, if its run has moved to
+/// another list.
 fn unlist(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), StorageError> {
     let Some(value) = overlay.value(key)? else {
         return Ok(());
@@ -328,7 +354,7 @@ pub fn dropped_for(entry: &[u8]) -> Option<u32> {
     }
 }
 
-/// Removes some rows of the slots that were given to a shard.
+/// Applies a `DropSlots` entry: deletes the next page of the rows that were handed off, and stores where to go on.
 pub(crate) fn drop_some(
     overlay: &mut Overlay<'_>,
     serving: &mut ServedSlots,
@@ -340,15 +366,18 @@ pub(crate) fn drop_some(
     };
     let slots = Slots::of(left.from, left.to)?;
     let number = overlay.keys.number();
-    let (mut looked_at, mut going, mut failed) = (0, Vec::new(), None);
-    let mut stopped = None;
+
+    let mut looked_at = 0;
+    let mut keys_to_delete = Vec::new();
+    let mut failure = None;
+    let mut next_key = None;
     for section in slots
         .sections()
         .into_iter()
         .filter(|section| section.is_exact)
     {
         let from = section.from.max(left.position.to_vec());
-        if from >= section.to || stopped.is_some() {
+        if from >= section.to || next_key.is_some() {
             continue;
         }
         overlay.visit(
@@ -358,31 +387,34 @@ pub(crate) fn drop_some(
                 looked_at += 1;
                 let rest = key.get(number.len()..).unwrap_or_default();
                 match slots.has(rest, &value) {
-                    Ok(true) => going.push(key.to_vec()),
+                    Ok(true) => keys_to_delete.push(key.to_vec()),
                     Ok(false) => {}
-                    Err(error) => failed = Some(error),
+                    Err(error) => failure = Some(error),
                 }
-                let go_on = going.len() < drop_slots.rows_max as usize
+                let has_room = keys_to_delete.len() < drop_slots.rows_max as usize
                     && looked_at < DROP_LOOKED_AT_MAX.get();
-                stopped = (!go_on).then(|| after_key(rest));
-                go_on && failed.is_none()
+                next_key = (!has_room).then(|| after_key(rest));
+                has_room && failure.is_none()
             },
         )?;
     }
-    if let Some(error) = failed {
+
+    if let Some(error) = failure {
         return Err(error);
     }
     debug_assert!(
-        stopped
+        next_key
             .as_ref()
             .is_none_or(|next| next.as_slice() > &left.position[..]),
         "the next entry would remove the same rows again, and the one after it, for ever"
     );
-    sometimes!(stopped.is_some(), "split: drop continues in another entry");
-    sometimes!(stopped.is_none(), "split: moved rows dropped");
-    left.dropped = stopped.is_none();
-    left.position = stopped.unwrap_or_default().into();
-    for key in going {
+
+    sometimes!(next_key.is_some(), "split: drop continues in another entry");
+    sometimes!(next_key.is_none(), "split: moved rows dropped");
+    left.dropped = next_key.is_none();
+    left.position = next_key.unwrap_or_default().into();
+
+    for key in keys_to_delete {
         if key.get(number.len()) == Some(&keys::LIST) {
             unlist(overlay, &key)?;
         } else {

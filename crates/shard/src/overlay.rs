@@ -20,12 +20,13 @@ use crate::{corrupt, fault};
 pub(crate) struct Overlay<'a> {
     pub(crate) keys: Keys,
     view: &'a dyn StateView,
+    /// The batch's changes by key. None is a deletion.
     written: BTreeMap<Vec<u8>, Option<Bytes>>,
-    /// Of the values that were looked up in the store, or written. Assertions add to it, so no row may depend on it.
+    /// The bytes of all values that were looked up in the store or written. Assertions add to it, so no row may depend on it.
     pub(crate) bytes: Cell<usize>,
-    /// The entity that was met last, and how its keys begin.
+    /// A cache of the entity that was used last, and of the prefix of its keys.
     entity: RefCell<(EntityKey, Vec<u8>)>,
-    /// Those that this batch has looked at.
+    /// A cache of the namespaces that this batch has read.
     namespaces: RefCell<BTreeMap<String, Arc<NamespaceRecord>>>,
     /// Whether a read of the store failed, or panicked. That is this replica's disk, and not the fault of an entry.
     store_failed: Cell<bool>,
@@ -35,7 +36,7 @@ pub(crate) struct Overlay<'a> {
 
 impl<'a> Overlay<'a> {
     pub(crate) fn new(keys: Keys, view: &'a dyn StateView) -> Self {
-        let nobody = EntityKey {
+        let no_entity = EntityKey {
             namespace_id: String::new(),
             workflow_id: String::new(),
         };
@@ -44,7 +45,7 @@ impl<'a> Overlay<'a> {
             view,
             written: BTreeMap::new(),
             bytes: Cell::new(0),
-            entity: RefCell::new((nobody, Vec::new())),
+            entity: RefCell::new((no_entity, Vec::new())),
             namespaces: RefCell::default(),
             store_failed: Cell::new(false),
             failpoint: None,
@@ -55,39 +56,42 @@ impl<'a> Overlay<'a> {
         self.store_failed.get()
     }
 
+    /// Adds a value to [`Self::bytes`].
     fn count(&self, value: &Bytes) {
         self.bytes.set(self.bytes.get() + value.len());
     }
 
-    /// Reads the store. The flag is set first, so that it stays set after a panic.
+    /// Runs a read of the store, and notes whether it failed. The flag is set first, so that it stays set after a panic.
     fn read<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let had_failed = self.store_failed.replace(true);
-        let done = read();
-        self.store_failed.set(had_failed || done.is_err());
-        done
+        let result = read();
+        self.store_failed.set(had_failed || result.is_err());
+        result
     }
 
-    /// The key of a row. An entry's rows are mostly of one entity.
+    /// The key of a row.
     pub(crate) fn row_key(&self, entity: &EntityKey, row: &Row) -> Vec<u8> {
         let mut key = self.rows_key(entity, row.table, row.run);
         key.extend_from_slice(&row.id);
         key
     }
 
+    /// The prefix of an entity's rows in a table. An entry's rows are mostly of one entity, so its part of the key is cached.
     fn rows_key(&self, entity: &EntityKey, table: Table, run: Option<RunId>) -> Vec<u8> {
-        let mut known = self.entity.borrow_mut();
-        if known.1.is_empty() || known.0 != *entity {
-            *known = (entity.clone(), self.keys.entity(entity));
+        let mut cached = self.entity.borrow_mut();
+        if cached.1.is_empty() || cached.0 != *entity {
+            *cached = (entity.clone(), self.keys.entity(entity));
         }
-        Keys::within(&known.1, table, run)
+        Keys::within(&cached.1, table, run)
     }
 
     pub(crate) fn put(&mut self, key: Vec<u8>, value: Bytes) {
         debug_assert!(
-            !self.remembers(&key),
+            !self.is_cached_namespace(&key),
             "the entries behind this one would not obey a change of their namespace"
         );
         debug_assert!(self.keys.owns(&key), "a shard writes below its own number");
+
         self.count(&value);
         self.written.insert(key, Some(value));
     }
@@ -97,6 +101,7 @@ impl<'a> Overlay<'a> {
         self.written.insert(key, None);
     }
 
+    /// Reads a key as the batch has left it, or else from the store.
     pub(crate) fn value(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         debug_assert!(self.keys.owns(key), "a shard reads below its own number");
         match self.written.get(key) {
@@ -107,6 +112,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Reads and decodes a row. `what` names it in the error.
     pub(crate) fn record<M: NamedMessage>(
         &self,
         key: &[u8],
@@ -125,25 +131,27 @@ impl<'a> Overlay<'a> {
         visit: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), StorageError> {
         debug_assert!(self.keys.owns(from), "a shard looks through its own rows");
+
         let scan = Scan {
             from,
             to,
             is_reverse: false,
         };
-        let own = self
+        let batch_rows = self
             .written
             .range::<[u8], _>(scan.bounds())
             .map(|(key, value)| (key.as_slice(), value.as_ref()));
         let visit = &mut |key: &[u8], value: &[u8]| visit(key, Bytes::copy_from_slice(value));
+
         scan.merged(
-            own,
+            batch_rows,
             &|below| self.read(|| self.view.scan(from, to, below)),
             visit,
         )
     }
 
-    /// Whether a key is that of a namespace that would be answered as it was when it was looked at.
-    fn remembers(&self, key: &[u8]) -> bool {
+    /// Whether a key is that of a cached namespace. Only [`Self::put_namespace`] may write it, since the cache would go stale.
+    fn is_cached_namespace(&self, key: &[u8]) -> bool {
         let id = key
             .get(5..)
             .filter(|_| key.get(4) == Some(&keys::NAMESPACE));
@@ -151,6 +159,7 @@ impl<'a> Overlay<'a> {
             .is_some_and(|id| self.namespaces.borrow().contains_key(id))
     }
 
+    /// Writes a namespace's row, and evicts it from the cache.
     pub(crate) fn put_namespace(&mut self, record: &NamespaceRecord) {
         debug_assert!(!record.id.is_empty(), "a namespace is found by its id");
         self.namespaces.borrow_mut().remove(&record.id);
@@ -160,11 +169,13 @@ impl<'a> Overlay<'a> {
         );
     }
 
+    /// Deletes a namespace's row, and evicts it from the cache.
     pub(crate) fn remove_namespace(&mut self, id: &str) {
         self.namespaces.borrow_mut().remove(id);
         self.delete(self.keys.namespace(id));
     }
 
+    /// Turns the changes into a batch for the store, which has each key once.
     pub(crate) fn into_batch(self) -> StateBatch {
         let mut batch = StateBatch::new();
         for (key, change) in self.written {
@@ -193,26 +204,30 @@ impl Store for Overlay<'_> {
         let prefix = self.rows_key(entity, table, run);
         let mut start = prefix.clone();
         start.extend_from_slice(from);
+
         let length = prefix.len();
-        let each = &mut |key: &[u8], value| {
+        let visit_row = &mut |key: &[u8], value| {
             debug_assert!(
                 key.starts_with(&prefix),
                 "a run would have the rows of the next one"
             );
             visit(key.get(length..).unwrap_or_default(), value)
         };
-        self.visit(&start, &after(&prefix), each).map_err(fault)
+        self.visit(&start, &after(&prefix), visit_row)
+            .map_err(fault)
     }
 
     fn namespace(&self, id: &str) -> Result<Option<Arc<NamespaceRecord>>, Fault> {
-        if let Some(known) = self.namespaces.borrow().get(id) {
-            return Ok(Some(Arc::clone(known)));
+        if let Some(cached) = self.namespaces.borrow().get(id) {
+            return Ok(Some(Arc::clone(cached)));
         }
+
         let value = self.value(&self.keys.namespace(id)).map_err(fault)?;
         let Some(value) = value else { return Ok(None) };
         let record =
             NamespaceRecord::decode(value).map_err(|e| fault(corrupt("a namespace", e)))?;
         let record = Arc::new(record);
+
         self.namespaces
             .borrow_mut()
             .insert(id.to_string(), Arc::clone(&record));

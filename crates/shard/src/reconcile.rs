@@ -2,14 +2,15 @@
 //! to another may be missing there, or be all that is left of it.
 //!
 //! All shards are compared offline. Three steps make them consistent again:
-//! 1. What came of messages is forgotten everywhere. A message that is still in an outbox is executed again, and known
-//!    by its request id if it was before. A sequence that is used a second time is answered with nothing.
+//! 1. The outcomes and low-water marks of messages are deleted everywhere. A message that is still in an outbox is executed
+//!    again, and recognised by its request id if it was executed before. A sequence that is used a second time is answered
+//!    with nothing.
 //! 2. What no outbox has any more is put there again, as [`mainstay_engine::Repair`] says.
 //! 3. Children that their parents have forgotten are marked, so that they are found when the parents ask for them
 //!    again.
 //!
-//! What was deleted is told from what was lost by time: lost is only what began after the end of the log that should
-//! have it.
+//! Time tells a deleted workflow from a lost one: only a workflow that began after the end of its shard's surviving log
+//! counts as lost. `docs/internals/mechanisms/reconcile.md` has the invariant and its limits.
 
 mod heirs;
 
@@ -40,7 +41,7 @@ use crate::serving::ServedSlots;
 use crate::{Placement, Shard, corrupt, decode, index};
 use heirs::Heirs;
 
-/// A shard with all that its log had.
+/// A shard to which its whole surviving log has been applied.
 pub struct RecoveredShard {
     /// Its rows.
     pub shard: Shard,
@@ -51,7 +52,7 @@ pub struct RecoveredShard {
 }
 
 impl RecoveredShard {
-    /// A shard without rows, in place of what the store has under this number.
+    /// Makes a shard without rows. It deletes whatever the store has under this number.
     ///
     /// # Errors
     /// If the store fails.
@@ -71,23 +72,23 @@ impl RecoveredShard {
     }
 }
 
-/// The inconsistencies that were found, by ids of workflows.
+/// The inconsistencies that were found. The lists hold workflow ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reconciliation {
-    /// They had been started by other workflows or by schedules, and begin again.
+    /// Lost workflows that a parent or a schedule had started, and that begin again.
     pub started_again: Vec<String>,
-    /// Workflows that started them have forgotten it, and find them if they ask for them again.
+    /// Children whose parents have forgotten starting them. A parent gets its child back if it asks for it again.
     pub orphans: Vec<String>,
-    /// Others wait for them, and nobody knows what became of them.
+    /// Workflows that a parent or a schedule waits for, and whose outcome is unknown.
     pub missing: Vec<String>,
-    /// Other messages that are sent again.
+    /// How many other messages are sent again.
     pub messages: usize,
     /// The findings of [`crate::reconcile_nexus`], which is a step of its own.
     pub operations: Vec<crate::NexusFinding>,
 }
 
-/// Makes the shards consistent with each other. The first is the metadata group, and the others are in order. The table is
-/// that of [`crate::reconcile_splits`], which comes first.
+/// Makes the shards consistent with each other. `shards` is indexed by group number, so the metadata group is first.
+/// `placement` comes from [`crate::reconcile_splits`], which must run before.
 ///
 /// # Errors
 /// If a store fails or holds bytes that do not decode. Then the rows are of no use.
@@ -98,14 +99,18 @@ pub fn reconcile(
     let mut comparison = Comparison {
         shards,
         placement,
-        found: Reconciliation::default(),
+        findings: Reconciliation::default(),
         repairs: Vec::new(),
         heirs: None,
     };
     for group in 1..comparison.shards.len() {
-        comparison.look_through(group)?;
+        comparison.compare_shard(group)?;
     }
-    let Comparison { found, repairs, .. } = comparison;
+
+    // Repairs are made only after all comparisons, so that each of those sees the rows as they have survived.
+    let Comparison {
+        findings, repairs, ..
+    } = comparison;
     for (group, entity, repair) in repairs {
         let Some(recovered) = shards.get_mut(group) else {
             continue;
@@ -113,55 +118,57 @@ pub fn reconcile(
         recovered.applied += 1;
         recovered.shard.repair(recovered.applied, &entity, repair)?;
     }
-    shards
-        .iter()
-        .try_for_each(|recovered| recovered.shard.forget_received())?;
-    Ok(found)
+
+    for recovered in shards.iter() {
+        recovered.shard.forget_received()?;
+    }
+    Ok(findings)
 }
 
+/// Compares related entities across shards, and collects the repairs without making them.
 struct Comparison<'a> {
     shards: &'a [RecoveredShard],
     placement: &'a Placement,
-    found: Reconciliation,
+    findings: Reconciliation,
+    /// Each repair, with the group and the entity that make it.
     repairs: Vec<(usize, EntityKey, Repair)>,
-    /// Those of the last parent that was compared. The rows of a workflow follow each other, so they are read once.
+    /// A cache for the last parent that was compared. The rows of a workflow follow each other, so each is read once.
     heirs: Option<Heirs>,
 }
 
 impl<'a> Comparison<'a> {
-    fn look_through(&mut self, group: usize) -> Result<(), StorageError> {
+    /// Compares all entities that a shard serves. The spare rows of a split are left out.
+    fn compare_shard(&mut self, group: usize) -> Result<(), StorageError> {
         let Some(RecoveredShard { shard, .. }) = self.shards.get(group) else {
             return Ok(());
         };
         let serving = shard.serving()?;
-        let mut failed = None;
+
+        let mut failure = None;
         shard.rows(&mut |entity, row, value| {
-            if failed.is_none()
+            if failure.is_none()
                 && serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get())
             {
-                failed = self
-                    .compare(
-                        &Home {
-                            group,
-                            shard,
-                            entity,
-                        },
-                        &row,
-                        &value,
-                    )
-                    .err();
+                let home = Home {
+                    group,
+                    shard,
+                    entity,
+                };
+                failure = self.compare(&home, &row, &value).err();
             }
         })?;
-        failed.map_or(Ok(()), Err)
+        failure.map_or(Ok(()), Err)
     }
 
+    /// Compares one row with the other side, if the row relates its entity to another one.
     fn compare(&mut self, home: &Home<'a>, row: &Row, value: &Bytes) -> Result<(), StorageError> {
         // What a held namespace lacks has not been copied yet, and must not be started again.
         let is_held = || {
             home.shard
                 .read(|rows| rows.namespace(&home.entity.namespace_id))
-                .is_ok_and(|it| it.is_some_and(|it| it.is_held()))
+                .is_ok_and(|namespace| namespace.is_some_and(|namespace| namespace.is_held()))
         };
+
         match (row.table, row.run) {
             (Table::Child | Table::Execution | Table::Schedule, _) if is_held() => Ok(()),
             (Table::Child, Some(run)) => self.compare_child(home, run, &decode("a child", value)?),
@@ -173,6 +180,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Finds the shard of a workflow.
     fn home(&self, namespace_id: &str, workflow_id: &str) -> Result<Home<'a>, StorageError> {
         let group = self
             .placement
@@ -192,19 +200,20 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// The time up to which an entity's shard has what happened to it.
+    /// The time at which the surviving log of an entity's shard ends.
     fn end_ns(&self, home: &Home<'_>) -> i64 {
         self.shards
             .get(home.group)
             .map_or(0, |recovered| recovered.end_ns)
     }
 
+    /// Queues a repair. Orphans and repeated starts are reported by name, and so do not count as messages.
     fn repair(&mut self, home: &Home<'_>, repair: Repair) {
         if !matches!(
             repair,
             Repair::Orphan { .. } | Repair::StartChild { .. } | Repair::StartAction { .. }
         ) {
-            self.found.messages += 1;
+            self.findings.messages += 1;
         }
         self.repairs.push((home.group, home.entity.clone(), repair));
     }
@@ -215,11 +224,12 @@ impl<'a> Comparison<'a> {
             self.repair(home, Repair::TellEnd { run: last });
         } else {
             // The run that ended the chain was deleted, and only that one could tell how.
-            self.found.missing.push(home.entity.workflow_id.clone());
+            self.findings.missing.push(home.entity.workflow_id.clone());
         }
         Ok(())
     }
 
+    /// The [`Heirs`] of a parent, from the cache if possible.
     fn heirs_of(&mut self, home: &Home<'_>) -> Result<&Heirs, StorageError> {
         let heirs = match self.heirs.take() {
             Some(cached) if cached.parent == home.entity => cached,
@@ -228,7 +238,7 @@ impl<'a> Comparison<'a> {
         Ok(self.heirs.insert(heirs))
     }
 
-    /// What a run knows of a child.
+    /// Compares a child's row in the parent's run `run` with the child's own shard, and repairs what one side has missed.
     fn compare_child(
         &mut self,
         home: &Home<'a>,
@@ -238,7 +248,10 @@ impl<'a> Comparison<'a> {
         let Some(parent) = home.shard.run(&home.entity, run)? else {
             return Ok(());
         };
-        let (is_open, initiated_event_id) = (parent.close_ns == 0, child.initiated_event_id);
+
+        let is_open = parent.close_ns == 0;
+        let initiated_event_id = child.initiated_event_id;
+        // A start that is not answered yet is still to be delivered, and needs no repair.
         let is_under_way =
             child.run_id.is_empty() && (is_open || is_in_outbox(home, child.sequence)?);
         let heirs = self.heirs_of(home)?;
@@ -248,31 +261,36 @@ impl<'a> Comparison<'a> {
 
         // An open run still needs to hear of the end, whatever the closed ones know.
         let is_done = !is_open && heirs.is_end_known(child);
-        let there = self.home(&home.entity.namespace_id, &child.workflow_id)?;
-        if there.group == home.group {
+        let child_home = self.home(&home.entity.namespace_id, &child.workflow_id)?;
+        if child_home.group == home.group {
             // One log had both.
             return Ok(());
         }
+
+        // If the parent has not recorded the start, the child may exist all the same. Its request id finds it.
         let first = match child.run_id.parse() {
             Ok(first) => Some(first),
-            Err(_) => there.shard.run_of_start(
-                &there.entity,
+            Err(_) => child_home.shard.run_of_start(
+                &child_home.entity,
                 &request_id_of_child(&parent.run_id, initiated_event_id),
             )?,
         };
-        let last = first.map_or(Ok(None), |first| last_of_chain(&there, first))?;
+        let last = first.map_or(Ok(None), |first| last_of_chain(&child_home, first))?;
+
         // A reset takes back the starts that are not recorded, and leaves the other children alone.
-        let superseded = !is_open && is_superseded(home, run, &parent)?;
-        let is_withdrawn = superseded && child.run_id.is_empty();
+        let was_superseded = !is_open && is_superseded(home, run, &parent)?;
+        let is_withdrawn = was_superseded && child.run_id.is_empty();
         let lives_on =
-            is_open || child.policy() == Policy::Abandon || (superseded && !is_withdrawn);
+            is_open || child.policy() == Policy::Abandon || (was_superseded && !is_withdrawn);
+
         match last {
             None if is_withdrawn || is_done => {}
+            // Nothing is left of the child, and its shard's log may end before its start: it is lost, and was not deleted.
             None if lives_on
-                && self.end_ns(&there) <= heard_of_start(home, &parent, run, child)? =>
+                && self.end_ns(&child_home) <= heard_of_start(home, &parent, run, child)? =>
             {
                 sometimes!("recovery: lost child started again");
-                self.found.started_again.push(child.workflow_id.clone());
+                self.findings.started_again.push(child.workflow_id.clone());
                 self.repair(
                     home,
                     Repair::StartChild {
@@ -281,13 +299,15 @@ impl<'a> Comparison<'a> {
                     },
                 );
             }
-            None if is_open => self.found.missing.push(child.workflow_id.clone()),
+            // The child was deleted, and an open parent waits for it in vain.
+            None if is_open => self.findings.missing.push(child.workflow_id.clone()),
             None => {}
             Some((last, record)) if record.close_ns != 0 && is_open => {
                 sometimes!("recovery: end of a child told again");
-                self.tell_end(&there, last)?;
+                self.tell_end(&child_home, last)?;
             }
             Some((_, record)) if record.close_ns != 0 => {}
+            // The child is open, though the parent's close should have stopped it.
             Some((last, _)) if !lives_on => {
                 let order = match child.policy() {
                     Policy::RequestCancel => StopOrder::Cancel,
@@ -295,7 +315,7 @@ impl<'a> Comparison<'a> {
                 };
 
                 // A child may be open although it has got the order: a client can reset it afterwards.
-                if has_missed_stop(&there, last, order, shard_ns(&parent, parent.close_ns))? {
+                if has_missed_stop(&child_home, last, order, shard_ns(&parent, parent.close_ns))? {
                     let close = Repair::CloseChild {
                         run,
                         initiated_event_id,
@@ -303,16 +323,17 @@ impl<'a> Comparison<'a> {
                     self.repair(home, close);
                 }
             }
-            // A start that is recorded is looked at from the child's side.
+            // The child waits for its parent's release. If the start is recorded, `compare_parent` sees to that.
             Some((last, record)) if record.awaits_parent && child.run_id.is_empty() => {
-                self.repair(&there, Repair::Release { run: last });
+                self.repair(&child_home, Repair::Release { run: last });
             }
             Some(_) => {}
         }
         Ok(())
     }
 
-    /// Whether a child's parent knows it.
+    /// If this workflow is a child in another shard than its parent: marks it as an orphan if the parent has forgotten it, or
+    /// releases it if it waits for a release that will not come.
     fn compare_parent(
         &mut self,
         home: &Home<'a>,
@@ -331,6 +352,7 @@ impl<'a> Comparison<'a> {
         else {
             return Ok(());
         };
+
         let details: RunDetails = home
             .shard
             .record(&home.entity, &details_row(run))?
@@ -342,15 +364,17 @@ impl<'a> Comparison<'a> {
         let Ok(parent_run) = details.parent_run_id.parse() else {
             return Ok(());
         };
+
         // Without its first run, the child is so old that its parent has not forgotten it.
-        let began = home
+        let first_start_ns = home
             .shard
             .run(&home.entity, first)?
             .map_or(i64::MIN, |record| record.start_ns);
-        let is_recent = began.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
+        let is_recent = first_start_ns.saturating_add(CLOCKS_DIFFER_NS) >= self.end_ns(&parent);
+
         let initiated_event_id = details.parent_initiated_event_id;
         if is_recent && !has_asked_for(&parent, parent_run, initiated_event_id, &home.entity)? {
-            self.found.orphans.push(home.entity.workflow_id.clone());
+            self.findings.orphans.push(home.entity.workflow_id.clone());
             self.repair(home, Repair::Orphan { run });
         } else if record.awaits_parent && record.close_ns == 0 {
             // A parent that has recorded the start, or even the end, never says again that the child may begin.
@@ -363,7 +387,7 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// What a schedule knows of the workflows that it started.
+    /// Compares the workflows that a schedule has started with their shards.
     fn compare_actions(
         &mut self,
         home: &Home<'a>,
@@ -377,7 +401,7 @@ impl<'a> Comparison<'a> {
         for action in &schedule.recent {
             if action.status() == Status::Running && self.is_lost(home, action)? {
                 let number = action.number;
-                self.found.started_again.push(action.workflow_id.clone());
+                self.findings.started_again.push(action.workflow_id.clone());
                 self.repair(home, Repair::StartAction { number });
                 started_again.push(number);
             }
@@ -395,23 +419,21 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Whether the workflow of an action began after the end of the log that should have it.
+    /// Whether the workflow of an action is lost: nothing is left of it, and it may have begun after the end of its shard's log.
     fn is_lost(&self, home: &Home<'_>, action: &RecentAction) -> Result<bool, StorageError> {
         let Ok(first) = action.run_id.parse() else {
             return Ok(false);
         };
-        let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
+        let action_home = self.home(&home.entity.namespace_id, &action.workflow_id)?;
 
         let may_be_after_end =
-            self.end_ns(&there) <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS);
-        Ok(
-            there.group != home.group
-                && may_be_after_end
-                && last_of_chain(&there, first)?.is_none(),
-        )
+            self.end_ns(&action_home) <= action.actual_ns.saturating_add(CLOCKS_DIFFER_NS);
+        Ok(action_home.group != home.group
+            && may_be_after_end
+            && last_of_chain(&action_home, first)?.is_none())
     }
 
-    /// A workflow whose end a schedule waits for.
+    /// Compares a workflow whose end the schedule waits for. Repeats the report of its end, or an order to stop that it missed.
     fn compare_awaited_action(
         &mut self,
         home: &Home<'_>,
@@ -420,17 +442,17 @@ impl<'a> Comparison<'a> {
         let Ok(first) = action.run_id.parse() else {
             return Ok(());
         };
-        let there = self.home(&home.entity.namespace_id, &action.workflow_id)?;
-        if there.group == home.group {
+        let action_home = self.home(&home.entity.namespace_id, &action.workflow_id)?;
+        if action_home.group == home.group {
             return Ok(());
         }
 
-        let Some((last, record)) = last_of_chain(&there, first)? else {
-            self.found.missing.push(action.workflow_id.clone());
+        let Some((last, record)) = last_of_chain(&action_home, first)? else {
+            self.findings.missing.push(action.workflow_id.clone());
             return Ok(());
         };
         if record.close_ns != 0 {
-            return self.tell_end(&there, last);
+            return self.tell_end(&action_home, last);
         }
 
         // The schedule orders a workflow to make way only once, and does not record when.
@@ -439,7 +461,7 @@ impl<'a> Comparison<'a> {
             ScheduleStop::Cancel => StopOrder::Cancel,
             ScheduleStop::Terminate => StopOrder::Terminate,
         };
-        if has_missed_stop(&there, last, order, i64::MIN)? {
+        if has_missed_stop(&action_home, last, order, i64::MIN)? {
             let number = action.number;
             self.repair(home, Repair::StopAction { number });
         }
@@ -463,28 +485,29 @@ fn has_asked_for(
     ))
 }
 
-/// The latest time at which the child's shard can have told the parent of the start.
+/// The latest time, by the clock of the child's shard, at which that shard can have told the parent of the start.
 fn heard_of_start(
     home: &Home<'_>,
     parent: &RunRecord,
     run: RunId,
     child: &ChildRecord,
 ) -> Result<i64, StorageError> {
-    let heard = match (child.started_event_id, parent.close_ns) {
-        // The event waits for the end of a workflow task.
+    let heard_ns = match (child.started_event_id, parent.close_ns) {
+        // The Started event is buffered until a workflow task ends, so its time is unknown.
         (0, 0) => return Ok(i64::MAX),
-        (0, closed) => closed,
+        (0, close_ns) => close_ns,
         (event_id, _) => time_of_event(home, run, event_id)?,
     };
-    Ok(heard.saturating_add(CLOCKS_DIFFER_NS))
+    Ok(heard_ns.saturating_add(CLOCKS_DIFFER_NS))
 }
 
+/// The time of an event, or 0 if the run lacks it.
 fn time_of_event(home: &Home<'_>, run: RunId, event_id: i64) -> Result<i64, StorageError> {
     Ok(event(home, run, event_id)?.as_ref().map_or(0, time_of))
 }
 
 impl Shard {
-    /// Carries out a repair as an entry of the log would that has this index.
+    /// Carries out a repair offline, as an entry of the log with this index would.
     pub(crate) fn repair(
         &self,
         log_index: u64,
@@ -498,15 +521,16 @@ impl Shard {
             version: self.level()?,
             ..Context::default()
         };
+
         let changes = engine::repair(&context, &overlay, entity, repair)
             .map_err(|fault| corrupt("a repair", fault))?;
-        changes
-            .iter()
-            .try_for_each(|change| index::write(&mut overlay, change))?;
+        for change in &changes {
+            index::write(&mut overlay, change)?;
+        }
         self.store().write(overlay.into_batch())
     }
 
-    /// Forgets what came of messages that the shard received.
+    /// Deletes the outcomes and low-water marks of the messages that the shard has received.
     fn forget_received(&self) -> Result<(), StorageError> {
         let mut batch = StateBatch::new();
         let (from, to) = self.keys().received();

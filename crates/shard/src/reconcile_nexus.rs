@@ -69,7 +69,7 @@ pub struct NexusFinding {
 // An operation's reference has only strings and integers.
 impl Eq for NexusFinding {}
 
-/// Returns the operation of this cluster that a callback of the namespace with this id completes. It verifies the token.
+/// Verifies the token of a callback in the namespace with this id, and returns the operation of this cluster that it completes.
 type OperationOfCallback<'a> =
     dyn Fn(&str, &callback::Nexus) -> Option<NexusOperationReference> + 'a;
 
@@ -119,7 +119,8 @@ pub fn reconcile_nexus(
     Ok(findings)
 }
 
-/// The caller's namespace and entity, and the request id. A reset keeps all three, and changes the run.
+/// Identifies an operation by the caller's namespace and entity, and the request id. A reset keeps all three, but changes the
+/// run.
 type OperationKey = (String, String, String);
 
 fn key_of(operation: &NexusOperationReference) -> OperationKey {
@@ -137,7 +138,7 @@ struct PendingOperation<'a> {
     record: NexusOperationRecord,
     /// When its start was answered, by the shard's clock.
     started_ns: i64,
-    /// The one of its callbacks that counts.
+    /// Of its callbacks, the one with the greatest [`Delivery`].
     callback: Option<FoundCallback>,
 }
 
@@ -152,6 +153,7 @@ impl PendingOperation<'_> {
         }
     }
 
+    /// Whether the handler has accepted a request to cancel the operation.
     fn is_cancellation_accepted(&self) -> bool {
         let cancellation = self.record.cancellation.as_ref();
         let attempts = cancellation.and_then(|cancellation| cancellation.attempts.as_ref());
@@ -206,7 +208,9 @@ enum Delivery {
     AwaitsCanceledRun,
     /// Its run is open, and has none.
     AwaitsRun,
+    /// It is being delivered, or will be retried.
     UnderWay,
+    /// The caller has accepted it.
     Accepted,
 }
 
@@ -218,6 +222,7 @@ struct HandlerRun {
 }
 
 impl HandlerRun {
+    /// How far this run's copy of a callback is.
     fn delivery_of(&self, callback: &CallbackRecord) -> Delivery {
         let state = callback.attempts.as_ref().map(|attempts| attempts.state());
 
@@ -232,11 +237,12 @@ impl HandlerRun {
     }
 }
 
-/// Brings operations and their callbacks together.
+/// Matches pending operations with their callbacks.
 struct Comparison<'a> {
     cluster: &'a Cluster<'a>,
     operation_of: &'a OperationOfCallback<'a>,
     pending: BTreeMap<OperationKey, PendingOperation<'a>>,
+    /// The operations that a handler has and their caller has lost.
     forgotten: BTreeMap<OperationKey, NexusFinding>,
 }
 
@@ -315,6 +321,7 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Attaches a callback to its pending operation. If there is none, reports the operation if its caller has lost it.
     fn compare_callback(
         &mut self,
         handler: &Home<'_>,
@@ -324,7 +331,7 @@ impl<'a> Comparison<'a> {
         let variant = callback
             .callback
             .as_ref()
-            .and_then(|it| it.variant.as_ref());
+            .and_then(|callback| callback.variant.as_ref());
         let Some(callback::Variant::Nexus(target)) = variant else {
             return Ok(());
         };
@@ -335,8 +342,8 @@ impl<'a> Comparison<'a> {
 
         if let Some(pending) = self.pending.get_mut(&key) {
             let delivery = run.delivery_of(callback);
-            let known = pending.callback.as_ref().map(|known| known.delivery);
-            if known < Some(delivery) {
+            let best = pending.callback.as_ref().map(|best| best.delivery);
+            if best < Some(delivery) {
                 pending.callback = Some(FoundCallback {
                     delivery,
                     group: handler.group,
@@ -358,7 +365,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Is shown a row of an entity.
+/// A callback that gets each row, with its entity.
 type VisitRow<'a, 'v> = dyn FnMut(Home<'a>, &Row, &Bytes) -> Result<(), StorageError> + 'v;
 
 /// The recovered groups, with what the metadata group knows.
@@ -366,7 +373,7 @@ struct Cluster<'a> {
     shards: &'a [RecoveredShard],
     placement: &'a Placement,
     endpoints: Vec<NexusEndpointRecord>,
-    /// By the ids of the namespaces.
+    /// The names of the namespaces, by id.
     namespace_names: BTreeMap<String, String>,
 }
 
@@ -393,19 +400,19 @@ impl<'a> Cluster<'a> {
     fn visit_rows(&self, visit: &mut VisitRow<'a, '_>) -> Result<(), StorageError> {
         for (group, recovered) in self.shards.iter().enumerate() {
             let shard = &recovered.shard;
-            let mut visited = Ok(());
+            let mut outcome = Ok(());
 
             shard.rows(&mut |entity, row, value| {
-                if visited.is_ok() && self.group_of(&entity) == group {
+                if outcome.is_ok() && self.group_of(&entity) == group {
                     let home = Home {
                         group,
                         shard,
                         entity,
                     };
-                    visited = visit(home, &row, &value);
+                    outcome = visit(home, &row, &value);
                 }
             })?;
-            visited?;
+            outcome?;
         }
         Ok(())
     }
@@ -415,6 +422,7 @@ impl<'a> Cluster<'a> {
         self.placement.group_of(slot.get()) as usize
     }
 
+    /// Finds the shard of an entity.
     fn home(&self, namespace_id: &str, entity_id: &str) -> Result<Home<'a>, StorageError> {
         let entity = EntityKey {
             namespace_id: namespace_id.to_owned(),
@@ -441,6 +449,7 @@ impl<'a> Cluster<'a> {
         name.map_or(namespace_id, String::as_str).to_owned()
     }
 
+    /// Names a handler's workflow or activity for the operator.
     fn describe_handler(&self, entity: &EntityKey) -> String {
         let namespace = self.name_of(&entity.namespace_id);
 
@@ -460,7 +469,7 @@ impl<'a> Cluster<'a> {
         by_id.or_else(|| all().find(|endpoint| endpoint.name == operation.endpoint))
     }
 
-    /// None if the operation ends by itself.
+    /// Decides what to do about a pending operation, by the table at the top of this file. None if it will end by itself.
     fn judge(&self, pending: &PendingOperation<'_>) -> Result<Option<NexusVerdict>, StorageError> {
         // An earlier release would record the answer to a repeated call as a second event.
         let may_repeat_calls = pending.caller.shard.level()? >= features::REPEATED_NEXUS_CALLS;
@@ -472,31 +481,36 @@ impl<'a> Cluster<'a> {
             })
         };
 
-        Ok(match pending.callback.as_ref().map(|it| it.delivery) {
-            Some(Delivery::Accepted | Delivery::Refused) => Some(NexusVerdict::ResultSentAgain),
-            Some(Delivery::AwaitsRun) if pending.is_cancellation_accepted() => {
-                if_repeatable(NexusVerdict::CancellationSentAgain)
-            }
-            Some(Delivery::UnderWay | Delivery::AwaitsRun | Delivery::AwaitsCanceledRun) => None,
-            // The run that ended the handler's chain was deleted, and only that one could tell how.
-            Some(Delivery::HandedOn) => Some(NexusVerdict::Undecided),
+        Ok(
+            match pending.callback.as_ref().map(|callback| callback.delivery) {
+                Some(Delivery::Accepted | Delivery::Refused) => Some(NexusVerdict::ResultSentAgain),
+                Some(Delivery::AwaitsRun) if pending.is_cancellation_accepted() => {
+                    if_repeatable(NexusVerdict::CancellationSentAgain)
+                }
+                Some(Delivery::UnderWay | Delivery::AwaitsRun | Delivery::AwaitsCanceledRun) => {
+                    None
+                }
+                // The run that ended the handler's chain was deleted, and only that one could tell how.
+                Some(Delivery::HandedOn) => Some(NexusVerdict::Undecided),
 
-            // The start is retried anyway. But another server may have delivered its result, and never does so again.
-            None if awaits_start(&pending.record) => {
-                let endpoint = self.endpoint_of(&pending.record);
-                let is_external = endpoint.is_some_and(|endpoint| !endpoint.url.is_empty());
-                is_external.then_some(NexusVerdict::Undecided)
-            }
-            None if self.is_handler_lost(pending)? => if_repeatable(NexusVerdict::StartedAgain),
-            None => Some(NexusVerdict::Undecided),
-        })
+                // The start is retried anyway. But another server may have delivered its result, and never does so again.
+                None if awaits_start(&pending.record) => {
+                    let endpoint = self.endpoint_of(&pending.record);
+                    let is_external = endpoint.is_some_and(|endpoint| !endpoint.url.is_empty());
+                    is_external.then_some(NexusVerdict::Undecided)
+                }
+                None if self.is_handler_lost(pending)? => if_repeatable(NexusVerdict::StartedAgain),
+                None => Some(NexusVerdict::Undecided),
+            },
+        )
     }
 
     /// Whether the handler of a started operation, which has no callback, has linked to work that its shard has lost.
     fn is_handler_lost(&self, pending: &PendingOperation<'_>) -> Result<bool, StorageError> {
         // The links of an imported operation, or of another server, are about the namespaces of another cluster.
         let source = pending.record.token_source.as_ref();
-        let Some(Source::NamespaceId(namespace_id)) = source.and_then(|it| it.source.as_ref())
+        let Some(Source::NamespaceId(namespace_id)) =
+            source.and_then(|source| source.source.as_ref())
         else {
             return Ok(false);
         };
@@ -577,12 +591,13 @@ impl<'a> Cluster<'a> {
 /// What a handler has begun for an operation, according to a link in its answer to the start.
 struct LinkedWork<'a> {
     kind: WorkKind,
-    /// Its name.
+    /// The namespace's name, since links have no ids.
     namespace: &'a str,
     entity_id: String,
     run: RunId,
 }
 
+/// What kind of work a link names.
 enum WorkKind {
     Workflow,
     /// An update, or a start that attached its callback to a running workflow.

@@ -26,7 +26,7 @@ use crate::overlay::Overlay;
 use crate::serving::ServedSlots;
 use crate::{Placement, RecoveredShard, Shard, corrupt, moving};
 
-/// How many rows one batch deletes.
+/// The most rows that one batch deletes.
 const DROPPED_TOGETHER: u32 = 1_000;
 
 /// Why the shards of a split cannot be reconciled.
@@ -51,7 +51,7 @@ impl From<StorageError> for SplitError {
     }
 }
 
-/// What all groups agree on afterwards.
+/// The result of [`reconcile_splits`].
 #[derive(Debug)]
 pub struct ReconciledSplits {
     /// The table of slots.
@@ -88,9 +88,11 @@ pub fn reconcile_splits(
         let was_aborted = knows_abort && !was_handed_over;
         let was_frozen =
             split.is_published() || source.has_left_to(split.target) || target.has_arrived();
+
         if was_aborted {
             finish_abort(groups, split, is_last)?;
         } else if was_frozen || !is_last {
+            // Only the last split may stay under way, so an earlier one that was not aborted must have been handed over.
             if !target.has_arrived() {
                 fill_target(groups, split)?;
                 copied_again.push(split.clone());
@@ -110,6 +112,7 @@ pub fn reconcile_splits(
         batch.put(metadata.keys().splits(), record.encode_to_vec());
         metadata.store().write(batch)?;
     }
+
     Ok(ReconciledSplits {
         placement: Placement::of(first_shards, &record),
         copied_again,
@@ -157,7 +160,8 @@ fn add_unknown_splits(
     Ok(())
 }
 
-/// A shard may know of an aborted split whose number will be given out again. It must not refuse that split's freeze.
+/// Makes the shards forget aborts of splits that the metadata group has lost. Their numbers will be given out again, and a
+/// shard would refuse the freeze of such a split.
 fn forget_unknown_aborts(groups: &[RecoveredShard], last_target: u32) -> Result<(), StorageError> {
     for RecoveredShard { shard, .. } in groups {
         if shard.serving()?.0.aborted_through > last_target {
@@ -245,6 +249,7 @@ fn fill_target(groups: &mut [RecoveredShard], split: &SplitRecord) -> Result<(),
     }
 
     sometimes!("recovery: target of a split filled offline");
+    // The session must differ from the one that the target has, and from 0, which stands for none.
     let session = target.shard.serving()?.0.session.wrapping_add(1).max(1);
     change_slots(&target.shard, |_, serving| {
         serving.begin(&BeginArrival { session });
@@ -293,14 +298,14 @@ fn copy_rows(
     let mut number = 0;
 
     while let Some(position) = next {
-        let found = source.differences(target, (split.from, split.to), &position)?;
-        next = found.next;
+        let differences = source.differences(target, (split.from, split.to), &position)?;
+        next = differences.next;
         number += 1;
 
         let import = ImportRows {
             session,
             number,
-            rows: found.rows,
+            rows: differences.rows,
         };
         change_slots(target, |overlay, serving| {
             moving::import(overlay, serving, &import).map(drop)
@@ -311,7 +316,7 @@ fn copy_rows(
 
 /// Deletes the rows of the slots that a shard has given up in the split with this target.
 fn drop_rows(shard: &Shard, target: u32) -> Result<(), StorageError> {
-    let some_rows = DropSlots {
+    let drop_slots = DropSlots {
         target,
         rows_max: DROPPED_TOGETHER,
     };
@@ -320,13 +325,13 @@ fn drop_rows(shard: &Shard, target: u32) -> Result<(), StorageError> {
 
     while has_spare_rows(shard.serving()?) {
         change_slots(shard, |overlay, serving| {
-            moving::drop_some(overlay, serving, &some_rows)
+            moving::drop_some(overlay, serving, &drop_slots)
         })?;
     }
     Ok(())
 }
 
-/// Carries out a step of a split as an entry of the log would.
+/// Carries out a step of a split offline, as an entry of the log would, and writes its changes in one batch.
 fn change_slots(
     shard: &Shard,
     step: impl FnOnce(&mut Overlay<'_>, &mut ServedSlots) -> Result<(), StorageError>,

@@ -14,8 +14,9 @@ use crate::Shard;
 /// How far the clocks of two leaders may be apart.
 pub(crate) const CLOCKS_DIFFER_NS: i64 = 300_000_000_000;
 
-/// A place where an entity is.
+/// An entity, together with the shard that has its rows.
 pub(crate) struct Home<'a> {
+    /// The shard's number.
     pub(crate) group: usize,
     pub(crate) shard: &'a Shard,
     pub(crate) entity: EntityKey,
@@ -33,23 +34,23 @@ impl Home<'_> {
     }
 }
 
-/// Whether a reset has ended a run. That need not be the run that was reset.
+/// Whether a run was terminated by a reset. That need not be the run that was reset.
 pub(crate) fn is_superseded(
     home: &Home<'_>,
     run: RunId,
     record: &RunRecord,
 ) -> Result<bool, StorageError> {
-    Ok(
-        match event(home, run, record.next_event_id - 1)?.and_then(|event| event.attributes) {
-            Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
-                terminated.identity == engine::RESETTER
-            }
-            _ => false,
-        },
-    )
+    let last_event = event(home, run, record.next_event_id - 1)?;
+
+    Ok(match last_event.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
+            terminated.identity == engine::RESETTER
+        }
+        _ => false,
+    })
 }
 
-/// Whether the message of an entity with this sequence is still unanswered.
+/// Whether the entity's message with this sequence is still in the outbox, and so unanswered.
 pub(crate) fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, StorageError> {
     let source_slot = home.slot();
     Ok(home
@@ -61,7 +62,7 @@ pub(crate) fn is_in_outbox(home: &Home<'_>, sequence: u64) -> Result<bool, Stora
         .is_some())
 }
 
-/// The last run of the chain that begins with this one; none if nothing is left of it.
+/// The last run of the chain that begins with the run `first`. None if nothing is left of the chain.
 pub(crate) fn last_of_chain(
     home: &Home<'_>,
     first: RunId,
@@ -69,6 +70,7 @@ pub(crate) fn last_of_chain(
     let read = |id: RunId| {
         Ok::<_, StorageError>(home.shard.run(&home.entity, id)?.map(|record| (id, record)))
     };
+
     let current = home.shard.execution(&home.entity)?;
     let is_same =
         |execution: &ExecutionRecord| execution.first_execution_run_id == first.to_string();
@@ -139,6 +141,7 @@ pub(crate) fn has_missed_stop(
         if order == StopOrder::Cancel && record.cancel_requested {
             return Ok(false);
         }
+        // This run was there before the order, whichever clock was ahead, and would have got it.
         if record.start_ns.saturating_add(CLOCKS_DIFFER_NS) <= sent_ns {
             return Ok(true);
         }

@@ -50,14 +50,16 @@ pub fn slot_of_timer(row: &TimerRow) -> u16 {
     Slot::of(&row.namespace_id, &row.workflow_id).get()
 }
 
+/// The slot of a message's receiver.
 fn destination(message: &EntityMessage) -> u16 {
     Slot::of(&message.namespace_id, &message.workflow_id).get()
 }
 
 /// Which part of a command the shard carries out.
 pub(crate) enum Admission {
-    /// All, but for the messages at these places.
-    But(Vec<usize>),
+    /// All that is left of the command. These are the former positions of the messages that were taken out of a delivery.
+    AllExcept(Vec<usize>),
+    /// Nothing, since the command's entity is in another shard.
     Nothing,
 }
 
@@ -70,7 +72,7 @@ impl ServedSlots {
         overlay.put(overlay.keys.slots(), self.0.encode_to_vec().into());
     }
 
-    /// Whether the shard serves a slot, if it is asked to.
+    /// Whether the shard accepts commands for a slot. That the slot is routed to it is the table's business.
     #[must_use]
     pub fn serves(&self, slot: u16) -> bool {
         debug_assert!(slot < SLOT_COUNT, "a slot is a part of all hashes");
@@ -87,7 +89,7 @@ impl ServedSlots {
             .any(|left| (left.from..left.to).contains(&slot))
     }
 
-    /// Whether it serves whatever it is asked for.
+    /// Whether it accepts commands for every slot: it imports nothing, and has handed nothing off.
     #[must_use]
     pub fn serves_all(&self) -> bool {
         !self.0.arriving && self.0.left.is_empty()
@@ -155,7 +157,7 @@ impl ServedSlots {
         self.0.arriving && self.0.session == session
     }
 
-    /// Whether it imports rows in this session, and has so many of its entries.
+    /// Whether it imports rows in this session, and the last import that it has applied has this number.
     #[must_use]
     pub fn has_taken(&self, session: u64, number: u64) -> bool {
         self.takes_from(session) && self.0.number == number
@@ -169,10 +171,11 @@ impl ServedSlots {
 
     /// Removes from a command the parts that concern other shards.
     pub(crate) fn admit(&self, command: &mut Command) -> Admission {
-        let all = Admission::But(Vec::new());
+        let all = Admission::AllExcept(Vec::new());
         if self.serves_all() {
             return all;
         }
+
         let Command {
             namespace_id,
             workflow_id,
@@ -183,6 +186,7 @@ impl ServedSlots {
             let serves = self.serves(Slot::of(namespace_id, workflow_id).get());
             return if serves { all } else { Admission::Nothing };
         }
+
         match op {
             Some(Op::FireTimers(fire)) => fire.rows.retain(|row| self.serves(slot_of_timer(row))),
             Some(Op::EraseRuns(erase)) => {
@@ -191,7 +195,7 @@ impl ServedSlots {
                 });
             }
             Some(Op::AcknowledgeMessages(acknowledged)) => {
-                // Of a slot that does not exist there is no message: the engine passes it over.
+                // A slot that does not exist has no message, so its acknowledgement may stay: the engine ignores it.
                 let serves = |slot: u32| {
                     u16::try_from(slot).is_ok_and(|slot| slot >= SLOT_COUNT || self.serves(slot))
                 };
@@ -204,7 +208,7 @@ impl ServedSlots {
                 let places = (0..).zip(&delivery.messages);
                 let left_out = places
                     .filter(|(_, message)| !self.serves(destination(message)))
-                    .map(|(at, _)| at);
+                    .map(|(position, _)| position);
                 let left_out: Vec<usize> = left_out.collect();
                 delivery
                     .messages
@@ -218,18 +222,19 @@ impl ServedSlots {
                     !left_out.is_empty(),
                     "split: message for a moved slot left out"
                 );
-                return Admission::But(left_out);
+                return Admission::AllExcept(left_out);
             }
             _ => {}
         }
         all
     }
 
-    /// An import begins.
+    /// Begins an import in a new session, which takes the place of any earlier one. Returns whether anything changed.
     pub(crate) fn begin(&mut self, begin: &BeginArrival) -> bool {
         if self.has_arrived() || self.is_retired() || self.0.session == begin.session {
             return false;
         }
+
         sometimes!(self.0.arriving, "split: copy restarted in a new session");
         self.0 = SlotsRecord {
             arriving: true,
@@ -239,12 +244,14 @@ impl ServedSlots {
         true
     }
 
-    /// The import is complete.
+    /// Ends the import of the current session: the shard serves from now on. Returns whether anything changed.
     pub(crate) fn end(&mut self, end: &EndArrival) -> bool {
         if !self.takes_from(end.session) {
             return false;
         }
+
         self.0 = SlotsRecord {
+            // It is never 0, since `has_arrived` tells by it that there was an import.
             sequence_base: end.sequence_base.max(1),
             ..SlotsRecord::default()
         };
@@ -255,7 +262,7 @@ impl ServedSlots {
         true
     }
 
-    /// The shard stops serving slots, which it hands off.
+    /// Stops serving the slots that a split hands off. Returns whether anything changed.
     pub(crate) fn freeze(&mut self, hold: &HoldSlots) -> bool {
         // A leader may not have heard of the abort yet, and nothing would end its freeze.
         let is_new =
@@ -263,6 +270,7 @@ impl ServedSlots {
         let Some(slots) = hold.slots.clone().filter(is_new) else {
             return false;
         };
+
         debug_assert!(
             slots.from < slots.to && slots.to <= u32::from(SLOT_COUNT),
             "some slots are handed off"
@@ -279,6 +287,7 @@ impl ServedSlots {
     }
 
     /// Carries out the abort of the split with this target, in its source or in the target itself. `group` is this shard's number.
+    /// Returns whether anything changed.
     pub(crate) fn undo(&mut self, group: u32, target: u32) -> bool {
         if group == target {
             self.retire(target)
@@ -287,7 +296,7 @@ impl ServedSlots {
         }
     }
 
-    /// The shard keeps the slots that it was about to hand off.
+    /// In the source: serves the slots again that it was about to hand off, and remembers the abort.
     fn unfreeze(&mut self, target: u32) -> bool {
         if target <= self.0.aborted_through || self.has_begun_to_drop(target) {
             return false;
@@ -299,7 +308,7 @@ impl ServedSlots {
         true
     }
 
-    /// The shard gives up all slots, so that its rows are dropped like those of a split's source.
+    /// In the target: gives up all slots, so that its rows are dropped like those of a split's source.
     fn retire(&mut self, group: u32) -> bool {
         if group == METADATA_GROUP || self.is_retired() || self.has_arrived() {
             return false;
@@ -319,12 +328,14 @@ impl ServedSlots {
         true
     }
 
+    /// The effect that tells the leader of the slots as they are now.
     pub(crate) fn effect(&self) -> Effect {
         Effect::ServingChanged(Box::new(self.clone()))
     }
 }
 
-/// Puts `gap` where messages were left out, so that each outcome has the place of its message.
+/// Inserts `gap` into a delivery's reply at the positions `left_out`, so that each outcome is at its message's position.
+/// Other replies stay as they are.
 pub(crate) fn leave_gaps(
     reply: &mut Result<Reply, Error>,
     left_out: &[usize],
@@ -337,16 +348,17 @@ pub(crate) fn leave_gaps(
     else {
         return;
     };
+
     debug_assert!(
         left_out.is_sorted(),
         "each gap moves the outcomes behind it"
     );
-    for at in left_out {
+    for position in left_out {
         debug_assert!(
-            *at <= outcomes.len(),
+            *position <= outcomes.len(),
             "the outcomes before this one are there"
         );
-        outcomes.insert((*at).min(outcomes.len()), gap.clone());
+        outcomes.insert((*position).min(outcomes.len()), gap.clone());
     }
 }
 

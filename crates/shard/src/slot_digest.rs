@@ -45,7 +45,7 @@ pub(crate) struct SlotDigests {
 struct RunningDigest {
     generation: DigestGeneration,
     rows: Arc<DigestedRows>,
-    /// What the writes since the beginning of the scan have added, and after its end also what it has found.
+    /// The sum of the changes by writes since the scan began. When the scan ends, the sum of its rows is added.
     sum: u64,
     is_scanned: bool,
 }
@@ -57,7 +57,7 @@ struct DigestedRows {
 }
 
 impl SlotDigests {
-    /// None if the digest has ended, or another one has taken its place.
+    /// The running digest, if it is this ticket's. None if that has ended, or another one has taken its place.
     fn of_ticket(&mut self, ticket: DigestTicket) -> Option<&mut RunningDigest> {
         let is_last = self.last_ticket == ticket;
         self.running.as_mut().filter(|_| is_last)
@@ -74,7 +74,7 @@ impl Shard {
     /// Begins a digest of these slots, in place of one of another generation. None if that of this generation has begun already.
     ///
     /// # Errors
-    /// If they are no slots.
+    /// If a slot's number is out of range.
     pub fn begin_slot_digest(
         &self,
         slots: (u32, u32),
@@ -147,7 +147,7 @@ impl Shard {
         (running.generation == generation && running.is_scanned).then_some(running.sum)
     }
 
-    /// False once another digest has taken the place of this one, or it has failed to follow a write.
+    /// Whether this ticket's digest is still running. False once it was ended or replaced, or has failed to follow a write.
     #[must_use]
     pub fn keeps_slot_digest(&self, ticket: DigestTicket) -> bool {
         lock(&self.slot_digests).of_ticket(ticket).is_some()
@@ -191,7 +191,7 @@ impl DigestedRows {
     /// What a batch that is about to be written adds to the sum. `prefix` is the length of the shard's number in keys.
     fn change_by(
         &self,
-        rows: &dyn StateView,
+        store: &dyn StateView,
         batch: &StateBatch,
         prefix: usize,
     ) -> Result<u64, StorageError> {
@@ -209,7 +209,7 @@ impl DigestedRows {
                 continue;
             }
 
-            if let Some(old_value) = rows.get(whole_key)? {
+            if let Some(old_value) = store.get(whole_key)? {
                 let old_hash = hash_of_row(self.slots, key, &old_value)?;
                 change = change.wrapping_sub(old_hash);
             }

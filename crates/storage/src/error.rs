@@ -6,7 +6,7 @@ pub enum StorageError {
     /// An I/O error, with the system's text.
     #[error("storage failed: {0}")]
     Io(String),
-    /// The stored bytes are damaged: this was never written.
+    /// The stored bytes are damaged: they are not what was written.
     #[error("stored data is corrupt: {0}")]
     Corrupt(String),
     /// Something that was acknowledged is not there any more, or what is there is another store's. The text names the file.
@@ -23,7 +23,7 @@ pub enum StorageError {
         /// What does not fit.
         reason: String,
     },
-    /// The store may not grow by so much. Nothing was written.
+    /// The write would pass the store's byte budget. Nothing was written.
     #[error("the store is full: {used} bytes used, {wanted} more wanted, {room} bytes of room")]
     Full {
         /// Bytes in use.

@@ -17,13 +17,13 @@ pub struct StoreFigures {
     pub cache_bytes: u64,
     /// Bytes of the cache that are in use and cannot be dropped now.
     pub cache_pinned_bytes: u64,
-    /// Most bytes of that cache.
+    /// The capacity of that cache in bytes.
     pub cache_capacity_bytes: u64,
     /// Bytes in memory for open tables, beside the cache.
     pub readers_bytes: u64,
-    /// Keys. An estimate.
+    /// The number of keys. An estimate.
     pub keys: u64,
-    /// Files of the first level. If there are too many, writes are slowed down.
+    /// The number of files in level 0. If there are too many, writes are slowed down.
     pub first_level_files: u64,
     /// Bytes that compaction still has to rewrite. An estimate.
     pub pending_compaction_bytes: u64,

@@ -6,12 +6,12 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::wire::RequestError;
 
-/// Before each message: a byte that says whether it is compressed, and four of its length.
+/// The length of gRPC's header before each message: one byte that says whether it is compressed, and four for its length.
 pub const HEADER_BYTES: usize = 5;
 
 /// The request or the response of a method.
 pub trait RpcMessage: prost::Message + 'static {
-    /// [`crate::wire::decode_request`].
+    /// Decodes the message with the checks of [`crate::wire::decode_request`].
     ///
     /// # Errors
     /// If it is malformed, or a request that exceeds a limit.
@@ -23,7 +23,7 @@ pub trait RpcMessage: prost::Message + 'static {
     fn write_to(&self, buffer: &mut Vec<u8>);
 }
 
-/// Not a blanket implementation, whose code each crate that uses it would compile again.
+/// Implements [`RpcMessage`] for a message. A blanket implementation would be compiled again in each crate that uses it.
 macro_rules! codec {
     ($message:ty) => {
         impl $crate::grpc::RpcMessage for $message {
@@ -60,6 +60,7 @@ impl Frame {
         frame
     }
 
+    /// A frame with a zeroed header, and capacity for a message of this length.
     fn with_capacity(length: usize) -> Self {
         let mut buffer = Vec::with_capacity(HEADER_BYTES + length);
         buffer.extend_from_slice(&[0; HEADER_BYTES]);
@@ -80,6 +81,7 @@ impl Frame {
         let length = u32::try_from(self.message().len());
         let length = length
             .map_err(|_| Status::resource_exhausted("a gRPC message must be smaller than 4 GiB"))?;
+
         self.0[1..HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
         Ok(self.0.into())
     }

@@ -52,7 +52,7 @@ impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Limit(violation) => Status::invalid_argument(violation.to_string()),
-            // As gRPC's specification has it.
+            // gRPC's specification prescribes INTERNAL for a message that cannot be parsed.
             RequestError::Malformed(error) => Status::internal(error.to_string()),
         }
     }

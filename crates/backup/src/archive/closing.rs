@@ -10,6 +10,7 @@ use mainstay_base::features;
 use super::{Archive, End, Store, Upload};
 use crate::Problem;
 
+/// The name of the copy of the closing part.
 const CLOSED: &str = "closed";
 
 impl Archive {
@@ -25,7 +26,8 @@ impl Archive {
         Ok(closed.and_then(|part| part.content.successor))
     }
 
-    /// As [`Self::successor`], but an empty directory in the place of a share that is not mounted is an error, and no open archive.
+    /// Like [`Self::successor`], for the renewal of a lease: None is returned only if the archive is really there. The empty
+    /// directory of a share that is not mounted would look like an open archive, so the mount is checked before and after.
     pub(crate) async fn confirmed_successor(&self) -> Result<Option<String>, Problem> {
         self.check_mounted().await?;
         let successor = self.successor().await?;
@@ -51,7 +53,8 @@ impl Archive {
         Ok(open)
     }
 
-    /// Tries to create the closing part. The end of the log says afterwards who was first.
+    /// Tries to create the closing part after `end`. Success does not mean that it won: the caller must read the end of the log
+    /// again.
     pub(crate) async fn close_after(&self, end: &End, successor: &str) -> Result<(), Problem> {
         let mut next = end.next();
         next.end.successor = Some(successor.to_owned());
@@ -59,17 +62,16 @@ impl Archive {
         self.create(&upload).await.map(drop)
     }
 
-    /// Copies the closing part to where the primary looks.
+    /// Copies the closing part to its fixed name, where the primary looks. Fails if another object has that name.
     pub(crate) async fn publish_closing(&self, part: Upload) -> Result<(), Problem> {
-        if self
-            .create(&Upload {
-                name: CLOSED.into(),
-                ..part
-            })
-            .await?
-        {
+        let copy = Upload {
+            name: CLOSED.into(),
+            ..part
+        };
+        if self.create(&copy).await? {
             return Ok(());
         }
+
         Err(Problem::damaged(
             &self.path(&self.name(CLOSED)),
             "it is not the last part of the log",

@@ -6,7 +6,7 @@
 use super::{Archive, MARK, log};
 use crate::Problem;
 
-/// Replication keeps no order, so some of the last parts may not have arrived.
+/// How many of the last parts are tried. Replication keeps no order, so some of them may not have arrived.
 const PARTS_SEARCHED: usize = 16;
 
 impl Archive {
@@ -26,7 +26,7 @@ impl Archive {
             .map_err(|error| self.failed(&name, &error))
     }
 
-    /// Whether this is known to be another store than the one that the log was last written to.
+    /// Whether this store is known to be a replica: another one than the log was last written to. False if that cannot be told.
     ///
     /// # Errors
     /// If the store is unreachable, or a part is damaged.
@@ -36,16 +36,18 @@ impl Archive {
             let Some((part, _)) = self.part_of_any_level(number).await? else {
                 continue;
             };
+
             // A closing part was written by a standby, and says nothing of the primary's store.
             if part.content.successor.is_some() {
                 continue;
             }
+
             // Earlier releases recorded none.
             let Some(recorded) = part.content.previous_identity else {
                 return Ok(false);
             };
-            if let Some(found) = self.identity_before_part(number).await? {
-                return Ok(found != recorded);
+            if let Some(actual) = self.identity_before_part(number).await? {
+                return Ok(actual != recorded);
             }
         }
         Ok(false)

@@ -9,51 +9,53 @@ use crate::Problem;
 pub struct ConflictingCluster {
     /// Its id.
     pub cluster: String,
-    /// Until when it is known to have been active, if it is the archived cluster. None: it was restored, too, and
-    /// released.
+    /// For the archived cluster: until when it is known to have been active. None for a cluster that was promoted, or restored
+    /// and released.
     pub worked_ns: Option<i64>,
 }
 
 /// The other clusters that an archive knows of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitBrainCheck {
-    /// All of them.
+    /// The clusters that may be active beside the checking one.
     pub known: Vec<ConflictingCluster>,
-    /// How many releases are noted.
-    noted: u64,
+    /// How many releases the archive has recorded.
+    releases: u64,
     /// Whether the release of the checking cluster is among them, as after a release that failed halfway.
     has_own: bool,
 }
 
-/// The records of releases are numbered without gaps, so only one of two concurrent releases gets the next number, and
-/// the other checks again.
-fn note(number: u64) -> String {
+/// The name of a release's record. The records are numbered without gaps, so only one of two concurrent releases gets the
+/// next number, and the other checks again.
+fn release_name(number: u64) -> String {
     format!("released/{number:06}")
 }
 
 impl Archive {
-    /// Finds the clusters that may be active beside the cluster `own`, whose restore began when the log had this last
-    /// part. No key is needed for that.
+    /// Finds the clusters that may be active beside `own_cluster`, whose restore began when `last_part` was the last part of
+    /// the log. No key is needed for that.
     ///
     /// # Errors
     /// If the archive cannot be read.
     pub async fn check_split_brain(
         &self,
-        own: &str,
+        own_cluster: &str,
         last_part: u64,
     ) -> Result<SplitBrainCheck, Problem> {
         let mut check = SplitBrainCheck::default();
+
+        // The end of the log shows a promoted standby, or an archived cluster that has gone on since the restore began.
         match self.end().await? {
             Some(End {
                 successor: Some(cluster),
                 ..
             }) => {
-                check
-                    .known
-                    .extend((cluster != own).then_some(ConflictingCluster {
+                if cluster != own_cluster {
+                    check.known.push(ConflictingCluster {
                         cluster,
                         worked_ns: None,
-                    }));
+                    });
+                }
             }
             Some(end) if end.number > last_part => {
                 check.known.push(ConflictingCluster {
@@ -63,8 +65,10 @@ impl Archive {
             }
             _ => {}
         }
+
+        // The records of releases show the other restored clusters.
         loop {
-            let name = self.name(&note(check.noted + 1));
+            let name = self.name(&release_name(check.releases + 1));
             let read = self
                 .store
                 .read(&name)
@@ -73,9 +77,10 @@ impl Archive {
             let Some(content) = read else {
                 return Ok(check);
             };
-            check.noted += 1;
+
+            check.releases += 1;
             match String::from_utf8_lossy(&content).trim() {
-                cluster if cluster == own => check.has_own = true,
+                cluster if cluster == own_cluster => check.has_own = true,
                 cluster if check.known.iter().any(|known| known.cluster == cluster) => {}
                 cluster => check.known.push(ConflictingCluster {
                     cluster: cluster.to_owned(),
@@ -85,14 +90,19 @@ impl Archive {
         }
     }
 
-    /// Notes that the cluster `own` is about to be released. Returns false if another one did so after `seen` was read.
+    /// Records that `own_cluster` is about to be released. Returns false if another cluster did so after `seen` was read: the
+    /// caller must then check again.
     ///
     /// # Errors
     /// If the request to the object store fails.
-    pub async fn note_release(&self, own: &str, seen: &SplitBrainCheck) -> Result<bool, Problem> {
+    pub async fn note_release(
+        &self,
+        own_cluster: &str,
+        seen: &SplitBrainCheck,
+    ) -> Result<bool, Problem> {
         let upload = Upload {
-            name: note(seen.noted + 1),
-            content: format!("{own}\n").into(),
+            name: release_name(seen.releases + 1),
+            content: format!("{own_cluster}\n").into(),
         };
         Ok(seen.has_own || self.create(&upload).await?)
     }

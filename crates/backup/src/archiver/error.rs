@@ -2,6 +2,7 @@
 
 use crate::Problem;
 
+/// A failure that the archiver does not retry in place.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiverError {
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! Renews the optional lease on the archive. Every node does, since a node that is cut off from the others must stop too.
 //!
-//! A lease counts from before the request that found the archive open. So whoever closes the archive, and then waits for as long as a
-//! lease lasts, knows that none is left.
+//! A lease counts from before the request that found the archive open. So a standby that closes the archive, and then waits for as
+//! long as a lease lasts, knows that none is left.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use mainstay_node::ArchiveLease;
 use mainstay_runtime::Runtime;
 
 use super::Archiver;
-use super::promotion_check::ANSWER_WITHIN;
+use super::promotion_check::CHECK_TIMEOUT;
 use crate::Problem;
 use crate::archive::Archive;
 
@@ -35,7 +35,7 @@ impl Archiver {
         }
     }
 
-    /// One attempt. Returns the pause before the next attempt.
+    /// Tries once to renew the lease, or fences the cluster if the archive is closed. Returns the pause before the next attempt.
     pub(super) async fn renew_lease<R: Runtime>(&self) -> Duration {
         let Some(record) = self.leased_record() else {
             self.node.drop_unneeded_archive_lease();
@@ -44,9 +44,10 @@ impl Archiver {
         let duration = Duration::from_secs(record.lease_s);
         let period = duration / RENEWALS_PER_LEASE;
 
+        // Both are read before the request: the lease counts from then, and an operator may change the fence meanwhile.
         let fence = self.node.fence();
         let asked_at = self.node.uptime();
-        let timeout = period.min(ANSWER_WITHIN.get());
+        let timeout = period.min(CHECK_TIMEOUT.get());
         match R::timeout(timeout, self.confirmed_successor(&record)).await {
             Ok(Ok(None)) => {
                 self.node.extend_archive_lease(ArchiveLease {
@@ -57,17 +58,17 @@ impl Archiver {
             }
             Ok(Ok(Some(successor))) => {
                 if fence.phase() != Phase::Superseded {
-                    let _tried_again = self.supersede(fence.epoch, successor).await;
+                    let _retried_at_next_renewal = self.supersede(fence.epoch, successor).await;
                 }
                 period
             }
             // One node's credentials or network must not stop the shards that it leads. The log upload and the preflight check
             // report the store's error.
             Ok(Err(_)) | Err(_) => {
-                let of_peers = self.node.archive_lease_of_peers().await;
-                let of_peers = of_peers.filter(|lease| lease.begun_ns == record.begun_ns);
-                sometimes!(of_peers.is_some(), "lease: taken from another node");
-                if let Some(lease) = of_peers {
+                let peer_lease = self.node.archive_lease_of_peers().await;
+                let peer_lease = peer_lease.filter(|lease| lease.begun_ns == record.begun_ns);
+                sometimes!(peer_lease.is_some(), "lease: taken from another node");
+                if let Some(lease) = peer_lease {
                     self.node.extend_archive_lease(lease);
                 }
                 self.schedule.poll_every
@@ -80,6 +81,7 @@ impl Archiver {
         self.node.archive_record().filter(ArchiveRecord::has_lease)
     }
 
+    /// Asks the store whether a promotion has closed the archive, see [`Archive::confirmed_successor`].
     async fn confirmed_successor(&self, record: &ArchiveRecord) -> Result<Option<String>, Problem> {
         let (store, key) = self.store_and_key(record)?;
         Archive::of(store, &self.node.cluster_id(), key)

@@ -23,8 +23,8 @@ const LOG_BYTES_MIN: Knob<u64> = Knob::new(
     64 << 20,
     &[32 << 10],
 );
-/// How long this node may take to apply what others have.
-const APPLY_WITHIN: Knob<Duration> = Knob::near(
+/// How long the upload waits for the replica here to apply more of a restore point's entries.
+const APPLY_TIMEOUT: Knob<Duration> = Knob::near(
     "backup archiver log upload: apply within",
     Duration::from_secs(30),
 );
@@ -36,20 +36,23 @@ enum UploadOutcome {
     LogPurged,
 }
 
+/// Uploads the log to one archive, and runs its full copies and its expiry in the background.
 pub struct LogUploader<'a, R: Runtime> {
     archiver: &'a Archiver,
     archive: Archive,
-    /// Complete ones, oldest first.
+    /// The complete full copies, oldest first.
     copies: Vec<Copy>,
-    /// None: nothing was ever archived.
+    /// The last part of the archive's log. None if nothing was ever archived.
     end: Option<End>,
     /// Bytes of the log since the last copy.
     log_bytes: u64,
-    keep: Option<Duration>,
+    /// How far back the archive must reach. None if nothing expires.
+    retention: Option<Duration>,
     reporter: Arc<StatusReporter>,
     points: Arc<RestorePoints>,
     /// The full copy in progress, if any.
     copying: Option<Task<Copy>>,
+    /// The earliest time for the next full copy, after one has failed.
     copy_not_before: R::Instant,
     /// The deletion of expired data in progress, if any.
     expiring: Option<Task<ExpiryStats>>,
@@ -65,21 +68,22 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         archive: Archive,
         copies: Vec<Copy>,
         end: Option<End>,
-        keep: Option<Duration>,
+        retention: Option<Duration>,
         reporter: Arc<StatusReporter>,
         points: Arc<RestorePoints>,
     ) -> Self {
-        let (copying, copy_not_before) = (None, R::Instant::now());
+        let copy_not_before = R::Instant::now();
+
         Self {
             archiver,
             archive,
             copies,
             end,
             log_bytes: 0,
-            keep,
+            retention,
             reporter,
             points,
-            copying,
+            copying: None,
             copy_not_before,
             expiring: None,
             is_expiry_due: false,
@@ -93,14 +97,17 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             let parts = self.archive.parts_from(copy.after + 1).await?;
             self.log_bytes = parts.values().sum();
         }
+
         match self.end.clone() {
             None => self.begin().await?,
-            Some(end) => self.reached(end),
+            Some(end) => self.record_end(end),
         }
         self.report_spans().await?;
+
         loop {
             self.poll_expiry().await;
             self.poll_copy().await?;
+
             let Some(point) = self
                 .points
                 .next::<R>(self.archiver.schedule.poll_every * 2)
@@ -108,6 +115,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             else {
                 continue;
             };
+
             match self.upload(&point).await? {
                 UploadOutcome::Complete => self.points.mark_uploaded(),
                 UploadOutcome::LogPurged => {
@@ -125,11 +133,14 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Starts a new contiguous log, which makes a full copy due.
     async fn begin(&mut self) -> Result<(), ArchiverError> {
+        // A copy in progress belongs to the old log, and could not be the base of the new one.
         if let Some(copying) = self.copying.take() {
             copying.cancel().await;
         }
+
         let point = restore_points::first::<R>(&*self.archiver.node).await?;
         self.points.begin_at(&point);
+
         let number = self.end.as_ref().map_or(0, |end| end.number);
         let groups = point
             .groups
@@ -139,6 +150,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         self.put(first, &point, true).await.map(drop)
     }
 
+    /// Spawns the upload of a full copy.
     fn copy(&mut self, rows: FullCopy) {
         let Some(end) = self.end.clone() else { return };
         let copy = rows.copy::<R>(
@@ -152,9 +164,9 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Takes note of a copy that has ended, and begins one that is due.
     async fn poll_copy(&mut self) -> Result<(), ArchiverError> {
-        if let Some(ended) = self.copying.as_mut().and_then(Task::try_join) {
+        if let Some(outcome) = self.copying.as_mut().and_then(Task::try_join) {
             self.copying = None;
-            match ended {
+            match outcome {
                 Ok(copy) => {
                     tracing::info!(
                         component = "archive",
@@ -165,26 +177,28 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                     self.reporter.copy_succeeded();
                     self.copies.push(copy);
                     if let Some(end) = self.end.clone() {
-                        self.reached(end);
+                        self.record_end(end);
                     }
                     self.is_expiry_due = true;
                     self.begin_expiry().await;
                     self.report_spans().await?;
                 }
-                Err(reason) => self.copy_later(&reason),
+                Err(reason) => self.postpone_copy(&reason),
             }
         }
+
         if self.copying.is_none() && self.copy_is_due() && R::Instant::now() >= self.copy_not_before
         {
             match FullCopy::ask(&*self.archiver.node).await {
                 Ok(rows) => self.copy(rows),
-                Err(reason) => self.copy_later(&reason),
+                Err(reason) => self.postpone_copy(&reason),
             }
         }
         Ok(())
     }
 
-    fn copy_later(&mut self, reason: &ArchiverError) {
+    /// Reports a failed full copy, and delays the next attempt.
+    fn postpone_copy(&mut self, reason: &ArchiverError) {
         sometimes!("archive: a full copy failed");
         self.copy_not_before = R::Instant::now() + self.archiver.schedule.copy_again_after();
         self.reporter.copied(0);
@@ -193,6 +207,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         ));
     }
 
+    /// Whether a full copy is due: the contiguous log has none, the last one is old and something has changed since, or the log
+    /// after it has grown so long that its replay would be slow.
     fn copy_is_due(&self) -> bool {
         let unbroken_since = self.end.as_ref().map(|end| end.unbroken_since);
         let Some(copy) = self
@@ -202,6 +218,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         else {
             return true;
         };
+
         let age = Duration::from_nanos(
             u64::try_from(R::wall_clock().as_nanos() - copy.taken_ns).unwrap_or_default(),
         );
@@ -210,7 +227,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
             || self.log_bytes > LOG_BYTES_MIN.get().max(copy.bytes / 2)
     }
 
-    /// Uploads the log up to a restore point.
+    /// Uploads the log up to a restore point, in one part or in several.
     async fn upload(&mut self, point: &BackupPoint) -> Result<UploadOutcome, ArchiverError> {
         let Some(mut next) = self.end.as_ref().map(End::next) else {
             return Ok(UploadOutcome::LogPurged);
@@ -218,7 +235,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         for group in &point.groups {
             let mut after = self.end.as_ref().and_then(|end| end.upto(group.group));
             sometimes!(after.is_none(), "archive: the log of a new shard began");
-            let mut until = R::Instant::now() + APPLY_WITHIN.get();
+            let mut deadline = R::Instant::now() + APPLY_TIMEOUT.get();
             while after.is_none_or(|after| after < group.applied) {
                 let part = self
                     .archiver
@@ -228,9 +245,10 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 let Some(part) = part else {
                     return Ok(UploadOutcome::LogPurged);
                 };
+                // The replica here has not applied the next entry yet.
                 if Some(part.upto) == after {
                     sometimes!("archive: the upload waited for the local replica");
-                    if R::Instant::now() > until {
+                    if R::Instant::now() > deadline {
                         return Err(ArchiverError::ReplicaBehind(group.group));
                     }
                     R::sleep(
@@ -243,7 +261,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                     .await;
                     continue;
                 }
-                until = R::Instant::now() + APPLY_WITHIN.get();
+
+                deadline = R::Instant::now() + APPLY_TIMEOUT.get();
                 after = Some(part.upto);
                 next.add(group.group, part.upto, part.commands)?;
                 if next.is_full() {
@@ -252,11 +271,15 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 }
             }
         }
+
         self.put(next, point, true).await?;
         Ok(UploadOutcome::Complete)
     }
 
     /// Uploads the next part of the log, retrying for as long as it takes. Returns the new end of the archive.
+    ///
+    /// `is_complete` says that the part ends at `point`. Only such a part may be marked as fenced, which tells a standby that it
+    /// has everything.
     async fn put(
         &mut self,
         mut next: Next,
@@ -275,6 +298,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         if let Some(record) = self.archiver.node.archive_record() {
             next.end.lease_s = self.lease_in_force(&record).await?;
         }
+
         let number = next.end.number;
         next.end.previous_identity = self
             .retry(|| self.archive.identity_before_part(number))
@@ -291,7 +315,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
         self.log_bytes += packed.bytes();
         self.reporter.upload_succeeded();
-        self.reached(end.clone());
+        self.record_end(end.clone());
+
         if end.is_fenced {
             self.reporter.fenced(fence.epoch);
         } else if fence.phase() == Phase::Lifting && self.archiver.node.fence().epoch <= fence.epoch
@@ -339,8 +364,8 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         }
     }
 
-    /// Records how far the archive reaches, which lets the node purge its log up to there.
-    fn reached(&mut self, end: End) {
+    /// Records the new end of the archive, which lets the node purge its log up to there, and updates the status.
+    fn record_end(&mut self, end: End) {
         let last = end
             .groups
             .iter()
@@ -352,18 +377,20 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
                 .map(|group| end.upto(group).unwrap_or_default())
                 .collect(),
         ));
+
         if end.is_complete {
-            let leading = self
+            let base_copy = self
                 .copies
                 .last()
                 .filter(|copy| copy.unbroken_since == end.unbroken_since);
             // A new copy may be younger than the end of the log. One cannot restore to a time before it.
-            let until_ns = leading.map_or(end.taken_ns, |copy| copy.taken_ns.max(end.taken_ns));
-            self.reporter.reaches(until_ns, leading.is_some());
+            let until_ns = base_copy.map_or(end.taken_ns, |copy| copy.taken_ns.max(end.taken_ns));
+            self.reporter.reaches(until_ns, base_copy.is_some());
         }
         self.end = Some(end);
     }
 
+    /// Updates the status with the spans of time that can be restored.
     async fn report_spans(&self) -> Result<(), ArchiverError> {
         self.reporter
             .spans(&self.archive.spans(&self.copies, self.end.as_ref()).await?);
@@ -372,11 +399,11 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
 
     /// Takes note of an expiry that has ended, and begins one that had to wait for it.
     async fn poll_expiry(&mut self) {
-        let Some(ended) = self.expiring.as_mut().and_then(Task::try_join) else {
+        let Some(outcome) = self.expiring.as_mut().and_then(Task::try_join) else {
             return;
         };
         self.expiring = None;
-        if let Err(reason) = ended {
+        if let Err(reason) = outcome {
             warn_of_expiry(&reason);
             self.recall_copies().await;
         }
@@ -385,19 +412,21 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         let _unreported = self.report_spans().await;
     }
 
-    /// Begins to delete what is older than the retention, if that is due. It is chosen while no full copy is in
-    /// progress, which could be taken for an abandoned one.
+    /// Begins to delete what is older than the retention, if that is due. The expiry is planned only while no full copy is in
+    /// progress, since that could be taken for an abandoned one.
     async fn begin_expiry(&mut self) {
         let is_idle = self.expiring.is_none() && self.copying.is_none();
-        let Some(keep) = self.keep.filter(|_| self.is_expiry_due && is_idle) else {
+        let Some(retention) = self.retention.filter(|_| self.is_expiry_due && is_idle) else {
             return;
         };
+
         self.is_expiry_due = false;
         let now = self.archiver.node.retention_time().as_nanos();
-        let from = now.saturating_sub(i64::try_from(keep.as_nanos()).unwrap_or(i64::MAX));
+        let from = now.saturating_sub(i64::try_from(retention.as_nanos()).unwrap_or(i64::MAX));
         match self.archive.plan_expiry(from, now).await {
             Ok(Some(expiry)) => {
-                // From now on neither are their times promised, nor their log parts read.
+                // The expiring copies are forgotten at once, so that the status does not offer their times, and their log parts are
+                // not read.
                 self.copies.retain(|copy| copy.taken_ns >= expiry.first_ns);
                 let archive = self.archive.clone();
                 self.expiring = Some(Task::spawn::<R>(async move {
@@ -409,7 +438,7 @@ impl<'a, R: Runtime> LogUploader<'a, R> {
         }
     }
 
-    /// Counts the expired copies again that could not be deleted, since they can still be restored.
+    /// After a failed expiry: lists the expired copies again that were not deleted, since they can still be restored.
     async fn recall_copies(&mut self) {
         let Ok(mut copies) = self.archive.copies().await else {
             return;

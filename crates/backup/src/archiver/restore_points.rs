@@ -21,15 +21,17 @@ const FIRST_AGAIN_AFTER: Knob<Duration> = Knob::near(
     "backup archiver restore points: first again after",
     Duration::from_millis(200),
 );
-/// This many failures in a row are reported.
+/// After this many failures in a row, restore points are reported as failing.
 const TRIES: u32 = 5;
-/// A day of restore points. If the store is unreachable for longer, every second one is dropped.
+/// The most restore points that wait for their upload: a day of them. If the store is unreachable for longer, every second one
+/// is dropped.
 const WAITING_MAX: Knob<usize> = Knob::new(
     "archive: restore points that wait for their upload",
     8640,
     &[2, 8],
 );
 
+/// The queue between the task that creates restore points and the one that uploads the log.
 #[derive(Default)]
 pub struct RestorePoints {
     /// Not uploaded yet, oldest first. Includes the one in flight, since a store may be unreachable for hours.
@@ -39,17 +41,19 @@ pub struct RestorePoints {
     added: Notify,
 }
 
+/// The last applied index of each group at a restore point.
 fn ends(point: &BackupPoint) -> Vec<u64> {
     point.groups.iter().map(|group| group.applied).collect()
 }
 
+/// Takes one restore point, once every group has a leader.
 async fn take(node: &dyn ArchiveSource) -> Result<BackupPoint, Error> {
     node.await_leaders().await?;
     node.archive_restore_point().await
 }
 
-/// Waits for the time of the next restore point, or less while the cluster stands still for one. `epoch`: of the fence
-/// that the last one has.
+/// Waits until the next restore point is due. It returns early when the cluster is fenced, or its fence is being lifted,
+/// since the operator then waits for a restore point. `epoch` is the fence's at the last one.
 async fn pause<R: Runtime>(archiver: &Archiver, until: R::Instant, epoch: u64) {
     while R::Instant::now() < until {
         R::sleep_until(until.min(R::Instant::now() + archiver.schedule.poll_every)).await;
@@ -60,7 +64,7 @@ async fn pause<R: Runtime>(archiver: &Archiver, until: R::Instant, epoch: u64) {
     }
 }
 
-/// The first restore point of a new log.
+/// Takes the first restore point of a new log, with a few retries.
 pub async fn first<R: Runtime>(node: &dyn ArchiveSource) -> Result<BackupPoint, ArchiverError> {
     let mut tries = 1;
     loop {
@@ -83,19 +87,24 @@ impl RestorePoints {
         reporter: &StatusReporter,
     ) {
         let Archiver { node, schedule, .. } = archiver;
-        let (mut failures, mut epoch) = (0, 0);
+        let mut failures = 0;
+        let mut epoch = 0;
+
         loop {
-            let next = R::Instant::now() + every;
-            // In this order: what happens between the two is not said to be in the archive.
+            let next_point_at = R::Instant::now() + every;
+
+            // If no log has grown, no restore point is needed. The clock is read first, so that a write between the two reads is
+            // not reported as archived.
             let now_ns = R::wall_clock().as_nanos();
-            let before = node.log_ends();
-            if before == *lock(&self.last) {
+            let log_ends = node.log_ends();
+            if log_ends == *lock(&self.last) {
                 if lock(&self.waiting).is_empty() {
                     reporter.complete(now_ns);
                 }
-                pause::<R>(archiver, next, epoch).await;
+                pause::<R>(archiver, next_point_at, epoch).await;
                 continue;
             }
+
             match take(&**node).await {
                 Ok(point) => {
                     tracing::debug!(
@@ -103,10 +112,17 @@ impl RestorePoints {
                         stood_still_ms = point.stood_still_ms,
                         "created a restore point"
                     );
-                    (failures, epoch) = (0, point.fence.as_ref().map_or(0, |fence| fence.epoch));
+                    failures = 0;
+                    epoch = point.fence.as_ref().map_or(0, |fence| fence.epoch);
                     self.add(point);
-                    // Slow barriers must not follow each other without a break.
-                    pause::<R>(archiver, next.max(R::Instant::now() + every * 3 / 4), epoch).await;
+
+                    // A restore point stops all writes for a moment, so slow ones must not follow each other without a break.
+                    pause::<R>(
+                        archiver,
+                        next_point_at.max(R::Instant::now() + every * 3 / 4),
+                        epoch,
+                    )
+                    .await;
                 }
                 Err(error) => {
                     sometimes!("archive: a restore point failed");
@@ -120,8 +136,10 @@ impl RestorePoints {
         }
     }
 
+    /// Queues a restore point for its upload.
     fn add(&self, point: BackupPoint) {
         *lock(&self.last) = ends(&point);
+
         let mut waiting = lock(&self.waiting);
         if waiting.len() >= WAITING_MAX.get() {
             sometimes!("archive: waiting restore points were thinned out");
@@ -132,17 +150,18 @@ impl RestorePoints {
                 is_odd
             });
         }
+
         waiting.push_back(point);
         self.added.notify_one();
     }
 
-    /// The oldest restore point, or none if there is none `within` this time. It stays first until
+    /// The oldest restore point that is not uploaded, waiting up to `timeout` for one. It stays in the queue until
     /// [`Self::mark_uploaded`].
-    pub async fn next<R: Runtime>(&self, within: Duration) -> Option<BackupPoint> {
+    pub async fn next<R: Runtime>(&self, timeout: Duration) -> Option<BackupPoint> {
         if let Some(point) = self.oldest() {
             return Some(point);
         }
-        let _added = R::timeout(within, self.added.notified()).await;
+        let _added = R::timeout(timeout, self.added.notified()).await;
         self.oldest()
     }
 
@@ -150,12 +169,12 @@ impl RestorePoints {
         lock(&self.waiting).front().cloned()
     }
 
-    /// The archive has the log up to the oldest restore point.
+    /// Removes the oldest restore point from the queue, since the archive now has the log up to it.
     pub fn mark_uploaded(&self) {
         lock(&self.waiting).pop_front();
     }
 
-    /// A new log starts at this restore point; earlier ones cannot be restored.
+    /// Starts a new log at this restore point. The queued ones are dropped, since they cannot be restored.
     pub fn begin_at(&self, point: &BackupPoint) {
         lock(&self.waiting).clear();
         *lock(&self.last) = ends(point);

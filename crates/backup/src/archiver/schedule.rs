@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-/// How often the archiver does what. The default is the server's.
+/// The archiver's intervals and backoffs. The default is the server's.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// The interval of restore points, if anything changes.
+    /// The interval of restore points. None is taken while nothing changes.
     pub restore_point_every: Duration,
     /// The interval of full copies, if anything has changed. Old data expires after each.
     pub copy_every: Duration,
@@ -48,7 +48,7 @@ impl Schedule {
         self.backoff * 30
     }
 
-    /// The pause after so many failed uploads of one object of a full copy.
+    /// The pause after `tries` failed uploads of one object of a full copy.
     pub(super) fn copy_upload_again_after(&self, tries: u32) -> Duration {
         self.backoff * 5 * tries
     }

@@ -20,14 +20,16 @@ use crate::Problem;
 use crate::archive::restore::begin_groups;
 use crate::archive::{End, Upload, object};
 
+/// The name in the spool of the record that fixes the new cluster's id.
 const BEGUN: &str = "promotion-begun";
+/// The name in the spool of the record with the promotion's outcome.
 const DECIDED: &str = "promotion";
 /// How long the primary may take to commit what it had proposed when its lease expired.
 const LEASE_MARGIN: Knob<Duration> = Knob::near("standby: lease margin", Duration::from_secs(5));
 /// The primary's clocks may be slower than this one by one part in so many.
 const CLOCK_DRIFT_DIVISOR: u32 = 100;
 
-/// What the operator accepts.
+/// How much loss the operator accepts in a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PromotionMode {
     /// No loss: the primary must be fenced.
@@ -45,7 +47,7 @@ pub struct Promotion {
     pub cluster_id: String,
     /// Its feature level.
     pub level: u32,
-    /// The shards of the first cluster when it was founded.
+    /// How many shards the original cluster was founded with.
     pub shards: u32,
     /// Replicas of each shard.
     pub replicas: u32,
@@ -65,6 +67,7 @@ pub struct Promotion {
     pub warnings: Vec<String>,
     /// The workflows whose entries were discarded here.
     pub incomplete_workflows: BTreeSet<String>,
+    /// The number of the last log part that the standby had.
     archive_end: u64,
 }
 
@@ -78,10 +81,11 @@ impl Standby {
         }
     }
 
-    /// Promotes it. The log must be empty. Afterwards the node with this id can start on the log and the rows.
+    /// Promotes the standby. `log` must be empty. Afterwards the node with the id `node` can start on that log and the rows.
     ///
     /// # Errors
-    /// If the mode does not allow it, another standby was promoted, or a store fails. It can be opened and promoted again.
+    /// If the mode does not allow it, another standby was promoted, or a store fails. The standby can then be opened and
+    /// promoted again.
     pub async fn promote<R: Runtime>(
         mut self,
         mode: PromotionMode,
@@ -94,7 +98,10 @@ impl Standby {
             Some(decided) => decided,
             None => self.decide::<R>(mode).await?,
         };
-        let (groups, is_lossless) = (&promotion.point.groups, promotion.is_lossless);
+
+        // Convert the rows into those of a new cluster.
+        let groups = &promotion.point.groups;
+        let is_lossless = promotion.is_lossless;
         let shards = groups.iter().map(|group| self.rows.shard(group.group));
         in_parallel::<R>(
             shards
@@ -103,7 +110,8 @@ impl Standby {
         )
         .await?;
         Position::remove(&*self.rows.state)?;
-        let of = RestoredRecord {
+
+        let restored = RestoredRecord {
             cluster_id: self.archive.cluster().to_owned(),
             taken_ns: promotion.point.taken_ns,
             archive: self.archive.store.address().to_owned(),
@@ -118,17 +126,18 @@ impl Standby {
                 state: Arc::clone(&self.rows.state),
             },
             groups,
-            of,
+            restored,
         )?;
         Ok(promotion)
     }
 
+    /// The outcome that an earlier attempt has persisted, if there is one.
     pub(super) async fn promotion(&self) -> Result<Option<Promotion>, Problem> {
         Ok(self.spool.read(DECIDED).await?.map(|stored| stored.content))
     }
 
-    /// Returns the record that the spool has under this name then: the first one that was stored.
-    async fn store(&self, name: &str, promotion: &Promotion) -> Result<Promotion, Problem> {
+    /// Persists a record in the spool, unless it has one of this name already. Returns the record that is stored then.
+    async fn persist_once(&self, name: &str, promotion: &Promotion) -> Result<Promotion, Problem> {
         let (content, _) = object::write(promotion, features::FENCING, &[], self.spool.key())?;
         self.spool
             .put(&Upload {
@@ -136,6 +145,7 @@ impl Standby {
                 content,
             })
             .await?;
+
         Ok(self
             .spool
             .read(name)
@@ -144,18 +154,18 @@ impl Standby {
             .content)
     }
 
+    /// Closes the archive, applies what is left of it, and waits out the primary's lease. Then it persists the outcome, after
+    /// which the promotion can only go forward.
     async fn decide<R: Runtime>(&mut self, mode: PromotionMode) -> Result<Promotion, StandbyError> {
+        // A standby that has no restore point yet must not close the archive.
         self.point()?;
-        let cluster_id = RunId::from_random(R::random()).to_string();
-        let mut promotion = self
-            .store(
-                BEGUN,
-                &Promotion {
-                    cluster_id,
-                    ..Promotion::default()
-                },
-            )
-            .await?;
+
+        // A repeated attempt gets the id of the first, and so recognises a closing part as its own.
+        let begun = Promotion {
+            cluster_id: RunId::from_random(R::random()).to_string(),
+            ..Promotion::default()
+        };
+        let mut promotion = self.persist_once(BEGUN, &begun).await?;
 
         // The closing part has the lease of the archive's end, which a standby behind a gap does not reach.
         let mut closing_part = None;
@@ -179,23 +189,26 @@ impl Standby {
             ..
         } = &self.position;
         promotion.warnings.extend(forced.clone());
-        (promotion.level, promotion.shards, promotion.replicas) =
-            (*level, copy.shards, copy.replicas);
+        promotion.level = *level;
+        promotion.shards = copy.shards;
+        promotion.replicas = copy.replicas;
         promotion.is_lossless =
             promotion.point.is_fenced && promotion.is_closed && promotion.warnings.is_empty();
         promotion.archive_end = self.last_part().0;
+
         for group in &promotion.point.groups {
             let discarded = self.rows.shard(group.group).discards()?.unconfirmed;
             promotion.incomplete_workflows.extend(
                 discarded
                     .into_iter()
-                    .flat_map(|it| it.entities)
-                    .map(|it| it.workflow_id),
+                    .flat_map(|entry| entry.entities)
+                    .map(|entity| entity.workflow_id),
             );
         }
         self.flush::<R>().await?;
 
-        // Before the outcome is stored, so that a promotion that is interrupted here waits again. A fenced primary has stopped already.
+        // The wait comes before the outcome is persisted, so that a promotion that is interrupted here waits again. A fenced
+        // primary has stopped already, and is not waited for.
         let lease_s = closing_part.as_ref().unwrap_or(&promotion.point).lease_s;
         if let Some(lease_s) = lease_s.filter(|_| !promotion.is_lossless) {
             sometimes!("standby: promotion waits for the primary's lease");
@@ -204,7 +217,8 @@ impl Standby {
                 .await;
             promotion.awaited_lease_s = Some(lease_s);
         }
-        Ok(self.store(DECIDED, &promotion).await?)
+
+        Ok(self.persist_once(DECIDED, &promotion).await?)
     }
 
     /// The primary's lease at this standby's restore point. A promotion that is not planned waits for about so long.
@@ -217,6 +231,7 @@ impl Standby {
             .map(Duration::from_secs)
     }
 
+    /// The last restore point that was applied. Fails if there is none yet.
     fn point(&self) -> Result<&End, StandbyError> {
         self.position.point.as_ref().ok_or(StandbyError::NotLoaded)
     }
@@ -227,10 +242,14 @@ impl Standby {
         mode: PromotionMode,
         cluster_id: &str,
     ) -> Result<Option<End>, StandbyError> {
+        // Each pass tries to create the part after the last one. The next pass sees whether this standby, the primary or another
+        // standby has won that number.
         loop {
             let number = self.archive.last_number().await?.unwrap_or_default();
-            let found = self.archive.part_of_any_level(number).await?;
-            let (last, stored) = found.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?;
+            let last_part = self.archive.part_of_any_level(number).await?;
+            let (last, stored) =
+                last_part.ok_or_else(|| Problem::NoArchive(self.archive.path("")))?;
+
             if let Some(successor) = last
                 .content
                 .successor
@@ -240,13 +259,16 @@ impl Standby {
                 sometimes!("standby: another one was promoted first");
                 return Err(StandbyError::Closed(successor));
             }
-            // If this finds later parts than `last`, the closing part does not get its number.
+
+            // A planned promotion needs a fenced restore point at the end. If catching up finds later parts than `last`, the
+            // closing part does not get its number.
             if mode == PromotionMode::Planned {
                 self.catch_up::<R>(mode).await?;
                 if !self.point()?.is_fenced || self.position.forced.is_some() {
                     return Err(StandbyError::NotFenced(self.point()?.taken_ns));
                 }
             }
+
             if last.content.successor.is_some() {
                 self.archive.publish_closing(stored).await?;
                 return Ok(Some(last.end()));
@@ -258,7 +280,8 @@ impl Standby {
         }
     }
 
-    /// Applies all restore points that it can get. Returns why it lacks some, if the mode allows that.
+    /// Downloads and applies all restore points that the standby can get. If it cannot get them all and the mode accepts that,
+    /// it returns a warning for the operator.
     async fn catch_up<R: Runtime>(
         &mut self,
         mode: PromotionMode,
@@ -270,6 +293,8 @@ impl Standby {
             } else {
                 self.download(true).await
             };
+
+            // An entry that fails here stalls the standby. If loss is accepted, such entries are discarded from now on.
             let mut applied = self.apply::<R>().await;
             if let (Err(StandbyError::Stalled(group, reason)), true) = (&applied, accepts_loss) {
                 sometimes!("standby: promoted past an entry that fails");
@@ -279,6 +304,7 @@ impl Standby {
                 self.position.write(&*self.rows.state)?;
                 applied = self.apply::<R>().await;
             }
+
             // A part of a later release begins no restore point here. Any other failure may have left half of one.
             if !matches!(
                 applied,
@@ -286,8 +312,10 @@ impl Standby {
             ) {
                 return applied.map(|()| None);
             }
+
             let reason = match applied.and(downloaded) {
                 Ok(true) => return Ok(None),
+                // The spool was full, and the archive has more parts.
                 Ok(false) => {
                     self.flush::<R>().await?;
                     continue;

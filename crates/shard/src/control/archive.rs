@@ -1,4 +1,5 @@
-//! Where the cluster archives itself, as a row of the metadata group: so all nodes agree, and the next one goes on with it.
+//! The settings of the cluster's continuous backup. They are a row of the metadata group, so all nodes agree on them, and
+//! the next archiver goes on where the last one stopped.
 
 use mainstay_api::record::ArchiveRecord;
 use mainstay_storage::StorageError;
@@ -12,7 +13,8 @@ use crate::{Shard, decode};
 /// What the row is called if it does not decode.
 const WHAT: &str = "the place of the archive";
 
-/// Stores a new record, removes the one that there is, or changes it. A change of a record that is gone meanwhile does nothing.
+/// Writes the archive's record. An empty address removes it, and a `begun_ns` of 0 begins a new archive. Any other record
+/// changes the archive that began at that time, and does nothing if that one was stopped or replaced meanwhile.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     record: &ArchiveRecord,
@@ -54,7 +56,7 @@ pub(crate) fn put(
 }
 
 impl Shard {
-    /// Where the cluster archives itself, as this group's log says. None: nowhere.
+    /// The settings of the continuous backup, as this group's log has them. None if there is none.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.

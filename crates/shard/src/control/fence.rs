@@ -13,6 +13,7 @@ use crate::apply::Effect;
 use crate::overlay::Overlay;
 use crate::{Shard, decode_or_default};
 
+/// What the row is called if it does not decode.
 const WHAT: &str = "the cluster's fence";
 
 /// Refuses an operation that a fence does not allow, as UNAVAILABLE, so that clients retry until they reach the new cluster.
@@ -27,7 +28,7 @@ pub(crate) fn ensure_not_fenced(fence: &FenceRecord, op: Option<&Op>) -> Result<
     }
 }
 
-/// What callers and operators are told of a fence.
+/// The message that tells callers and operators why the cluster is fenced, and what to do.
 #[must_use]
 pub fn describe_fence(fence: &FenceRecord) -> String {
     let reason = match fence.phase() {
@@ -38,11 +39,13 @@ pub fn describe_fence(fence: &FenceRecord) -> String {
     format!("this cluster is fenced and read-only: {reason}")
 }
 
+/// Reads the fence's row. Without a row the cluster is open.
 pub(crate) fn read(overlay: &Overlay<'_>) -> Result<FenceRecord, StorageError> {
     decode_or_default(WHAT, overlay.value(&overlay.keys.fence())?)
 }
 
-/// Of two changes that began with the same record, the second is refused.
+/// Stores a fence with a later epoch. So of two changes that began with the same record, the second is refused. A repetition
+/// of the stored record succeeds without an effect.
 pub(crate) fn put(
     overlay: &mut Overlay<'_>,
     new: &FenceRecord,
@@ -52,11 +55,14 @@ pub(crate) fn put(
         let conflict = || Error::Unavailable("the fence was changed meanwhile; try again".into());
         return Ok((*new == old).then(Vec::new).ok_or_else(conflict));
     }
-    // A closed archive would fence the cluster again, and the successor archives runs with the same ids.
+
+    // A superseded cluster that is opened again stops its archive and its archival. The closed archive would fence it again,
+    // and the successor's archival has runs with the same ids.
     if (old.phase(), new.phase()) == (Phase::Superseded, Phase::Open) {
         overlay.delete(overlay.keys.archive());
         overlay.delete(overlay.keys.archival());
     }
+
     overlay.put(overlay.keys.fence(), new.encode_to_vec().into());
     Ok(Ok(vec![Effect::FenceChanged(Box::new(new.clone()))]))
 }

@@ -1,7 +1,7 @@
 //! Which shard serves which slots: the cluster's first shards are equal ranges, and each split since gave some of a shard's slots to a
 //! new one. The splits are rows of the metadata group; the table is what they come to.
 //!
-//! A node may use an old table. Then it asks the wrong shard, which knows that it does not serve the slot ([`crate::Serving`]), and the node
+//! A node may use an old table. Then it asks the wrong shard, which knows that it does not serve the slot ([`crate::ServedSlots`]), and the node
 //! tries again.
 
 use mainstay_api::admin::ShardSlots;
@@ -21,75 +21,92 @@ use crate::{Shard, decode_or_default};
 /// What the row is called if it does not decode.
 const WHAT: &str = "the splits";
 
-/// Splits of a cluster at most. Shards are not split below the slots that share counters, so there are fewer.
+/// The most splits that a cluster may have. Slots that share counters are never split apart, so in practice there are fewer.
 pub const SPLITS_MAX: u32 = (SLOT_COUNT / SLOTS_COUNTED) as u32;
 
-/// Begins a split, or takes it one phase further. Answers no effect if nothing changes.
+/// Begins a split, or takes it to a later phase. Returns no effect if nothing changes.
 pub(crate) fn put(overlay: &mut Overlay<'_>, put: &PutSplit) -> Result<Vec<Effect>, StorageError> {
     let key = overlay.keys.splits();
     let mut record = decode_or_default(WHAT, overlay.value(&key)?)?;
+
+    // No split begins while a replica of its source is being moved.
     let begins = |split: &SplitRecord| split.phase() == Phase::Copying;
     if let Some(split) = put.split.as_ref().filter(|split| begins(split))
         && replicas::is_moving(overlay, split.source)?
     {
         return Ok(Vec::new());
     }
-    let Some(split) = put.split.as_ref().filter(|_| change(&mut record, put)) else {
+
+    let Some(split) = put
+        .split
+        .as_ref()
+        .filter(|_| begin_or_advance(&mut record, put))
+    else {
         return Ok(Vec::new());
     };
     overlay.put(key, record.encode_to_vec().into());
+
     let mut effects = Vec::new();
     if begins(split) {
-        // Before the table has the shard: whoever opens it knows where it belongs.
+        // The replicas are announced before the table has the shard, so that the node which opens it knows where it belongs.
         effects.extend(replicas::follow_split(overlay, split)?);
     }
     effects.push(Effect::SplitsChanged(Box::new(record)));
     Ok(effects)
 }
 
-fn change(record: &mut SplitsRecord, put: &PutSplit) -> bool {
+/// Adds a new split to the record, or moves a known one to its next phase. Returns false if `put` does neither, as when it
+/// is the late proposal of a former leader.
+fn begin_or_advance(record: &mut SplitsRecord, put: &PutSplit) -> bool {
     let Some(split) = put.split.clone() else {
         return false;
     };
     if record.splits.is_empty() {
         record.shards = put.shards;
     }
-    let Some(at) = split
+
+    // New shards are numbered in the order of their splits, after the founding ones.
+    let Some(position) = split
         .target
         .checked_sub(record.shards + 1)
-        .map(|at| at as usize)
+        .map(|position| position as usize)
     else {
         return false;
     };
-    if at == record.splits.len() {
-        let one_at_a_time = record.splits.iter().all(SplitRecord::is_over);
+
+    if position == record.splits.len() {
+        let are_earlier_over = record.splits.iter().all(SplitRecord::is_over);
         let is_new = split.phase() == Phase::Copying
             && split.from < split.to
             && split.to <= u32::from(SLOT_COUNT);
         // A group without voters would never be made.
-        if one_at_a_time && is_new && !split.voters.is_empty() && at < SPLITS_MAX as usize {
+        if are_earlier_over && is_new && !split.voters.is_empty() && position < SPLITS_MAX as usize
+        {
             record.splits.push(split);
             return true;
         }
         return false;
     }
-    let Some(known) = record.splits.get_mut(at) else {
+
+    let Some(stored) = record.splits.get_mut(position) else {
         return false;
     };
-    let is_same = (known.source, known.from, known.to) == (split.source, split.from, split.to);
-    let is_next = match (known.phase(), split.phase()) {
-        (Phase::Copying, Phase::Served | Phase::Done) => !known.is_abortable,
+    let is_same = (stored.source, stored.from, stored.to) == (split.source, split.from, split.to);
+    let is_next = match (stored.phase(), split.phase()) {
+        // A split that can still be aborted must be committed first.
+        (Phase::Copying, Phase::Served | Phase::Done) => !stored.is_abortable,
         (Phase::Served, Phase::Done) | (Phase::Aborting, Phase::Aborted) => true,
         _ => false,
     };
     if !is_same || !is_next {
         return false;
     }
-    known.phase = split.phase;
+
+    stored.phase = split.phase;
     true
 }
 
-/// Decides that a split can only go forward. Its target acts on the copy as soon as it serves, so this comes first.
+/// Commits a split: from now on it can only go forward. This comes before the target serves, since it then acts on the copy.
 pub(crate) fn commit(
     overlay: &mut Overlay<'_>,
     commit: &CommitSplit,
@@ -113,7 +130,7 @@ pub(crate) fn commit(
     })
 }
 
-/// Decides that a split is given up.
+/// Aborts a split, unless it is committed. A repetition succeeds.
 pub(crate) fn abort(
     overlay: &mut Overlay<'_>,
     abort: &AbortSplit,
@@ -149,10 +166,10 @@ fn decide(
         .splits
         .iter_mut()
         .find(|split| split.target == target);
-    let changed = split
+    let outcome = split
         .ok_or_else(|| format!("no split makes a shard {target}"))
         .and_then(change);
-    if let Err(refusal) = changed {
+    if let Err(refusal) = outcome {
         return Ok(Err(Error::FailedPrecondition(refusal)));
     }
 
@@ -180,26 +197,29 @@ impl Shard {
     }
 }
 
-/// The shard of each slot.
+/// The routing table: the shard of each slot.
 #[derive(Debug)]
 pub struct Placement {
+    /// The shard of each slot, by slot.
     groups: Vec<u32>,
-    /// Shards of the founded cluster.
+    /// How many shards the cluster was founded with.
     shards: u32,
     splits: Vec<SplitRecord>,
     ranges: Vec<ShardSlots>,
 }
 
 impl Placement {
-    /// The table of a cluster that was founded with so many shards.
+    /// Builds the table of a cluster that was founded with `shards` shards, and has had these splits since.
     #[must_use]
     pub fn of(shards: u32, record: &SplitsRecord) -> Self {
         debug_assert!(
             (1..=u32::from(SLOT_COUNT)).contains(&shards),
             "each shard has a slot"
         );
-        let first = |slot: u16| 1 + u32::from(slot) * shards / u32::from(SLOT_COUNT);
-        let mut groups: Vec<u32> = (0..SLOT_COUNT).map(first).collect();
+
+        let founding_shard = |slot: u16| 1 + u32::from(slot) * shards / u32::from(SLOT_COUNT);
+        let mut groups: Vec<u32> = (0..SLOT_COUNT).map(founding_shard).collect();
+
         for split in record.splits.iter().filter(|split| split.is_published()) {
             for group in groups
                 .get_mut(split.from as usize..split.to as usize)
@@ -208,6 +228,7 @@ impl Placement {
                 *group = split.target;
             }
         }
+
         let mut ranges: Vec<ShardSlots> = Vec::new();
         for (slot, group) in (0u32..).zip(&groups) {
             match ranges.last_mut() {
@@ -232,12 +253,14 @@ impl Placement {
         }
     }
 
-    /// The table as it was before a shard served what it was split off for.
+    /// The table as it was before the split that made the shard `target` was published.
     #[must_use]
     pub fn before(&self, target: u32) -> Self {
         let mut splits = self.splits.clone();
-        let split = splits.iter_mut().filter(|split| split.target == target);
-        split.for_each(|split| split.phase = Phase::Copying as i32);
+        for split in splits.iter_mut().filter(|split| split.target == target) {
+            split.phase = Phase::Copying as i32;
+        }
+
         Self::of(
             self.shards,
             &SplitsRecord {
@@ -253,13 +276,13 @@ impl Placement {
         self.groups.get(usize::from(slot)).copied().unwrap_or(1)
     }
 
-    /// Shards of the cluster when it was founded.
+    /// How many shards the cluster was founded with.
     #[must_use]
     pub fn first_shards(&self) -> u32 {
         self.shards
     }
 
-    /// Shards that exist, also one that serves nothing yet, and those of aborted splits.
+    /// How many shards exist, including one that serves nothing yet and those of aborted splits.
     #[must_use]
     pub fn shards(&self) -> u32 {
         self.shards + self.splits.len() as u32
@@ -305,7 +328,8 @@ impl Placement {
             .map_or(0..0, |range| range.from..range.to)
     }
 
-    /// The slots that a new shard would take over from this one: the upper half, cut where counters are.
+    /// The range of slots that a split would take from this shard: its upper half, rounded so that slots which share counters
+    /// stay together.
     ///
     /// # Errors
     /// A sentence that says why it cannot be split.
@@ -323,6 +347,7 @@ impl Placement {
                 self.shards()
             ));
         };
+
         let step = u32::from(SLOTS_COUNTED);
         let middle = (range.from + (range.to - range.from) / 2).next_multiple_of(step);
         if middle <= range.from || middle >= range.to {

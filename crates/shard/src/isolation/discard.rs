@@ -2,7 +2,7 @@
 //!
 //! Whether an entry fails can depend on the binary, and on one replica's rows. So a discard is *unconfirmed* at first, and the entities
 //! that the entry names take no command. Then the leader logs its verdict (`ConfirmDiscards`). A replica whose own discards differ from it
-//! has diverged, and stops. Whoever replays a log looks ahead for verdicts, so that a binary with a fix gives the same rows.
+//! has diverged, and stops. A replay of a log looks ahead for verdicts, so that a binary with a fix gives the same rows.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -22,16 +22,17 @@ use crate::apply::{Effect, EntryOutcome, Pass};
 use crate::overlay::Overlay;
 use crate::{Shard, corrupt, decode_or_default, outcomes};
 
+/// What the row is called if it does not decode.
 const WHAT: &str = "the discarded entries";
-/// Characters of a reason that are kept.
+/// The reason of a discard is cut to this many characters.
 const REASON_LENGTH_MAX: usize = 300;
-/// How the field `confirm_discards` of a command begins.
+/// The protobuf tag of a command's field `confirm_discards`. An entry without these bytes is no verdict.
 const VERDICT_TAG: [u8; 2] = [0x82, 0x14];
 
 /// An entry that failed on this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discard {
-    /// Its place in the log.
+    /// Its index in the log.
     pub index: u64,
     /// The panic or the error. None if it was not tried, since a later verdict was known.
     pub reason: Option<String>,
@@ -41,7 +42,7 @@ pub struct Discard {
     pub is_background: bool,
 }
 
-/// The indexes that an encoded entry confirms as discarded. Costs little for other entries.
+/// The indexes that an encoded entry confirms as discarded. It is cheap for most other entries, which it does not decode.
 #[must_use]
 pub fn confirmed_by(entry: &[u8]) -> Vec<u64> {
     let decoded = entry
@@ -55,8 +56,8 @@ pub fn confirmed_by(entry: &[u8]) -> Vec<u64> {
 }
 
 impl Shard {
-    /// The same for a log that another release has written up to this index. That release may have applied and acknowledged an entry which
-    /// fails in this one, so such an entry stops the replica instead of being discarded.
+    /// Tells the shard that another release has written its log up to this index. That release may have applied and
+    /// acknowledged an entry which fails in this one, so such an entry stops the replica instead of being discarded.
     #[must_use]
     pub fn inheriting(self, inherited_through: u64) -> Self {
         Self {
@@ -65,7 +66,7 @@ impl Shard {
         }
     }
 
-    /// The same for a log that is replayed: these entries are discarded, whether they fail today or not. See [`confirmed_by`].
+    /// Has the shard discard these entries of a replayed log, whether they fail today or not. See [`confirmed_by`].
     #[must_use]
     pub fn discarding(self, known_discards: BTreeSet<u64>) -> Self {
         Self {
@@ -74,7 +75,8 @@ impl Shard {
         }
     }
 
-    /// The same for the log of another cluster, which may have acknowledged an entry that fails here: it fails its batch.
+    /// Has a failed entry fail its batch instead of being discarded. This is for the log of another cluster, which may have
+    /// acknowledged that entry.
     #[must_use]
     pub fn strict(self) -> Self {
         Self {
@@ -83,7 +85,7 @@ impl Shard {
         }
     }
 
-    /// The same with fault injection.
+    /// Enables fault injection.
     #[must_use]
     pub fn with_failpoint(self, failpoint: Failpoint) -> Self {
         Self { failpoint, ..self }
@@ -97,7 +99,7 @@ impl Shard {
         discards(&Overlay::new(self.keys(), view))
     }
 
-    /// The same as the store is now.
+    /// Like [`Self::discards_in`], in the store as it is now.
     ///
     /// # Errors
     /// As [`Shard::discards_in`].
@@ -105,7 +107,10 @@ impl Shard {
         self.discards_in(self.store())
     }
 
-    /// Takes the place of applying an entry. The rows that it writes do not depend on why or where the entry failed.
+    /// Records an entry as an unconfirmed discard, in place of applying it. `reason` is None if it was not tried.
+    ///
+    /// The rows that this writes do not depend on why or where the entry failed, so they are equal on all replicas that
+    /// discard it.
     pub(crate) fn discard(
         &self,
         pass: &mut Pass<'_>,
@@ -119,12 +124,14 @@ impl Shard {
                  it; nothing is lost: start that release, stop it in order, and report this as a bug"
             )));
         }
+
         if !pass.isolates() || (self.is_strict && reason.is_some()) {
             return Err(corrupt(
                 "an entry of the log",
                 reason.map_or("it was discarded", String::as_str),
             ));
         }
+
         let command = entry.command.clone().unwrap_or_default();
         let named = entities::named_by(&pass.overlay, &command)?;
         let culprits = if reason.is_some() {
@@ -132,6 +139,7 @@ impl Shard {
         } else {
             Vec::new()
         };
+
         let name = |EntityKey {
                         namespace_id,
                         workflow_id,
@@ -145,8 +153,10 @@ impl Shard {
             entities: named.into_iter().map(name).collect(),
         });
         write(pass);
+
         let reply = Err(Error::Discarded);
         outcomes::remember(&mut pass.overlay, &entry.command_id, &reply);
+
         let reason = reason.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
         let discard = Discard {
             index,
@@ -160,7 +170,7 @@ impl Shard {
         })
     }
 
-    /// Tries each entity's part of an entry by itself, on a copy of the pass.
+    /// Finds the entities to blame for a failed entry, by trying each one's part alone on a copy of the pass.
     fn culprits(
         &self,
         pass: &Pass<'_>,
@@ -184,18 +194,22 @@ impl Shard {
                 culprits.push(entity.clone());
             }
         }
+
         if culprits.is_empty() {
-            // It is alone, or they fail only together. Then one after the other is set aside, until the rest goes on.
+            // The entry names one entity, or its parts fail only together. Then one after the other is set aside, until the rest
+            // goes on.
             culprits.extend(named.first().cloned());
         }
         Ok(culprits)
     }
 }
 
+/// Reads the row of the discarded entries.
 pub(crate) fn discards(overlay: &Overlay<'_>) -> Result<DiscardsRecord, StorageError> {
     decode_or_default(WHAT, overlay.value(&overlay.keys.discards())?)
 }
 
+/// Writes the pass's record of discards to its row.
 fn write(pass: &mut Pass<'_>) {
     pass.overlay.put(
         pass.overlay.keys.discards(),
@@ -203,14 +217,15 @@ fn write(pass: &mut Pass<'_>) {
     );
 }
 
-/// Applies an entry, and tells the entry's failure (the inner error) from that of the store (the outer one).
+/// Runs `apply` and catches its panic. The inner error is the entry's own failure, for which it is discarded. The outer
+/// one is a failure of this replica's store, for which no entry may be blamed.
 pub(crate) fn guard(
     pass: &mut Pass<'_>,
     apply: impl FnOnce(&mut Pass<'_>) -> Result<EntryOutcome, StorageError>,
 ) -> Result<Result<EntryOutcome, String>, StorageError> {
-    // Whoever is told of a failure drops the pass, so nobody sees what a panic left of it.
-    let ended = catch_unwind(AssertUnwindSafe(|| apply(pass)));
-    match (ended, pass.overlay.has_store_failed()) {
+    // The caller drops the pass after a failure, so no code sees what a panic has left of it.
+    let result = catch_unwind(AssertUnwindSafe(|| apply(pass)));
+    match (result, pass.overlay.has_store_failed()) {
         (Ok(Ok(applied)), _) => Ok(Ok(applied)),
         (Ok(Err(StorageError::Corrupt(reason))), false) => Ok(Err(reason)),
         (Ok(Err(error)), _) => Err(error),
@@ -228,7 +243,7 @@ pub(crate) fn guard(
     }
 }
 
-/// Applies the leader's verdict.
+/// Applies the leader's verdict: confirms the discards that it lists, and sets its culprits aside.
 ///
 /// # Errors
 /// If this replica has discarded other entries than the leader.
@@ -243,37 +258,42 @@ pub(crate) fn confirm(
         now_ns,
         ..
     } = pass;
-    // A verdict may be logged twice.
-    let theirs: Vec<u64> = verdict
+
+    // A verdict may be logged twice, so indexes that are confirmed already are left out.
+    let group_discards: Vec<u64> = verdict
         .indexes
         .iter()
         .copied()
         .filter(|index| *index > discards.confirmed_through)
         .collect();
-    let Some(last) = theirs.last().copied() else {
+    let Some(last) = group_discards.last().copied() else {
         return Ok(EntryOutcome {
             reply: Ok(Reply::default()),
             effects: Vec::new(),
         });
     };
-    let own: Vec<u64> = discards
+
+    let local_discards: Vec<u64> = discards
         .unconfirmed
         .iter()
         .map(|entry| entry.index)
         .filter(|index| *index <= last)
         .collect();
-    if own != theirs {
+    if local_discards != group_discards {
         // The rows are readable, so this must count as a divergence, which raises an alarm, and not as damage.
         let condition = Reason::ReplicaDiverged.text();
         return Err(StorageError::Corrupt(format!(
-            "{condition}{last} differ: the group discarded entries {theirs:?}, and this replica {own:?}"
+            "{condition}{last} differ: the group discarded entries {group_discards:?}, and this replica {local_discards:?}"
         )));
     }
-    discards.unconfirmed.drain(..own.len());
+
+    discards.unconfirmed.drain(..local_discards.len());
     discards.confirmed_through = last;
+
     let mut set_aside = Vec::new();
     for record in &verdict.set_aside {
         let entity = key(&record.namespace_id, &record.workflow_id);
+        // A split may have moved the entity since the verdict was made.
         if serving.serves(Slot::of(&entity.namespace_id, &entity.workflow_id).get()) {
             let record = SetAsideRecord {
                 since_ns: *now_ns,
@@ -286,6 +306,7 @@ pub(crate) fn confirm(
             set_aside.push(record);
         }
     }
+
     write(pass);
     Ok(EntryOutcome {
         reply: Ok(Reply::default()),

@@ -12,6 +12,7 @@ use crate::overlay::Overlay;
 /// Decides whether the parts of an entity stay in a command.
 pub(super) type Keep<'a> = dyn FnMut(EntityKey) -> Result<bool, StorageError> + 'a;
 
+/// Builds an entity's key.
 pub(super) fn key(namespace_id: &str, workflow_id: &str) -> EntityKey {
     EntityKey {
         namespace_id: namespace_id.to_owned(),
@@ -19,7 +20,8 @@ pub(super) fn key(namespace_id: &str, workflow_id: &str) -> EntityKey {
     }
 }
 
-/// Removes the parts of some entities from a command, and returns the places that they had. None if the command has no parts.
+/// Removes from a command the parts of the entities that `keep` rejects, and returns their former positions. None if the
+/// command is not of a kind that has parts.
 pub(super) fn retain(
     overlay: &Overlay<'_>,
     command: &mut Command,
@@ -45,43 +47,47 @@ pub(super) fn retain(
     removed.map(Some)
 }
 
-/// All entities of a command. One that is for the shard itself has the entity without a workflow id.
+/// The entities that a command names. A command for the shard itself names the entity with an empty workflow id.
 pub(super) fn named_by(
     overlay: &Overlay<'_>,
     command: &Command,
 ) -> Result<BTreeSet<EntityKey>, StorageError> {
     let mut named = BTreeSet::new();
-    let has_parts = retain(overlay, &mut command.clone(), &mut |entity| {
+    // `retain` is used only to visit the parts.
+    let removed = retain(overlay, &mut command.clone(), &mut |entity| {
         named.insert(entity);
         Ok(true)
     })?;
-    Ok(if has_parts.is_some() {
+
+    Ok(if removed.is_some() {
         named
     } else {
         [EntityKey::of(command)].into()
     })
 }
 
+/// Like `Vec::retain` with a predicate that may fail. Returns the former positions of the removed parts, in order.
 fn filter<T>(
     parts: &mut Vec<T>,
     mut keep: impl FnMut(&T) -> Result<bool, StorageError>,
 ) -> Result<Vec<usize>, StorageError> {
     let mut removed = Vec::new();
-    for (at, part) in parts.iter().enumerate() {
+    for (position, part) in parts.iter().enumerate() {
         if !keep(part)? {
-            removed.push(at);
+            removed.push(position);
         }
     }
-    let mut places = 0..;
+
+    let mut positions = 0..;
     parts.retain(|_| {
-        places
+        positions
             .next()
-            .is_some_and(|at| removed.binary_search(&at).is_err())
+            .is_some_and(|position| removed.binary_search(&position).is_err())
     });
     Ok(removed)
 }
 
-/// Who sent a message, if it is still in the outbox.
+/// The entity that sent a message, if the message is still in the outbox.
 fn sender(
     overlay: &Overlay<'_>,
     message: &AcknowledgedMessage,
@@ -89,13 +95,14 @@ fn sender(
     let Ok(source_slot) = u16::try_from(message.source_slot) else {
         return Ok(None);
     };
+
     let row = overlay.keys.message(MessageId {
         source_slot,
         sequence: message.sequence,
     });
-    let sent: Option<EntityMessage> = overlay.record(&row, "a message")?;
-    Ok(sent.map(|sent| EntityKey {
-        namespace_id: sent.source_namespace_id,
-        workflow_id: sent.source_workflow_id,
+    let stored: Option<EntityMessage> = overlay.record(&row, "a message")?;
+    Ok(stored.map(|stored| EntityKey {
+        namespace_id: stored.source_namespace_id,
+        workflow_id: stored.source_workflow_id,
     }))
 }

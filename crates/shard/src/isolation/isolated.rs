@@ -24,9 +24,10 @@ use crate::keys::after;
 use crate::overlay::Overlay;
 use crate::{Shard, decode};
 
+/// What the row is called if it does not decode.
 const WHAT: &str = "the mark of a workflow that is set aside";
 
-/// What the sender of a message is told whose destination is isolated.
+/// The outcome of a message whose destination is isolated. Its sender keeps it, and tries again later.
 pub(crate) const DEFERRED: MessageOutcome = MessageOutcome {
     outcome: Some(Outcome::Deferred(Done {})),
 };
@@ -56,7 +57,7 @@ pub fn is_background(command: &Command) -> bool {
     )
 }
 
-/// Tells a leader whose timers, messages and tasks it need not propose.
+/// A view of the isolated entities, whose timers, messages and tasks a leader need not propose.
 pub struct IsolatedEntities<'a> {
     overlay: Overlay<'a>,
     discards: DiscardsRecord,
@@ -102,6 +103,7 @@ impl Shard {
     }
 }
 
+/// Whether a discarded entry that has no verdict yet names this entity.
 fn is_unconfirmed(discards: &DiscardsRecord, entity: &EntityKey) -> bool {
     let mut named = discards
         .unconfirmed
@@ -116,6 +118,7 @@ fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, Stora
     Ok(overlay.value(&overlay.keys.set_aside(entity))?.is_some())
 }
 
+/// Whether an entity is in any of the three states of the table above.
 fn is_isolated(
     overlay: &Overlay<'_>,
     discards: &DiscardsRecord,
@@ -126,7 +129,8 @@ fn is_isolated(
         || holds::is_held(overlay, &entity.namespace_id)?)
 }
 
-/// Takes the parts of entities isolated out of a command, and returns the places that they had. Or refuses the whole command.
+/// Decides what may run of a command. Takes the parts of isolated entities out of it and returns their former positions, or
+/// refuses the whole command with the inner error.
 pub(crate) fn admit(
     pass: &mut Pass<'_>,
     command: &mut Command,
@@ -137,6 +141,7 @@ pub(crate) fn admit(
     {
         return Ok(Err(refusal));
     }
+
     if let Some(Op::RemoveNamespace(removed)) = &command.op
         && pass.level >= features::VERIFIED_SPLITS
         && split_holds_marks(pass, &removed.namespace_id)?
@@ -146,15 +151,18 @@ pub(crate) fn admit(
             "a split is moving workflows of the namespace that are set aside".into(),
         )));
     }
+
+    // Commands of clients are tried even for an entity that is set aside, so only an unconfirmed discard can stop them.
     let is_background = is_background(command);
     if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
         return Ok(Ok(Vec::new()));
     }
+
     let Pass {
         overlay, discards, ..
     } = pass;
     if let Some(Op::EraseRuns(erase)) = &mut command.op {
-        // Nobody will resume a workflow of a deleted namespace.
+        // No operator will resume a workflow of a deleted namespace, so its rows are purged without the engine.
         for execution in &erase.executions {
             let entity = entities::key(&command.namespace_id, &execution.workflow_id);
             if is_set_aside(overlay, &entity)? && !is_unconfirmed(discards, &entity) {
@@ -162,11 +170,14 @@ pub(crate) fn admit(
             }
         }
     }
+
     if let Some(removed) = entities::retain(overlay, command, &mut |entity| {
         Ok(!is_isolated(overlay, discards, &entity)?)
     })? {
         return Ok(Ok(removed));
     }
+
+    // The command has no parts, and concerns one entity.
     let entity = EntityKey::of(command);
     if is_unconfirmed(discards, &entity) {
         return Ok(Err(Error::DiscardPending));
@@ -196,7 +207,7 @@ fn split_holds_marks(pass: &Pass<'_>, namespace_id: &str) -> Result<bool, Storag
     Ok(false)
 }
 
-/// As much of the task that a command starts as its queue needs to find it.
+/// The key fields of the task that a command starts, which are all that its queue needs to find it.
 fn polled_task(command: &Command) -> Option<TaskRow> {
     let (kind, sequence, queue) = match command.op.as_ref()? {
         Op::StartWorkflowTask(start) => (
@@ -211,7 +222,9 @@ fn polled_task(command: &Command) -> Option<TaskRow> {
         ),
         _ => return None,
     };
-    let (namespace_id, task_queue) = (command.namespace_id.clone(), queue.as_ref()?.name.clone());
+
+    let namespace_id = command.namespace_id.clone();
+    let task_queue = queue.as_ref()?.name.clone();
     Some(TaskRow {
         kind: kind as i32,
         namespace_id,
@@ -221,7 +234,8 @@ fn polled_task(command: &Command) -> Option<TaskRow> {
     })
 }
 
-/// The shard's part of a command that the engine has accepted: what is done by force, and the end of being set aside.
+/// Does the shard's part of a command that the engine has accepted: carries out `force`, and ends the entity's being set
+/// aside if the command resumes, terminates or deletes it. The inner error replaces the engine's reply.
 pub(crate) fn finish(
     overlay: &mut Overlay<'_>,
     command: &Command,
@@ -231,6 +245,7 @@ pub(crate) fn finish(
     if let Some(Op::RemoveNamespace(removed)) = &command.op {
         return forget_namespace(overlay, &removed.namespace_id).map(Ok);
     }
+
     let resumes = matches!(command.op, Some(Op::ResumeWorkflow(_)));
     if !resumes && !purge::takes_force(command) {
         return Ok(Ok(()));
@@ -239,6 +254,7 @@ pub(crate) fn finish(
     if command.force && !purge::by_force(overlay, &entity, command, level, effects)? {
         return Ok(Err(Error::not_found("workflow execution not found")));
     }
+
     if is_set_aside(overlay, &entity)? {
         overlay.delete(overlay.keys.set_aside(&entity));
         effects.push(Effect::Resumed);
@@ -251,6 +267,7 @@ pub(crate) fn finish(
     Ok(Ok(()))
 }
 
+/// Deletes the set-aside marks of a namespace that is being removed.
 fn forget_namespace(overlay: &mut Overlay<'_>, namespace_id: &str) -> Result<(), StorageError> {
     for (key, value) in purge::rows_below(overlay, &overlay.keys.all_set_aside())? {
         if decode::<SetAsideRecord>(WHAT, &value)?.namespace_id == namespace_id {

@@ -28,6 +28,7 @@ struct Holder {
 }
 
 impl Heirs {
+    /// Reads the rows of children in all runs of a workflow.
     pub(super) fn read(home: &Home<'_>) -> Result<Self, StorageError> {
         let mut child_rows = Vec::new();
         home.shard.rows_of(&home.entity, &mut |row| {
@@ -57,6 +58,7 @@ impl Heirs {
         })
     }
 
+    /// The runs that have recorded this child's start.
     fn holders_of(&self, child: &ChildRecord) -> impl Iterator<Item = &Holder> {
         self.holders.get(&child.run_id).into_iter().flatten()
     }
