@@ -694,7 +694,7 @@ async fn watch<R: Runtime, M: Machine>(group: Weak<Inner<R, M>>) {
         else {
             return;
         };
-        let work = select2(quarantine.start_time(), forgotten_terms.next_withheld());
+        let work = select2(quarantine.begun(), forgotten_terms.next_withheld());
         match select2(receiver.changed(), work).await {
             Select2::First(Ok(())) => {}
             Select2::First(Err(_)) => return,

@@ -196,7 +196,7 @@ impl<R: Runtime, M: Machine> Replica for PeerCalls<R, M> {
             .map(|(id, _)| *id)
             .filter(|id| *id != metrics.id)
             .collect();
-        let are_all_caught_up = members.iter().are_all_caught_up(|id| {
+        let are_all_caught_up = members.iter().all(|id| {
             matched
                 .get(id)
                 .is_some_and(|matched| *matched == Some(applied))
@@ -487,17 +487,7 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         // The commit is withheld from openraft unless the append may match. openraft remembers a commit also from an append
         // that does not match, and would apply it to the log of the next leader if this one turns out to have diverged. The
         // same holds for the append of a deposed leader, which it rejects.
-        let may_match = {
-            let tail = self.log.tail();
-            let is_deposed = tail
-                .vote()
-                .is_some_and(|held| held.leader_id > vote.leader_id);
-            let fits = prev <= tail.last()
-                || tail
-                    .committed()
-                    .is_none_or(|committed| self.confirmed.has(vote.leader_id, committed));
-            !is_deposed && fits
-        };
+        let may_match = self.may_match(vote, prev);
         // The pacer withholds commits too, so that the follower of a busy group applies in larger batches.
         let passes_commit = may_match
             && self
@@ -529,6 +519,23 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
         let answer = answer.await.map_err(to_refusal)?;
         self.reply_to_append(answer, vote, last)
+    }
+
+    /// Whether openraft may accept an append that follows `prev`, from the leader with this vote.
+    ///
+    /// An append that begins beyond the end of this log counts too, since a pipelined one may be ahead of those that
+    /// openraft has yet to store. But then the commits here must be known to be in that leader's log.
+    fn may_match(&self, vote: Vote, prev: Option<LogId>) -> bool {
+        let tail = self.log.tail();
+        let is_deposed = tail
+            .vote()
+            .is_some_and(|held| held.leader_id > vote.leader_id);
+        let fits = prev <= tail.last()
+            || tail
+                .committed()
+                .is_none_or(|committed| self.confirmed.has(vote.leader_id, committed));
+
+        !is_deposed && fits
     }
 
     /// Encodes openraft's answer to an append that ends with `last`, and records a success as acknowledged.
@@ -845,6 +852,16 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
             return Ok(snapshot::answer(&self.current_vote()));
         }
 
+        self.install_snapshot(end, staged, position).await
+    }
+
+    /// Has openraft install a staged snapshot, whose state is at `position`. The caller holds the lock of `incoming`.
+    async fn install_snapshot(
+        &self,
+        end: End,
+        staged: StagedSnapshot,
+        position: AppliedPosition,
+    ) -> Result<Bytes, String> {
         // Appends may have overtaken the transfer, and an install would take openraft's record of what is written backwards. If the log
         // matches, this commits it, and the state is not needed. If not, it cuts what conflicts.
         let last = self.log.tail().last();
