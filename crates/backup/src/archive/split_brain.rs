@@ -49,13 +49,15 @@ impl Archive {
             Some(End {
                 successor: Some(cluster),
                 ..
+            }) if cluster == own_cluster => {}
+            Some(End {
+                successor: Some(cluster),
+                ..
             }) => {
-                if cluster != own_cluster {
-                    check.known.push(ConflictingCluster {
-                        cluster,
-                        worked_ns: None,
-                    });
-                }
+                check.known.push(ConflictingCluster {
+                    cluster,
+                    worked_ns: None,
+                });
             }
             Some(end) if end.number > last_part => {
                 check.known.push(ConflictingCluster {

@@ -80,12 +80,10 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         };
         for node in nodes {
             match node_digests.get(&node) {
-                None => drop(comparison.silent.insert(node)),
-                Some(digest) if Some(*digest) == majority_digest => {
-                    drop(comparison.agree.insert(node))
-                }
-                Some(_) => drop(comparison.differ.insert(node)),
-            }
+                None => comparison.silent.insert(node),
+                Some(digest) if Some(*digest) == majority_digest => comparison.agree.insert(node),
+                Some(_) => comparison.differ.insert(node),
+            };
         }
 
         sometimes!(

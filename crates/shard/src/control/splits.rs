@@ -393,7 +393,7 @@ mod tests {
         let half = Placement::of(4, &record).half_of(2).expect("can be split");
         assert_eq!(half, (6_144, 8_192));
         assert!(
-            !change(&mut record, &split(2, 6, half, Phase::Copying)),
+            !begin_or_advance(&mut record, &split(2, 6, half, Phase::Copying)),
             "5 is next"
         );
         let mut nobody = split(2, 5, half, Phase::Copying);
@@ -401,14 +401,20 @@ mod tests {
             .split
             .iter_mut()
             .for_each(|split| split.voters.clear());
-        assert!(!change(&mut record, &nobody), "nobody would make it");
-        assert!(change(&mut record, &split(2, 5, half, Phase::Copying)));
         assert!(
-            !change(&mut record, &split(2, 5, half, Phase::Copying)),
+            !begin_or_advance(&mut record, &nobody),
+            "nobody would make it"
+        );
+        assert!(begin_or_advance(
+            &mut record,
+            &split(2, 5, half, Phase::Copying)
+        ));
+        assert!(
+            !begin_or_advance(&mut record, &split(2, 5, half, Phase::Copying)),
             "it is there"
         );
         assert!(
-            !change(&mut record, &split(1, 6, (2_048, 4_096), Phase::Copying)),
+            !begin_or_advance(&mut record, &split(1, 6, (2_048, 4_096), Phase::Copying)),
             "one at a time"
         );
         let table = Placement::of(4, &record);
@@ -416,7 +422,10 @@ mod tests {
             (table.group_of(7_000), table.shards(), table.serving()),
             (2, 5, vec![1, 2, 3, 4])
         );
-        assert!(change(&mut record, &split(2, 5, half, Phase::Served)));
+        assert!(begin_or_advance(
+            &mut record,
+            &split(2, 5, half, Phase::Served)
+        ));
         let table = Placement::of(4, &record);
         assert_eq!(
             (
@@ -427,12 +436,15 @@ mod tests {
             (2, 5, 3)
         );
         assert!(table.under_way().is_some());
-        assert!(change(&mut record, &split(2, 5, half, Phase::Done)));
+        assert!(begin_or_advance(
+            &mut record,
+            &split(2, 5, half, Phase::Done)
+        ));
         assert!(
-            !change(&mut record, &split(2, 5, half, Phase::Served)),
+            !begin_or_advance(&mut record, &split(2, 5, half, Phase::Served)),
             "too late"
         );
-        assert!(change(
+        assert!(begin_or_advance(
             &mut record,
             &split(5, 6, (7_168, 8_192), Phase::Copying)
         ));
