@@ -1,4 +1,4 @@
-//! A way to a server whose type does not say what carries the calls.
+//! A type-erased gRPC transport.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 use tonic::body::Body;
 use tonic::client::GrpcService;
 
-type Failure = Box<dyn Error + Send + Sync>;
-type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Failure>>;
+type BoxError = Box<dyn Error + Send + Sync>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, BoxError>>;
 
-/// A connection, or a function call.
+/// A gRPC transport to a server: a network connection, or a direct call into a server in this process.
 #[derive(Clone)]
 pub struct Channel(Arc<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>);
 
@@ -25,25 +25,25 @@ impl Channel {
     where
         T: GrpcService<Body, Future: Send, Error: Send> + Clone + Send + Sync + 'static,
         T::ResponseBody:
-            tonic::codegen::Body<Data = bytes::Bytes, Error: Into<Failure>> + Send + 'static,
+            tonic::codegen::Body<Data = bytes::Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         Self(Arc::new(move |request| {
             let mut transport = transport.clone();
-            let answer = async move {
+            let response = async move {
                 poll_fn(|context| transport.poll_ready(context))
                     .await
-                    .map_err(Into::<Failure>::into)?;
-                Ok(transport
+                    .map_err(Into::<BoxError>::into)?;
+                let response = transport
                     .call(request)
                     .await
-                    .map_err(Into::<Failure>::into)?
-                    .map(Body::new))
+                    .map_err(Into::<BoxError>::into)?;
+                Ok(response.map(Body::new))
             };
-            answer.boxed()
+            response.boxed()
         }))
     }
 
-    /// A client that takes pages of any size.
+    /// A client of the workflow service that accepts responses of any size.
     #[must_use]
     pub fn workflows(&self) -> WorkflowServiceClient<Self> {
         WorkflowServiceClient::new(self.clone()).max_decoding_message_size(usize::MAX)
@@ -68,6 +68,6 @@ impl tower_service::Service<Request<Body>> for Channel {
     }
 }
 
-fn status_of(answer: Result<Response<Body>, Failure>) -> Result<Response<Body>, tonic::Status> {
-    answer.map_err(tonic::Status::from_error)
+fn status_of(result: Result<Response<Body>, BoxError>) -> Result<Response<Body>, tonic::Status> {
+    result.map_err(tonic::Status::from_error)
 }

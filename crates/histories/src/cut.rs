@@ -1,4 +1,5 @@
-//! Where a history can be cut so that a copy goes on from there, and what is open at that point.
+//! Finds the events after which a history can be cut, so that a fork continues from there, and the work that is pending
+//! at such a point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,40 +9,48 @@ use mainstay_api::temporal::history::v1::{HistoryEvent, history_event::Attribute
 
 use crate::History;
 
-/// What has begun and not ended, by the id of its first event.
+/// The work that a workflow has begun and that has not ended, by the id of the event that began it.
 #[derive(Default)]
-pub(crate) struct Open {
-    /// With their types.
+pub(crate) struct PendingWork {
+    /// The scheduled activities, with the names of their types.
     pub(crate) activities: BTreeMap<i64, String>,
+    /// The child workflows that have started.
     pub(crate) children: BTreeMap<i64, WorkflowExecution>,
+    /// The part of `activities` that has a started event.
     started_activities: BTreeSet<i64>,
-    /// Requests to other workflows, and Nexus operations: their answers go to the original.
+    /// Starts of children, signals and cancel requests to other workflows, and Nexus operations. Their responses go to
+    /// the original workflow, so a fork would wait for ever.
     requests: BTreeSet<i64>,
 }
 
-impl Open {
+impl PendingWork {
+    /// The work that is pending after these events.
     pub(crate) fn after(events: &[HistoryEvent]) -> Self {
-        let mut open = Self::default();
-        events.iter().for_each(|event| open.take(event));
-        open
+        let mut pending = Self::default();
+        for event in events {
+            pending.apply(event);
+        }
+        pending
     }
 
-    fn take(&mut self, event: &HistoryEvent) {
+    fn apply(&mut self, event: &HistoryEvent) {
         let id = event.event_id;
         match &event.attributes {
-            Some(A::ActivityTaskScheduledEventAttributes(a)) => drop(
-                self.activities
-                    .insert(id, a.activity_type.clone().unwrap_or_default().name),
-            ),
+            Some(A::ActivityTaskScheduledEventAttributes(a)) => {
+                let activity_type = a.activity_type.clone().unwrap_or_default();
+                self.activities.insert(id, activity_type.name);
+            }
             Some(A::ActivityTaskStartedEventAttributes(a)) => {
-                _ = self.started_activities.insert(a.scheduled_event_id)
+                self.started_activities.insert(a.scheduled_event_id);
             }
             Some(
                 A::StartChildWorkflowExecutionInitiatedEventAttributes(_)
                 | A::SignalExternalWorkflowExecutionInitiatedEventAttributes(_)
                 | A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(_)
                 | A::NexusOperationScheduledEventAttributes(_),
-            ) => _ = self.requests.insert(id),
+            ) => {
+                self.requests.insert(id);
+            }
             Some(A::ChildWorkflowExecutionStartedEventAttributes(a)) => {
                 self.requests.remove(&a.initiated_event_id);
                 self.children.insert(
@@ -50,20 +59,20 @@ impl Open {
                 );
             }
             other => {
-                let Some(first) = other.as_ref().and_then(ended) else {
+                let Some(work_id) = other.as_ref().and_then(id_of_ended_work) else {
                     return;
                 };
-                self.activities.remove(&first);
-                self.children.remove(&first);
-                self.started_activities.remove(&first);
-                self.requests.remove(&first);
+                self.activities.remove(&work_id);
+                self.children.remove(&work_id);
+                self.started_activities.remove(&work_id);
+                self.requests.remove(&work_id);
             }
         }
     }
 }
 
-/// The first event of what an event ends.
-fn ended(attributes: &A) -> Option<i64> {
+/// If an event ends pending work, returns the id of the event that began that work.
+fn id_of_ended_work(attributes: &A) -> Option<i64> {
     Some(match attributes {
         A::ActivityTaskCompletedEventAttributes(a) => a.scheduled_event_id,
         A::ActivityTaskFailedEventAttributes(a) => a.scheduled_event_id,
@@ -87,19 +96,20 @@ fn ended(attributes: &A) -> Option<i64> {
     })
 }
 
-/// The last event that a copy keeps.
+/// A point at which a history can be cut.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CutPoint {
-    /// The last event that is kept.
+    /// The id of the last event that is kept.
     pub event: usize,
-    /// Why it is not the one that was asked for.
+    /// Why the cut is not at the requested event, if it is not.
     pub reason: Option<&'static str>,
 }
 
 impl History {
-    /// The nearest possible cut at or before an event. None if the workflow never got a task.
+    /// The nearest possible cut at or before the event `requested`, but not before the first workflow task was scheduled.
+    /// `None` if the workflow never got a task.
     #[must_use]
-    pub fn cut(&self, wanted: usize) -> Option<CutPoint> {
+    pub fn cut(&self, requested: usize) -> Option<CutPoint> {
         let first = 1 + self
             .events()
             .iter()
@@ -108,28 +118,46 @@ impl History {
             event: first,
             reason: Some("it comes before the first workflow task"),
         };
-        let (mut open, mut is_in_commands) = (Open::default(), false);
-        for (event, id) in self.events().iter().zip(1..=wanted) {
-            open.take(event);
-            is_in_commands = (is_in_commands || self.kind(id) == EventType::WorkflowTaskCompleted)
-                && Self::is_of_command(self.kind(id + 1));
-            cut.reason = match () {
-                () if id < first => continue,
-                () if self.ends_run(id) => Some("it ends the run"),
-                () if is_in_commands => Some("it is among the commands of a workflow task"),
-                () if !open.started_activities.is_empty() => {
-                    Some("it is between the start and the end of an activity")
-                }
-                () if !open.requests.is_empty() => {
-                    Some("the workflow waits there for an answer that goes to the original")
-                }
-                () => None,
-            };
+
+        let mut pending = PendingWork::default();
+        let mut is_in_commands = false;
+        for (event, id) in self.events().iter().zip(1..=requested) {
+            pending.apply(event);
+
+            // A workflow task's completion and the events of its commands are written together, and must stay together.
+            let is_in_completed_task =
+                is_in_commands || self.kind(id) == EventType::WorkflowTaskCompleted;
+            is_in_commands = is_in_completed_task && Self::is_of_command(self.kind(id + 1));
+            if id < first {
+                continue;
+            }
+
+            cut.reason = self.obstacle_to_cut(id, is_in_commands, &pending);
             if cut.reason.is_none() {
                 cut.event = id;
             }
         }
         Some(cut)
+    }
+
+    /// Why the history cannot be cut after the event `id`, if it cannot.
+    fn obstacle_to_cut(
+        &self,
+        id: usize,
+        is_in_commands: bool,
+        pending: &PendingWork,
+    ) -> Option<&'static str> {
+        if self.ends_run(id) {
+            Some("it ends the run")
+        } else if is_in_commands {
+            Some("it is among the commands of a workflow task")
+        } else if !pending.started_activities.is_empty() {
+            Some("it is between the start and the end of an activity")
+        } else if !pending.requests.is_empty() {
+            Some("the workflow waits there for an answer that goes to the original")
+        } else {
+            None
+        }
     }
 
     /// Whether the run waits only for calls from outside: it is open, with no task, activity, timer, child or request.
@@ -143,16 +171,19 @@ impl History {
         };
         let has_timers = count(&[EventType::TimerStarted])
             > count(&[EventType::TimerFired, EventType::TimerCanceled]);
-        let (open, last) = (Open::after(self.events()), self.events().len());
-        let has_answered = self
+
+        let last = self.events().len();
+        let ends_with_completed_task = self
             .completed_tasks()
             .last()
-            .is_some_and(|task| task.last == last)
-            && !self.ends_run(last);
-        has_answered
+            .is_some_and(|task| task.last == last);
+        let pending = PendingWork::after(self.events());
+
+        ends_with_completed_task
+            && !self.ends_run(last)
             && !has_timers
-            && open.activities.is_empty()
-            && open.children.is_empty()
-            && open.requests.is_empty()
+            && pending.activities.is_empty()
+            && pending.children.is_empty()
+            && pending.requests.is_empty()
     }
 }

@@ -1,4 +1,5 @@
-//! Forks: a copy of a workflow as it was at an earlier event goes on in another namespace or server. The source is only read.
+//! Forks a workflow: a copy, as it was at an earlier event, continues in another namespace or server. The source is only
+//! read.
 //!
 //! (Rules: docs/internals/testing-workflows.md, "Fork".)
 
@@ -15,8 +16,8 @@ use mainstay_api::temporal::history::v1::{
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::cut::Open;
-use crate::{Channel, History};
+use crate::cut::PendingWork;
+use crate::{Channel, CutPoint, History};
 
 /// Bounds the reads for a large or damaged tree of children.
 const WORKFLOWS_MAX: usize = 1_000;
@@ -37,24 +38,24 @@ pub struct Request {
     pub event: usize,
     /// The id of the fork.
     pub workflow_id: String,
-    /// Whether it waits until somebody unpauses it.
+    /// Whether the fork starts paused.
     pub is_paused: bool,
-    /// Whether the signals behind the cut are delivered again.
+    /// Whether the signals after the cut are delivered again.
     pub reapplies_signals: bool,
     /// Whether open children are forked too. They keep their ids, so this needs another namespace.
     pub forks_children: bool,
-    /// Who asks.
+    /// The caller's identity, which is passed to the import.
     pub identity: String,
 }
 
-/// A workflow that goes on as a fork.
+/// The result of forking one workflow.
 #[derive(Debug)]
 pub struct ForkOutcome {
-    /// At the target.
+    /// The fork's workflow id and run id at the target.
     pub execution: WorkflowExecution,
-    /// The last event that it has kept.
+    /// The id of the last event that the fork has kept.
     pub event: usize,
-    /// Why that is not the one that was asked for.
+    /// Why the cut is not at the requested event, if it is not.
     pub reason: Option<&'static str>,
     /// The types of the activities that run again.
     pub activities: Vec<String>,
@@ -62,7 +63,7 @@ pub struct ForkOutcome {
     pub terminated_children: Vec<String>,
 }
 
-/// Why there is no fork.
+/// Why a fork failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The source refused, or has no such history.
@@ -71,9 +72,9 @@ pub enum Error {
     /// The target refused a workflow.
     #[error("workflow {workflow_id}: {}", .status.message())]
     Target {
-        /// Which one.
+        /// The id of the refused workflow.
         workflow_id: String,
-        /// Why.
+        /// The target's error.
         status: Status,
         /// The ids of the children that were forked before.
         forked: Vec<String>,
@@ -81,13 +82,25 @@ pub enum Error {
 }
 
 /// One workflow of a fork, ready to be imported.
-struct Part {
-    shown: ForkOutcome,
+struct PlannedFork {
+    /// Complete but for the run id, which the target assigns.
+    outcome: ForkOutcome,
     events: Vec<Bytes>,
     fork: Fork,
 }
 
-/// Answers the fork, and behind it the forks of its children.
+/// A run that is to be forked, and whose children have not been examined yet.
+struct SourceRun {
+    history: History,
+    cut: CutPoint,
+    /// The workflow id of its fork.
+    workflow_id: String,
+    /// The workflow id of its parent's fork. `None` for the workflow that the request names.
+    parent_id: Option<String>,
+}
+
+/// Forks a workflow and, if requested, its open children. The result begins with the requested workflow, and lists
+/// parents before their children.
 ///
 /// # Errors
 /// If the source refuses, nothing has changed. If the target does, children may have been forked.
@@ -96,21 +109,19 @@ pub async fn fork(
     target: &Place,
     request: &Request,
 ) -> Result<Vec<ForkOutcome>, Error> {
+    let planned = plan(source, request).await.map_err(Error::Source)?;
+
+    // Children are imported first, since a parent looks for them as soon as it exists.
     let mut done: Vec<ForkOutcome> = Vec::new();
-    // A parent asks for its children as soon as it is there.
-    for Part {
-        mut shown,
+    for PlannedFork {
+        mut outcome,
         events,
         fork,
-    } in plan(source, request)
-        .await
-        .map_err(Error::Source)?
-        .into_iter()
-        .rev()
+    } in planned.into_iter().rev()
     {
         let import = ImportWorkflowRequest {
             namespace: target.namespace.clone(),
-            workflow_id: shown.execution.workflow_id.clone(),
+            workflow_id: outcome.execution.workflow_id.clone(),
             history: Some(RawHistory { events }),
             reason: format!(
                 "fork of workflow {} in namespace {}",
@@ -120,7 +131,8 @@ pub async fn fork(
             fork: Some(fork),
             ..ImportWorkflowRequest::default()
         };
-        let made = target
+
+        let response = target
             .server
             .admin()
             .import_workflow(import)
@@ -131,19 +143,20 @@ pub async fn fork(
                     .map(|child| child.execution.workflow_id.clone())
                     .collect();
                 Error::Target {
-                    workflow_id: shown.execution.workflow_id.clone(),
+                    workflow_id: outcome.execution.workflow_id.clone(),
                     status,
                     forked,
                 }
             })?;
-        shown.execution.run_id = made.into_inner().run_id;
-        done.insert(0, shown);
+
+        outcome.execution.run_id = response.into_inner().run_id;
+        done.insert(0, outcome);
     }
     Ok(done)
 }
 
-/// Parents come before their children.
-async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
+/// Reads the source, and prepares the import of each workflow. Parents come before their children.
+async fn plan(source: &Place, request: &Request) -> Result<Vec<PlannedFork>, Status> {
     let history = History::read(&source.server, &source.namespace, &request.execution).await?;
     let length = history.events().len();
     if !(1..=length).contains(&request.event) {
@@ -152,73 +165,104 @@ async fn plan(source: &Place, request: &Request) -> Result<Vec<Part>, Status> {
             request.event
         )));
     }
-    let unbegun = || {
-        Status::failed_precondition(
+
+    let Some(cut) = history.cut(request.event) else {
+        return Err(Status::failed_precondition(
             "the workflow has had no workflow task yet: start a new one instead",
-        )
+        ));
     };
-    let cut = history.cut(request.event).ok_or_else(unbegun)?;
+    // All descendants are cut at the time of this event.
     let event_ns = history.time_ns(cut.event);
-    let (mut parts, mut todo) = (
-        Vec::new(),
-        vec![(history, cut, request.workflow_id.clone(), None)],
-    );
-    while let Some((history, cut, workflow_id, parent_id)) = todo.pop() {
-        let open = Open::after(&history.events()[..cut.event]);
-        let mut fork = Fork {
-            event_ns,
-            is_paused: request.is_paused,
-            forked_children: Vec::new(),
-        };
+
+    let mut planned = Vec::new();
+    let mut todo = vec![SourceRun {
+        history,
+        cut,
+        workflow_id: request.workflow_id.clone(),
+        parent_id: None,
+    }];
+    while let Some(run) = todo.pop() {
+        let pending = PendingWork::after(&run.history.events()[..run.cut.event]);
+
+        let mut forked_children = Vec::new();
         let mut terminated_children = Vec::new();
-        for (initiated, child) in open.children {
-            let is_wanted = request.forks_children && parts.len() + todo.len() < WORKFLOWS_MAX;
-            let then = if is_wanted {
-                run_at(source, child.clone(), event_ns).await?
+        for (initiated_event_id, child) in pending.children {
+            let is_wanted = request.forks_children && planned.len() + todo.len() < WORKFLOWS_MAX;
+            let child_cut = if is_wanted {
+                cut_at_time(source, child.clone(), event_ns).await?
             } else {
                 None
             };
-            let events_by_then = |run: &History| {
-                (1..=run.events().len())
-                    .take_while(|id| run.time_ns(*id) <= event_ns)
-                    .count()
+            let Some((history, cut)) = child_cut else {
+                terminated_children.push(child.workflow_id);
+                continue;
             };
-            match then.and_then(|run| Some((run.cut(events_by_then(&run))?, run))) {
-                Some((cut, run)) => {
-                    fork.forked_children.push(initiated);
-                    todo.push((run, cut, child.workflow_id, Some(workflow_id.clone())));
-                }
-                None => terminated_children.push(child.workflow_id),
-            }
+
+            forked_children.push(initiated_event_id);
+            todo.push(SourceRun {
+                history,
+                cut,
+                workflow_id: child.workflow_id,
+                parent_id: Some(run.workflow_id.clone()),
+            });
         }
+
+        let SourceRun {
+            history,
+            cut,
+            workflow_id,
+            parent_id,
+        } = run;
+        let child_cut_ns = parent_id.is_some().then_some(event_ns);
         let mut events = detached(&history, cut.event, &workflow_id, parent_id.as_deref());
         events.extend(later_messages(
             &history,
             cut.event,
-            parent_id.is_some().then_some(event_ns),
+            child_cut_ns,
             request.reapplies_signals,
         ));
-        let execution = WorkflowExecution {
-            workflow_id,
-            run_id: String::new(),
-        };
-        let activities = open.activities.into_values().collect();
-        parts.push(Part {
-            shown: ForkOutcome {
-                execution,
+
+        planned.push(PlannedFork {
+            outcome: ForkOutcome {
+                execution: WorkflowExecution {
+                    workflow_id,
+                    run_id: String::new(),
+                },
                 event: cut.event,
                 reason: cut.reason,
-                activities,
+                activities: pending.activities.into_values().collect(),
                 terminated_children,
             },
             events,
-            fork,
+            fork: Fork {
+                event_ns,
+                is_paused: request.is_paused,
+                forked_children,
+            },
         });
     }
-    Ok(parts)
+    Ok(planned)
 }
 
-/// The run of a chain that was the current one at a time. None if it has been deleted.
+/// Reads the run of a child that was current at `time_ns`, and cuts it at that time. `None` if the run has been deleted,
+/// or never got a workflow task.
+async fn cut_at_time(
+    source: &Place,
+    child: WorkflowExecution,
+    time_ns: i64,
+) -> Result<Option<(History, CutPoint)>, Status> {
+    let Some(run) = run_at(source, child, time_ns).await? else {
+        return Ok(None);
+    };
+
+    let events_by_then = (1..=run.events().len())
+        .take_while(|id| run.time_ns(*id) <= time_ns)
+        .count();
+    Ok(run.cut(events_by_then).map(|cut| (run, cut)))
+}
+
+/// Follows a chain of runs from `execution` to the one that was current at `time_ns`. `None` if a run on the way has been
+/// deleted, or the chain is too long.
 async fn run_at(
     source: &Place,
     mut execution: WorkflowExecution,
@@ -229,7 +273,8 @@ async fn run_at(
             Err(status) if status.code() == Code::NotFound => break,
             run => run?,
         };
-        let next = match run
+
+        let next_run_id = match run
             .events()
             .last()
             .and_then(|last| last.attributes.as_ref())
@@ -240,16 +285,18 @@ async fn run_at(
             Some(A::WorkflowExecutionTimedOutEventAttributes(a)) => &a.new_execution_run_id,
             _ => "",
         };
-        if next.is_empty() || run.time_ns(run.events().len()) > time_ns {
+        if next_run_id.is_empty() || run.time_ns(run.events().len()) > time_ns {
             return Ok(Some(run));
         }
-        execution.run_id = next.to_owned();
+        execution.run_id = next_run_id.to_owned();
     }
     Ok(None)
 }
 
-/// The events up to a cut, without whoever waits for the original. They are changed, and not only the run's state, since a reset reads
-/// them again.
+/// The events up to the id `last`, without the references to what waits for the original: its callbacks, and its parent
+/// unless that is forked as `parent_id`. The cron schedule is removed too.
+///
+/// It would not be enough to change the fork's state, since a reset rebuilds the state from the events.
 fn detached(
     history: &History,
     last: usize,
@@ -263,19 +310,19 @@ fn detached(
                 a.workflow_id = workflow_id.into();
                 a.completion_callbacks.clear();
                 a.cron_schedule.clear();
+
                 // Go's zero time, in the year 1, stood for no deadline.
                 a.workflow_execution_expiration_time
                     .take_if(|time| time.seconds < 0);
+
                 if let (Some(parent), Some(parent_id)) =
                     (&mut a.parent_workflow_execution, parent_id)
                 {
                     parent.workflow_id = parent_id.into();
                 } else {
-                    (
-                        a.parent_workflow_execution,
-                        a.root_workflow_execution,
-                        a.parent_initiated_event_id,
-                    ) = (None, None, 0);
+                    a.parent_workflow_execution = None;
+                    a.root_workflow_execution = None;
+                    a.parent_initiated_event_id = 0;
                     a.parent_workflow_namespace.clear();
                     a.parent_workflow_namespace_id.clear();
                 }
@@ -299,6 +346,7 @@ fn detached(
         }
         event.encode_to_vec().into()
     };
+
     history
         .events()
         .iter()
@@ -308,14 +356,17 @@ fn detached(
         .collect()
 }
 
-/// As events without an id, which an import writes behind its own. `child_ns`: when a child is forked. It keeps the signals and the cancel
-/// request that had arrived by then and waited behind a workflow task, since their senders were told so. Later ones of workflows come from
-/// their forks.
+/// The signals and cancel requests after the event `last` that the fork receives. They are returned as events without an
+/// id, which an import appends to the events that it writes itself.
+///
+/// `child_cut_ns` is the time of the cut if the workflow is forked as a child. A child keeps the messages that had arrived
+/// by then and were buffered behind a workflow task, since their senders got an acknowledgement. Later signals of other
+/// workflows are not reapplied to it: the forks of those workflows send them again.
 fn later_messages(
     history: &History,
     last: usize,
-    child_ns: Option<i64>,
-    reapplies: bool,
+    child_cut_ns: Option<i64>,
+    reapplies_signals: bool,
 ) -> impl Iterator<Item = Bytes> {
     history
         .events()
@@ -325,20 +376,21 @@ fn later_messages(
         .filter_map(move |(event, id)| {
             let is_reapplied = match event.attributes.as_ref()? {
                 A::WorkflowExecutionSignaledEventAttributes(signal) => {
-                    reapplies
-                        && (child_ns.is_none() || signal.external_workflow_execution.is_none())
+                    reapplies_signals
+                        && (child_cut_ns.is_none() || signal.external_workflow_execution.is_none())
                 }
                 A::WorkflowExecutionCancelRequestedEventAttributes(_) => false,
                 _ => return None,
             };
-            let has_arrived = child_ns.is_some_and(|ns| history.time_ns(id) <= ns);
-            (has_arrived || is_reapplied).then(|| {
-                HistoryEvent {
-                    event_id: 0,
-                    ..event.clone()
-                }
-                .encode_to_vec()
-                .into()
-            })
+            let has_arrived = child_cut_ns.is_some_and(|ns| history.time_ns(id) <= ns);
+            if !has_arrived && !is_reapplied {
+                return None;
+            }
+
+            let buffered = HistoryEvent {
+                event_id: 0,
+                ..event.clone()
+            };
+            Some(buffered.encode_to_vec().into())
         })
 }

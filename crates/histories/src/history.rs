@@ -13,11 +13,11 @@ use tonic::Status;
 
 use crate::Channel;
 
-/// A run's events from the first on, each with its position as its id.
+/// The events of one run, from its start. The id of an event is its position, counted from 1.
 #[derive(Clone, Debug)]
 pub struct History {
     events: Vec<HistoryEvent>,
-    /// As they came, with the fields that this release does not know.
+    /// The events as they were received, including the fields that this release does not know.
     encoded: Vec<Bytes>,
     started: WorkflowExecutionStartedEventAttributes,
 }
@@ -29,32 +29,35 @@ pub struct CompletedTask {
     pub started: usize,
     /// Its WorkflowTaskCompleted event. The events of its commands follow.
     pub completed: usize,
-    /// The last of those, or the same as `completed`.
+    /// The last event of its commands, or `completed` if it has none.
     pub last: usize,
 }
 
 impl History {
-    /// Takes encoded events. Those without an id at the end had not been written yet, and are left out.
+    /// Decodes a history. It ends before the first event without an id, which the server has buffered and not written yet.
     ///
     /// # Errors
-    /// If they are not a history from its start on.
+    /// If an event cannot be decoded, the ids do not count up from 1, or the first event is not a workflow's start.
     pub fn new(mut encoded: Vec<Bytes>) -> Result<Self, Status> {
         let mut events = Vec::new();
         for (event, id) in encoded.iter().zip(1..) {
-            let event = HistoryEvent::decode(event.clone());
-            match event.map_err(|error| {
+            let event = HistoryEvent::decode(event.clone()).map_err(|error| {
                 Status::invalid_argument(format!("event {id} cannot be read: {error}"))
-            })? {
-                event if event.event_id == id => events.push(event),
-                event if event.event_id == 0 => break,
-                HistoryEvent { event_id, .. } => {
-                    return Err(Status::invalid_argument(format!(
-                        "the history has event {event_id} where {id} should be"
-                    )));
-                }
+            })?;
+
+            let event_id = event.event_id;
+            if event_id == 0 {
+                break;
             }
+            if event_id != id {
+                return Err(Status::invalid_argument(format!(
+                    "the history has event {event_id} where {id} should be"
+                )));
+            }
+            events.push(event);
         }
         encoded.truncate(events.len());
+
         match events.first().and_then(|first| first.attributes.clone()) {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => Ok(Self {
                 events,
@@ -70,18 +73,18 @@ impl History {
     /// Reads a run's history. An empty run id means the current run.
     ///
     /// # Errors
-    /// The server's refusal.
+    /// If the server fails a call, or returns an invalid history.
     pub async fn read(
         server: &Channel,
         namespace: &str,
         execution: &WorkflowExecution,
     ) -> Result<Self, Status> {
-        let (namespace, execution) = (namespace.to_owned(), Some(execution.clone()));
         let mut request = GetWorkflowExecutionHistoryRequest {
-            namespace,
-            execution,
+            namespace: namespace.to_owned(),
+            execution: Some(execution.clone()),
             ..Default::default()
         };
+
         let mut events = Vec::new();
         loop {
             let page = server
@@ -97,19 +100,19 @@ impl History {
         }
     }
 
-    /// Never empty.
+    /// The decoded events. There is at least one.
     #[must_use]
     pub fn events(&self) -> &[HistoryEvent] {
         &self.events
     }
 
-    /// The same as they came.
+    /// The events as they were received, including the fields that this release does not know.
     #[must_use]
     pub fn encoded(&self) -> &[Bytes] {
         &self.encoded
     }
 
-    /// The first event.
+    /// The attributes of the first event.
     #[must_use]
     pub fn started(&self) -> &WorkflowExecutionStartedEventAttributes {
         &self.started
@@ -124,10 +127,10 @@ impl History {
             .map_or("", |kind| &kind.name)
     }
 
-    /// The run's id, as far as events tell it.
+    /// The run's id according to its events: the new run id of the last reset, or else the original run id.
     #[must_use]
     pub fn run_id(&self) -> &str {
-        let of_reset = self
+        let run_id_of_reset = self
             .events
             .iter()
             .rev()
@@ -139,7 +142,7 @@ impl History {
                 }
                 _ => None,
             });
-        of_reset.unwrap_or(&self.started.original_execution_run_id)
+        run_id_of_reset.unwrap_or(&self.started.original_execution_run_id)
     }
 
     /// The type of an event; unspecified if there is none with this id.
@@ -171,7 +174,7 @@ impl History {
             )
     }
 
-    /// In their order.
+    /// The workflow tasks that a worker completed, in the order of the history.
     #[must_use]
     pub fn completed_tasks(&self) -> Vec<CompletedTask> {
         let task = |(event, completed): (&HistoryEvent, usize)| {
@@ -179,7 +182,8 @@ impl History {
             else {
                 return None;
             };
-            let commands = (completed + 1..)
+
+            let command_events = (completed + 1..)
                 .take_while(|id| Self::is_of_command(self.kind(*id)))
                 .count();
             let started = usize::try_from(a.started_event_id)
@@ -188,13 +192,14 @@ impl History {
             Some(CompletedTask {
                 started,
                 completed,
-                last: completed + commands,
+                last: completed + command_events,
             })
         };
         self.events.iter().zip(1..).filter_map(task).collect()
     }
 
-    /// Whether commands and messages of a workflow task write events of this type, right behind its WorkflowTaskCompleted event.
+    /// Whether the commands and messages of a workflow task produce events of this type, which directly follow its
+    /// WorkflowTaskCompleted event.
     #[must_use]
     pub fn is_of_command(kind: E) -> bool {
         is_closing_command(kind)

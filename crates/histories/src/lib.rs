@@ -1,5 +1,5 @@
-//! Histories as a client of the API sees them: read from any server, taken apart into workflow tasks, cut, and forked. The command line and
-//! the web interface share it.
+//! Workflow histories on the client side of the API: reads them from any server, splits them into workflow tasks, and
+//! cuts and forks them. The command line and the web interface share this crate.
 
 mod channel;
 mod cut;

@@ -15,17 +15,18 @@ const ALL: [(&str, Kind); 5] = [
     ("BenchDatetime", Kind::Datetime),
     ("BenchBool", Kind::Bool),
 ];
-/// Different values of the keyword.
+/// The number of distinct values of `BenchKeyword`.
 pub(crate) const KEYWORDS: u64 = 1_000;
 
-/// Adds to the namespace what the load will set.
+/// Adds the search attributes that the load will set to the namespace.
 pub(crate) async fn add(server: &Server, options: &Options) -> Result<(), String> {
     if options.search_attributes == 0 {
         return Ok(());
     }
-    let wanted = ALL.iter().take(options.search_attributes);
+
+    let attributes = ALL.iter().take(options.search_attributes);
     let request = AddSearchAttributesRequest {
-        search_attributes: wanted
+        search_attributes: attributes
             .map(|(name, kind)| (name.to_string(), *kind as i32))
             .collect(),
         namespace: options.namespace.clone(),
@@ -38,8 +39,12 @@ pub(crate) async fn add(server: &Server, options: &Options) -> Result<(), String
         .map_err(|status| format!("no search attributes: {status}"))
 }
 
-/// Those of one workflow.
+/// The values of the first `count` search attributes for the workflow with this number.
 pub(crate) fn of(count: usize, number: u64) -> Option<SearchAttributes> {
+    if count == 0 {
+        return None;
+    }
+
     let value = |kind: Kind| match kind {
         Kind::Keyword => format!("\"k{}\"", number % KEYWORDS),
         Kind::Int => number.to_string(),
@@ -50,7 +55,7 @@ pub(crate) fn of(count: usize, number: u64) -> Option<SearchAttributes> {
     let fields = ALL.iter().take(count);
     let fields =
         fields.map(|(name, kind)| (name.to_string(), payload("json/plain", value(*kind).into())));
-    (count > 0).then(|| SearchAttributes {
+    Some(SearchAttributes {
         indexed_fields: fields.collect(),
     })
 }

@@ -1,8 +1,8 @@
 //! A load generator for anything that speaks Temporal's gRPC API.
 //!
-//! A number of clients start workflows and wait for their results, one after the other (a closed loop). Their workers run in the
-//! same process and are as thin as can be: a workflow runs N activities in sequence, and each result says how many ran, so that
-//! every result is checked. It knows nothing of the server but a way to it and, for its costs, its process id.
+//! A number of clients start workflows and wait for their results, one after the other (a closed loop). Minimal workers
+//! run in the same process. A workflow runs N activities in sequence and returns how many ran, so every result is checked.
+//! The generator needs only a way to connect to the server and, to report CPU time and memory, its process id.
 
 mod attributes;
 mod lists;
@@ -26,7 +26,7 @@ use mainstay_calendar::durations::{fractional_seconds, parse_or_number};
 pub use lists::Lists;
 use load::Load;
 pub use pages::Pages;
-use process::Process;
+use process::{CpuMeter, Process};
 pub use reach::{ConnectFuture, Connection, Headers, Reach, page};
 pub use report::Report;
 use server::Server;
@@ -91,6 +91,7 @@ pub struct Options {
     pub pid: Option<u32>,
 }
 
+/// Parses `--open-delay`: a number of seconds, or a duration of whole seconds.
 fn whole_seconds(text: &str) -> Result<u32, String> {
     let span = parse_or_number(text, Duration::from_secs(1))?;
     let seconds = u32::try_from(span.as_secs())
@@ -99,58 +100,61 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| format!("it must be whole seconds, at most {}", u32::MAX))
 }
 
-/// Runs the load; blocks until it ended.
+/// Runs the load, and blocks until it has ended.
 ///
 /// # Errors
-/// If the server cannot be reached or the options make no sense, as a sentence.
-pub fn run(options: Options, way: &Arc<dyn Reach>) -> Result<Report, String> {
+/// A sentence for the user, if the server cannot be reached or the options are invalid.
+pub fn run(options: Options, reach: &Arc<dyn Reach>) -> Result<Report, String> {
     if options.clients == 0 || options.connections == 0 {
         return Err("--clients and --connections must be at least 1".into());
     }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| format!("no threads: {error}"))?;
-    let report = runtime.block_on(measure(Arc::new(options), way));
-    // Pollers may wait for a minute; nobody needs their answers.
+
+    let report = runtime.block_on(measure(Arc::new(options), reach));
+    // Long polls may be pending for a minute, and their responses are not needed.
     runtime.shutdown_background();
     report
 }
 
-async fn measure(options: Arc<Options>, way: &Arc<dyn Reach>) -> Result<Report, String> {
-    let server = Arc::new(
-        Server::connect(
-            way,
-            &options.namespace,
-            options.connections,
-            options.payload,
-        )
-        .await?,
-    );
+async fn measure(options: Arc<Options>, reach: &Arc<dyn Reach>) -> Result<Report, String> {
+    let server = Server::connect(
+        reach,
+        &options.namespace,
+        options.connections,
+        options.payload,
+    )
+    .await?;
+    let server = Arc::new(server);
     attributes::add(&server, &options).await?;
     load::leave_open(&server, &options).await?;
+
     workers::start(&server, &options);
     let process = options.pid.map(Process::of).transpose()?;
     let load = Load::start(server.clone(), options.clone());
     tokio::time::sleep(Duration::from_secs_f64(options.warmup.max(0.0))).await;
-    let written = writes::begin(way, &options.metrics).await?;
-    let before = process.as_ref().map(Process::cpu);
+
+    let counters_before = writes::begin(reach, &options.metrics).await?;
+    let cpu_meter = process.as_ref().map(Process::meter_cpu);
     load.begin();
     let measured = load.end().await;
-    let server_cpu = process
-        .as_ref()
-        .zip(before)
-        .map(|(process, before)| process.cpu().saturating_sub(before));
+    let server_cpu = cpu_meter.map(CpuMeter::used);
     let memory = process.as_ref().and_then(Process::memory);
+
     let mut report = Report::new(&options, measured, server_cpu, memory);
     let completed = report.completed();
-    report = report.with_writes(writes::end(way, written, completed).await?);
+    report = report.with_writes(writes::end(reach, counters_before, completed).await?);
+
+    // Lists and pages are measured on the workflows that the load has left in the server.
     if options.lists {
         report = report.with_lists(lists::measure(&server, &options).await?);
     }
     if let Some(address) = &options.ui {
-        report = report.with_pages(pages::measure(way, address, &options).await?);
+        report = report.with_pages(pages::measure(reach, address, &options).await?);
     }
     Ok(report)
 }

@@ -1,4 +1,4 @@
-//! How long lists and counts take on what the server holds: each asked many times, one after the other.
+//! Measures the latency of list and count calls on the server's workflows. Each query is repeated sequentially.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -11,82 +11,114 @@ use crate::Options;
 use crate::server::{Client, Server};
 
 const PAGE_SIZE: i32 = 100;
-/// Each list is asked for this often, but not longer than [`ASKED_FOR`].
-const TIMES: usize = 200;
-const ASKED_FOR: Duration = Duration::from_secs(10);
+/// Each query is repeated this often, unless [`TIME_PER_QUERY_MAX`] runs out first.
+const REPETITIONS: usize = 200;
+const TIME_PER_QUERY_MAX: Duration = Duration::from_secs(10);
 
-/// One list or count, and how long its answers took.
+/// The call that evaluates a filter.
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    /// The first page of `ListWorkflowExecutions`.
+    Page,
+    /// `CountWorkflowExecutions`.
+    Count,
+}
+
+impl Call {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Page => "page",
+            Self::Count => "count",
+        }
+    }
+}
+
+/// The measurements of one query.
 #[derive(Debug)]
-struct Answers {
-    what: &'static str,
+struct QueryTimings {
+    call: Call,
     filter: String,
-    /// Ascending.
-    took: Vec<Duration>,
-    /// Rows of a page, or what was counted.
-    found: i64,
-    /// Whether a page said that more may follow.
-    more: bool,
+    /// In ascending order.
+    latencies: Vec<Duration>,
+    /// The number of rows on the page, or the count.
+    matches: i64,
+    has_next_page: bool,
+    /// The server's query plan. Empty if it does not explain queries.
     plan: String,
 }
 
-/// What the server needed for lists.
+/// The latencies of list and count calls.
 #[derive(Debug, Default)]
-pub struct Lists(Vec<Answers>);
+pub struct Lists(Vec<QueryTimings>);
 
-/// Measures all lists and counts.
+/// Measures a fixed set of queries.
 pub(crate) async fn measure(server: &Server, options: &Options) -> Result<Lists, String> {
     let mut client = server.client();
-    let kind = format!(
+    let of_type = format!(
         "WorkflowType = '{}'",
         crate::load::workflow_type(options, 0)
     );
-    let questions = [
-        ("page", format!("{kind} AND ExecutionStatus = 'Completed'")),
-        ("page", format!("{kind} AND ExecutionStatus = 'Running'")),
-        ("page", "ExecutionStatus = 'Completed'".to_string()),
-        ("page", "BenchKeyword = 'k7'".to_string()),
-        ("page", "BenchText = 'customer 77'".to_string()),
-        ("page", "BenchInt BETWEEN 100 AND 200".to_string()),
-        ("page", "TaskQueue = 'no such queue'".to_string()),
-        ("count", String::new()),
-        ("count", "ExecutionStatus = 'Completed'".to_string()),
-        ("count", "GROUP BY ExecutionStatus".to_string()),
-        ("count", format!("{kind} AND ExecutionStatus = 'Completed'")),
-        ("count", "TaskQueue = 'no such queue'".to_string()),
+    let queries = [
+        (
+            Call::Page,
+            format!("{of_type} AND ExecutionStatus = 'Completed'"),
+        ),
+        (
+            Call::Page,
+            format!("{of_type} AND ExecutionStatus = 'Running'"),
+        ),
+        (Call::Page, "ExecutionStatus = 'Completed'".to_string()),
+        (Call::Page, "BenchKeyword = 'k7'".to_string()),
+        (Call::Page, "BenchText = 'customer 77'".to_string()),
+        (Call::Page, "BenchInt BETWEEN 100 AND 200".to_string()),
+        (Call::Page, "TaskQueue = 'no such queue'".to_string()),
+        (Call::Count, String::new()),
+        (Call::Count, "ExecutionStatus = 'Completed'".to_string()),
+        (Call::Count, "GROUP BY ExecutionStatus".to_string()),
+        (
+            Call::Count,
+            format!("{of_type} AND ExecutionStatus = 'Completed'"),
+        ),
+        (Call::Count, "TaskQueue = 'no such queue'".to_string()),
     ];
-    let mut all = Vec::new();
-    for (what, filter) in questions {
-        if filter.contains("Bench") && options.search_attributes == 0 {
+
+    let mut timings = Vec::new();
+    for (call, filter) in queries {
+        let needs_search_attributes = filter.contains("Bench");
+        if needs_search_attributes && options.search_attributes == 0 {
             continue;
         }
-        let plan = explain(server, options, what, &filter)
+
+        let plan = explain(server, options, call, &filter)
             .await
             .unwrap_or_default();
-        all.push(ask(&mut client, options, what, filter, plan).await?);
+        timings.push(time_query(&mut client, options, call, filter, plan).await?);
     }
-    Ok(Lists(all))
+    Ok(Lists(timings))
 }
 
-async fn ask(
+async fn time_query(
     client: &mut Client,
     options: &Options,
-    what: &'static str,
+    call: Call,
     filter: String,
     plan: String,
-) -> Result<Answers, String> {
-    let mut answers = Answers {
-        what,
+) -> Result<QueryTimings, String> {
+    let mut timings = QueryTimings {
+        call,
         filter,
-        took: Vec::new(),
-        found: 0,
-        more: false,
+        latencies: Vec::new(),
+        matches: 0,
+        has_next_page: false,
         plan,
     };
+
     let began = Instant::now();
-    while answers.took.len() < TIMES && began.elapsed() < ASKED_FOR {
-        let asked = Instant::now();
-        let (namespace, query) = (options.namespace.clone(), answers.filter.clone());
-        if what == "page" {
+    while timings.latencies.len() < REPETITIONS && began.elapsed() < TIME_PER_QUERY_MAX {
+        let sent = Instant::now();
+        let namespace = options.namespace.clone();
+        let query = timings.filter.clone();
+        if matches!(call, Call::Page) {
             let request = api::ListWorkflowExecutionsRequest {
                 namespace,
                 page_size: PAGE_SIZE,
@@ -98,24 +130,25 @@ async fn ask(
                 .await
                 .map_err(|status| status.to_string())?
                 .into_inner();
-            answers.found = page.executions.len() as i64;
-            answers.more = !page.next_page_token.is_empty();
+            timings.matches = page.executions.len() as i64;
+            timings.has_next_page = !page.next_page_token.is_empty();
         } else {
             let request = api::CountWorkflowExecutionsRequest { namespace, query };
             let counted = client
                 .count_workflow_executions(request)
                 .await
                 .map_err(|status| status.to_string())?;
-            answers.found = counted.into_inner().count;
+            timings.matches = counted.into_inner().count;
         }
-        answers.took.push(asked.elapsed());
+
+        timings.latencies.push(sent.elapsed());
     }
-    answers.took.sort_unstable();
-    Ok(answers)
+    timings.latencies.sort_unstable();
+    Ok(timings)
 }
 
-/// The plan, from a server that can tell.
-async fn explain(server: &Server, options: &Options, what: &str, query: &str) -> Option<String> {
+/// The query plan, if the server is one that explains queries.
+async fn explain(server: &Server, options: &Options, call: Call, query: &str) -> Option<String> {
     let request = ExplainQueryRequest {
         namespace: options.namespace.clone(),
         query: query.to_string(),
@@ -125,30 +158,30 @@ async fn explain(server: &Server, options: &Options, what: &str, query: &str) ->
         .await
         .ok()?
         .into_inner();
-    Some(if what == "page" {
-        plan.list
-    } else {
-        plan.count
+    Some(match call {
+        Call::Page => plan.list,
+        Call::Count => plan.count,
     })
 }
 
 impl fmt::Display for Lists {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for answers in &self.0 {
-            let Answers {
-                what,
+        for timings in &self.0 {
+            let QueryTimings {
+                call,
                 filter,
-                took,
-                found,
-                more,
+                latencies,
+                matches,
+                has_next_page,
                 plan,
-            } = answers;
-            let more = if *more { "+" } else { "" };
+            } = timings;
+            let call = call.name();
+            let more = if *has_next_page { "+" } else { "" };
             let [p50, p99] =
-                [500, 990].map(|per_mille| crate::report::quantile_ms(took, per_mille));
+                [500, 990].map(|per_mille| crate::report::quantile_ms(latencies, per_mille));
             writeln!(
                 f,
-                "{what:<6} p50 {p50:8.2} ms, p99 {p99:8.2} ms, found {found}{more}: {filter}\n       {plan}"
+                "{call:<6} p50 {p50:8.2} ms, p99 {p99:8.2} ms, found {matches}{more}: {filter}\n       {plan}"
             )?;
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! The clients: each starts a workflow, waits for its result, and starts the next. What begins and ends inside the measured
-//! time counts.
+//! The clients: each starts a workflow, waits for its result, and starts the next. A workflow counts if it ends within the
+//! measured time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use crate::server::{Client, Server, read_number, seconds};
 use crate::{Options, attributes};
 
 /// A workflow that takes longer is an error.
-const RESULT_WITHIN: Duration = Duration::from_secs(60);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 const WORKFLOW_TIMEOUT_S: i64 = 600;
 
-/// What the clients saw.
+/// What the clients have measured.
 #[derive(Debug, Default)]
 pub(crate) struct Measurements {
-    /// From a start's call to its result, of each completed workflow.
+    /// The time from the start call to the result, for each completed workflow.
     pub latencies: Vec<Duration>,
-    /// How often each error came.
+    /// How often each error occurred.
     pub errors: BTreeMap<String, u64>,
-    /// Results that are not what the workflow must return.
+    /// The number of workflows that ended without the expected result.
     pub wrong: u64,
-    /// From the first counted start to the last counted result.
+    /// The length of the measured time.
     pub elapsed: Duration,
 }
 
@@ -44,21 +44,23 @@ enum Phase {
     Over,
 }
 
-/// Running clients.
+/// The running clients. Call [`Load::start`], then [`Load::begin`] after the warmup, then [`Load::end`].
 pub(crate) struct Load {
     phase: watch::Sender<Phase>,
     clients: Vec<JoinHandle<Measurements>>,
+    /// The number of counted workflows, over all clients.
     completed: Arc<AtomicU64>,
     options: Arc<Options>,
     began: std::sync::OnceLock<Instant>,
 }
 
 impl Load {
+    /// Spawns the clients, in the warmup phase.
     pub fn start(server: Arc<Server>, options: Arc<Options>) -> Self {
         let (phase, _) = watch::channel(Phase::Warmup);
         let completed = Arc::new(AtomicU64::new(0));
         let clients = (0..options.clients).map(|number| {
-            let client = OneClient {
+            let client = LoadClient {
                 number,
                 server: server.clone(),
                 options: options.clone(),
@@ -67,6 +69,7 @@ impl Load {
             };
             tokio::spawn(client.run())
         });
+
         Self {
             clients: clients.collect(),
             phase,
@@ -76,13 +79,13 @@ impl Load {
         }
     }
 
-    /// From now on workflows count.
+    /// Ends the warmup, and begins the measured time.
     pub fn begin(&self) {
         let _ = self.began.set(Instant::now());
         self.phase.send_replace(Phase::Measuring);
     }
 
-    /// Waits for the end of the measurement and of the clients.
+    /// Waits until the duration or the count is reached and the clients have stopped, and merges their measurements.
     pub async fn end(self) -> Measurements {
         let began = self.began.get().copied().unwrap_or_else(Instant::now);
         let until = began + Duration::from_secs_f64(self.options.duration.max(0.0));
@@ -96,24 +99,25 @@ impl Load {
                 }
             }
         }
+
         self.phase.send_replace(Phase::Over);
-        let mut all = Measurements {
+        let mut total = Measurements {
             elapsed: began.elapsed(),
             ..Measurements::default()
         };
         for client in self.clients {
-            let Ok(one) = client.await else { continue };
-            all.latencies.extend(one.latencies);
-            all.wrong += one.wrong;
-            one.errors
-                .into_iter()
-                .for_each(|(what, times)| *all.errors.entry(what).or_default() += times);
+            let Ok(measured) = client.await else { continue };
+            total.latencies.extend(measured.latencies);
+            total.wrong += measured.wrong;
+            for (error, times) in measured.errors {
+                *total.errors.entry(error).or_default() += times;
+            }
         }
-        all
+        total
     }
 }
 
-/// Starts workflows on a queue that nobody polls, as many at a time as there are clients.
+/// Starts the workflows of `--open` on a queue that no worker polls, as many at a time as there are clients.
 pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Result<(), String> {
     let mut starting = tokio::task::JoinSet::new();
     let delay = if options.open_delay > 0 {
@@ -121,9 +125,12 @@ pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Resul
     } else {
         None
     };
+
     for client in 0..options.clients as u64 {
         let numbers = (client..options.open).step_by(options.clients);
-        let (server, options, mut connection) = (server.clone(), options.clone(), server.client());
+        let server = server.clone();
+        let options = options.clone();
+        let mut connection = server.client();
         starting.spawn(async move {
             let queue = TaskQueue {
                 name: format!("{}-nobody", server.run),
@@ -131,13 +138,14 @@ pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Resul
             };
             for number in numbers {
                 let id = format!("{}-open-{number}", server.run);
-                let mut request = start(&server, &options, id, number, queue.clone());
+                let mut request = start_request(&server, &options, id, number, queue.clone());
                 request.workflow_start_delay = delay;
                 connection.start_workflow_execution(request).await?;
             }
             Ok::<(), Status>(())
         });
     }
+
     while let Some(started) = starting.join_next().await {
         started
             .map_err(|error| error.to_string())?
@@ -146,7 +154,7 @@ pub(crate) async fn leave_open(server: &Arc<Server>, options: &Options) -> Resul
     Ok(())
 }
 
-/// The type of a workflow.
+/// The type of the workflow with this number. The types of `--types` take turns.
 pub(crate) fn workflow_type(options: &Options, number: u64) -> String {
     if options.types == 1 {
         "count".into()
@@ -155,7 +163,7 @@ pub(crate) fn workflow_type(options: &Options, number: u64) -> String {
     }
 }
 
-fn start(
+fn start_request(
     server: &Server,
     options: &Options,
     id: String,
@@ -176,7 +184,8 @@ fn start(
     }
 }
 
-struct OneClient {
+/// One client of the closed loop.
+struct LoadClient {
     number: usize,
     server: Arc<Server>,
     options: Arc<Options>,
@@ -184,24 +193,28 @@ struct OneClient {
     completed: Arc<AtomicU64>,
 }
 
-impl OneClient {
+impl LoadClient {
+    /// Runs workflows one after the other, until the measured time is over.
     async fn run(mut self) -> Measurements {
         let mut measured = Measurements::default();
         let mut client = self.server.client();
+
         for turn in 0_u64.. {
             if *self.phase.borrow() == Phase::Over {
                 break;
             }
+
             let began = Instant::now();
             let id = format!("{}-{}-{turn}", self.server.run, self.number);
             let number = turn * self.options.clients as u64 + self.number as u64;
             let result =
-                tokio::time::timeout(RESULT_WITHIN, self.workflow(&mut client, id, number)).await;
+                tokio::time::timeout(RESULT_TIMEOUT, self.workflow(&mut client, id, number)).await;
             let took = began.elapsed();
-            // A workflow that ends after the measurement does not count; an error always does.
+
+            // A completed workflow counts only within the measured time; an error or a wrong result always counts.
             let counts = *self.phase.borrow_and_update() == Phase::Measuring;
             match result {
-                Ok(Ok(Some(number))) if number == self.options.activities => {
+                Ok(Ok(Some(activities))) if activities == self.options.activities => {
                     if counts {
                         measured.latencies.push(took);
                         self.completed.fetch_add(1, Ordering::Relaxed);
@@ -226,7 +239,7 @@ impl OneClient {
         measured
     }
 
-    /// The result of one workflow; none if it did not complete.
+    /// Starts one workflow and waits until it closes. Returns its result, or `None` if it did not complete with a number.
     async fn workflow(
         &self,
         client: &mut Client,
@@ -237,7 +250,7 @@ impl OneClient {
         let request = api::StartWorkflowExecutionRequest {
             input: server.number(self.options.activities),
             workflow_run_timeout: seconds(WORKFLOW_TIMEOUT_S),
-            ..start(
+            ..start_request(
                 server,
                 &self.options,
                 id.clone(),
@@ -250,6 +263,7 @@ impl OneClient {
             .await?
             .into_inner()
             .run_id;
+
         let mut next_page_token = bytes::Bytes::new();
         loop {
             let request = api::GetWorkflowExecutionHistoryRequest {
@@ -267,6 +281,7 @@ impl OneClient {
                 .get_workflow_execution_history(request)
                 .await?
                 .into_inner();
+
             if let Some(event) = page.history.unwrap_or_default().events.into_iter().next() {
                 let event = HistoryEvent::decode(event)
                     .map_err(|error| Status::data_loss(error.to_string()))?;

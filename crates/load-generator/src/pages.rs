@@ -1,5 +1,5 @@
-//! How long pages of the web interface take on what the server holds, without the time of a browser: each asked many times, one after the
-//! other.
+//! Measures how long the server takes to deliver pages of the web interface, without a browser's rendering. Each request
+//! is repeated sequentially.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,37 +14,37 @@ use hyper_util::rt::TokioIo;
 use crate::Options;
 use crate::reach::Reach;
 
-/// A page is asked this often, but not longer than [`ASKED_FOR`].
-const TIMES: usize = 50;
-const ASKED_FOR: Duration = Duration::from_secs(10);
+/// Each page is requested this often, unless [`TIME_PER_PAGE_MAX`] runs out first.
+const REPETITIONS: usize = 50;
+const TIME_PER_PAGE_MAX: Duration = Duration::from_secs(10);
 
-/// One page and its answers.
+/// The measurements of one page.
 #[derive(Debug)]
-struct Answers {
+struct PageTimings {
     path: String,
     bytes: usize,
-    /// Ascending.
-    took: Vec<Duration>,
+    /// In ascending order.
+    latencies: Vec<Duration>,
 }
 
-/// What the server needed for pages.
+/// The latencies of the web interface's pages.
 #[derive(Debug, Default)]
-pub struct Pages(Vec<Answers>);
+pub struct Pages(Vec<PageTimings>);
 
-/// Asks for all pages of the interface at this address.
+/// Measures a fixed set of pages of the web interface at `address`, over one connection.
 pub(crate) async fn measure(
-    way: &Arc<dyn Reach>,
+    reach: &Arc<dyn Reach>,
     address: &str,
     options: &Options,
 ) -> Result<Pages, String> {
     let namespace = format!("/namespaces/{}", options.namespace);
-    let kind = crate::load::workflow_type(options, 0);
+    let workflow_type = crate::load::workflow_type(options, 0);
     let paths = [
         "/namespaces".to_string(),
         "/cluster".to_string(),
         format!("{namespace}/workflows"),
         format!(
-            "{namespace}/workflows?query=WorkflowType%3D%27{kind}%27%20AND%20ExecutionStatus%3D%27Completed%27"
+            "{namespace}/workflows?query=WorkflowType%3D%27{workflow_type}%27%20AND%20ExecutionStatus%3D%27Completed%27"
         ),
         format!("{namespace}/workflows?query=ExecutionStatus%3D%27Running%27"),
         format!("{namespace}/workflows?query=TaskQueue%3D%27none%27"),
@@ -53,63 +53,73 @@ pub(crate) async fn measure(
         format!("{namespace}/batches"),
         format!("{namespace}/task-queues"),
     ];
-    let stream = way.open(address).await?;
+
+    let stream = reach.open(address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
-    let driven = tokio::spawn(connection);
-    let mut all = Vec::new();
+    let connection_task = tokio::spawn(connection);
+
+    let mut timings = Vec::new();
     for path in paths {
-        all.push(ask(&mut sender, way, address, path).await?);
+        timings.push(time_page(&mut sender, reach, address, path).await?);
     }
-    driven.abort();
-    Ok(Pages(all))
+    connection_task.abort();
+    Ok(Pages(timings))
 }
 
-async fn ask(
+async fn time_page(
     sender: &mut SendRequest<Empty<Bytes>>,
-    way: &Arc<dyn Reach>,
+    reach: &Arc<dyn Reach>,
     address: &str,
     path: String,
-) -> Result<Answers, String> {
-    let mut answers = Answers {
+) -> Result<PageTimings, String> {
+    let mut timings = PageTimings {
         path,
         bytes: 0,
-        took: Vec::new(),
+        latencies: Vec::new(),
     };
+
     let began = Instant::now();
-    while answers.took.len() < TIMES && began.elapsed() < ASKED_FOR {
-        let request = crate::reach::get(way.as_ref(), address, &answers.path)?;
+    while timings.latencies.len() < REPETITIONS && began.elapsed() < TIME_PER_PAGE_MAX {
+        let request = crate::reach::get(reach.as_ref(), address, &timings.path)?;
         sender
             .ready()
             .await
-            .map_err(|error| format!("{}: {error}", answers.path))?;
-        let asked = Instant::now();
-        let answer = sender
+            .map_err(|error| format!("{}: {error}", timings.path))?;
+
+        let sent = Instant::now();
+        let response = sender
             .send_request(request)
             .await
-            .map_err(|error| format!("{}: {error}", answers.path))?;
-        let status = answer.status();
-        let body = answer
+            .map_err(|error| format!("{}: {error}", timings.path))?;
+        let status = response.status();
+        let body = response
             .into_body()
             .collect()
             .await
-            .map_err(|error| format!("{}: {error}", answers.path))?;
-        answers.took.push(asked.elapsed());
-        answers.bytes = body.to_bytes().len();
+            .map_err(|error| format!("{}: {error}", timings.path))?;
+        timings.latencies.push(sent.elapsed());
+
+        timings.bytes = body.to_bytes().len();
         if status != StatusCode::OK {
-            return Err(format!("{}: {status}", answers.path));
+            return Err(format!("{}: {status}", timings.path));
         }
     }
-    answers.took.sort_unstable();
-    Ok(answers)
+    timings.latencies.sort_unstable();
+    Ok(timings)
 }
 
 impl fmt::Display for Pages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Answers { path, bytes, took } in &self.0 {
+        for PageTimings {
+            path,
+            bytes,
+            latencies,
+        } in &self.0
+        {
             let [p50, p99] =
-                [500, 990].map(|per_mille| crate::report::quantile_ms(took, per_mille));
+                [500, 990].map(|per_mille| crate::report::quantile_ms(latencies, per_mille));
             writeln!(
                 f,
                 "page   p50 {p50:8.2} ms, p99 {p99:8.2} ms, {bytes:7} bytes: {path}"

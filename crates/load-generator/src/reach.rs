@@ -1,4 +1,5 @@
-//! The way to the server that is measured. Whoever runs a load knows of addresses, encryption and credentials; the load does not.
+//! How the load generator connects to the measured server. Addresses, TLS and credentials are the business of the caller,
+//! which implements [`Reach`].
 
 use std::fmt;
 use std::future::Future;
@@ -19,27 +20,27 @@ use crate::repeating::RetryChannel;
 /// A connection whose calls all carry the same headers.
 pub type Connection = InterceptedService<RetryChannel, Headers>;
 
-/// What is on its way, or why it did not come, as a sentence.
+/// A connection that is being opened. The error is a sentence for the user.
 pub type ConnectFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
 
 /// Makes connections to a server.
 pub trait Reach: Send + Sync + 'static {
-    /// Another connection for gRPC calls.
+    /// Opens a new connection for gRPC calls.
     fn connect(&self) -> ConnectFuture<'_, Connection>;
-    /// A connection for HTTP/1 to another port of the server, such as that of its metrics.
+    /// Opens a connection for HTTP/1 to another port of the server, such as that of its metrics.
     fn open<'a>(&'a self, address: &'a str) -> ConnectFuture<'a, mainstay_tls::Stream<TcpStream>>;
-    /// What requests over [`Reach::open`] say of who asks, if anything.
+    /// The `Authorization` header for requests over [`Reach::open`], if they need one.
     fn authorization(&self) -> Option<String>;
 }
 
-/// A request for a page of such a port.
+/// Builds a GET request for a connection of [`Reach::open`].
 pub(crate) fn get(
-    way: &dyn Reach,
+    reach: &dyn Reach,
     address: &str,
     path: &str,
 ) -> Result<hyper::Request<Empty<Bytes>>, String> {
     let request = hyper::Request::get(path).header(header::HOST, address);
-    let request = match way.authorization() {
+    let request = match reach.authorization() {
         Some(value) => request.header(header::AUTHORIZATION, value),
         None => request,
     };
@@ -48,28 +49,31 @@ pub(crate) fn get(
         .map_err(|error| format!("{address}{path} cannot be asked for: {error}"))
 }
 
-/// The text of a page, as that of metrics.
+/// Fetches the text of a page, such as `/metrics`, over a new connection.
 ///
 /// # Errors
-/// If it is not there, as a sentence.
-pub async fn page(way: &dyn Reach, address: &str, path: &str) -> Result<String, String> {
+/// A sentence for the user, if the request fails or its status is not 200.
+pub async fn page(reach: &dyn Reach, address: &str, path: &str) -> Result<String, String> {
     let failed = |error: &dyn fmt::Display| format!("{path} at {address}: {error}");
-    let stream = way.open(address).await.map_err(|error| failed(&error))?;
+
+    let stream = reach.open(address).await.map_err(|error| failed(&error))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| failed(&error))?;
-    let driven = tokio::spawn(connection);
-    let answer = sender
-        .send_request(get(way, address, path)?)
+    let connection_task = tokio::spawn(connection);
+
+    let response = sender
+        .send_request(get(reach, address, path)?)
         .await
         .map_err(|error| failed(&error))?;
-    let status = answer.status();
-    let body = answer
+    let status = response.status();
+    let body = response
         .into_body()
         .collect()
         .await
         .map_err(|error| failed(&error))?;
-    driven.abort();
+    connection_task.abort();
+
     if status != StatusCode::OK {
         return Err(failed(&status));
     }
@@ -81,13 +85,13 @@ pub async fn page(way: &dyn Reach, address: &str, path: &str) -> Result<String, 
 pub struct Headers(Vec<(AsciiMetadataKey, AsciiMetadataValue)>);
 
 impl Headers {
-    /// Adds one.
+    /// Adds a header. It replaces a call's own header of the same name.
     pub fn add(&mut self, name: AsciiMetadataKey, value: AsciiMetadataValue) {
         self.0.push((name, value));
     }
 }
 
-/// Without the values, which may be secret.
+/// Omits the values, which may be secret.
 impl fmt::Debug for Headers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list()

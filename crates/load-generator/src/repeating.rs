@@ -1,5 +1,7 @@
-//! Servers close a connection after some minutes, so that clients spread over all nodes. A call that comes just then is not sent. It goes over the
-//! next connection, as with other gRPC clients.
+//! Retries calls that a closing connection did not deliver.
+//!
+//! Servers close a connection after some minutes, so that clients spread over all nodes. A call that begins just then is
+//! not processed. It is retried on the next connection, as other gRPC clients do.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -14,10 +16,10 @@ use tonic::transport::Channel;
 type BoxError = Box<dyn Error + Send + Sync>;
 type HttpResult = Result<http::Response<Body>, BoxError>;
 
-/// A server that does nothing but close connections is no server.
-const TRIES: u32 = 5;
+/// Bounds the attempts of a call, in case a server closes every connection.
+const ATTEMPTS_MAX: u32 = 5;
 
-/// A connection to a server that replaces itself.
+/// A channel that retries a call which the server has certainly not processed.
 #[derive(Clone, Debug)]
 pub struct RetryChannel(Channel);
 
@@ -38,35 +40,37 @@ impl Service<http::Request<Body>> for RetryChannel {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let next = self.0.clone();
-        // This one is ready, its clone is not.
+        // The call must use the channel that `poll_ready` has made ready; a clone is not.
         let channel = std::mem::replace(&mut self.0, next);
         Box::pin(send(channel, request))
     }
 }
 
+/// Sends a request over a ready channel. The body is buffered, so that it can be sent again.
 async fn send(mut channel: Channel, request: http::Request<Body>) -> HttpResult {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    let mut tries = 1;
+
+    let mut attempts = 1;
     loop {
         let request = http::Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
         match channel.call(request).await {
-            Err(error) if tries < TRIES && was_not_sent(&error) => {
+            Err(error) if attempts < ATTEMPTS_MAX && was_not_sent(&error) => {
                 poll_fn(|context| channel.poll_ready(context)).await?
             }
-            answer => return Ok(answer?),
+            result => return Ok(result?),
         }
-        tries += 1;
+        attempts += 1;
     }
 }
 
-/// Also if it was sent and the server has not looked at it, which the server says when it closes the connection.
+/// Whether a call is safe to retry: it was canceled before it was sent, or the server's graceful GOAWAY frame excludes it.
 fn was_not_sent(error: &(dyn Error + 'static)) -> bool {
     let is_canceled = error.downcast_ref().is_some_and(hyper::Error::is_canceled);
-    let is_left = error.downcast_ref::<h2::Error>().is_some_and(|error| {
+    let is_graceful_go_away = error.downcast_ref::<h2::Error>().is_some_and(|error| {
         error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
     });
-    is_canceled || is_left || error.source().is_some_and(was_not_sent)
+    is_canceled || is_graceful_go_away || error.source().is_some_and(was_not_sent)
 }
 
 #[cfg(test)]
@@ -88,12 +92,12 @@ mod tests {
         let address = listener.local_addr().expect("is bound");
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let answer = service_fn(async |_| {
+                let result = service_fn(async |_| {
                     Ok::<_, Infallible>(http::Response::new(Full::new(bytes::Bytes::new())))
                 });
                 let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 let mut connection =
-                    Box::pin(server.serve_connection(TokioIo::new(stream), answer));
+                    Box::pin(server.serve_connection(TokioIo::new(stream), result));
                 tokio::spawn(async move {
                     if tokio::time::timeout(Duration::from_millis(5), &mut connection)
                         .await

@@ -1,4 +1,4 @@
-//! What a run showed, as a table for people and as one line of JSON for scripts.
+//! The results of a run, as a table for people and as one line of JSON for scripts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,9 +14,11 @@ pub struct Report {
     activities: u32,
     clients: usize,
     elapsed: Duration,
-    /// Ascending.
+    /// In ascending order.
     latencies: Vec<Duration>,
+    /// The number of workflows that ended without the expected result.
     wrong: u64,
+    /// How often each error occurred.
     errors: BTreeMap<String, u64>,
     server_cpu: Option<Duration>,
     memory: Option<Memory>,
@@ -61,7 +63,7 @@ impl Report {
         Self { pages, ..self }
     }
 
-    /// Workflows that completed with the right result.
+    /// The number of workflows that completed with the right result.
     #[must_use]
     pub fn completed(&self) -> usize {
         self.latencies.len()
@@ -73,11 +75,12 @@ impl Report {
         self.completed() > 0 && self.wrong == 0 && self.errors.is_empty()
     }
 
+    /// Completed workflows per second.
     fn rate(&self) -> f64 {
         self.completed() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// In milliseconds; 0 if nothing completed.
+    /// A quantile of the latencies, in milliseconds; 0 if nothing completed.
     fn quantile(&self, per_mille: usize) -> f64 {
         quantile_ms(&self.latencies, per_mille)
     }
@@ -93,6 +96,7 @@ impl Report {
     pub fn json(&self) -> String {
         let optional = |value: Option<String>| value.unwrap_or_else(|| "null".into());
         let errors: u64 = self.errors.values().sum();
+
         format!(
             "{{\"activities\":{},\"clients\":{},\"seconds\":{:.3},\"completed\":{},\"per_second\":{:.2},\"p50_ms\":{:.2},\
              \"p90_ms\":{:.2},\"p99_ms\":{:.2},\"max_ms\":{:.2},\"errors\":{errors},\"wrong\":{},\
@@ -136,33 +140,38 @@ impl fmt::Display for Report {
             self.completed(),
             self.rate()
         )?;
+
         let [p50, p90, p99, max] = [500, 900, 990, 1000].map(|per_mille| self.quantile(per_mille));
         writeln!(
             f,
             "latency    p50 {p50:.1} ms, p90 {p90:.1} ms, p99 {p99:.1} ms, max {max:.1} ms"
         )?;
+
         if let Some(cpu) = self.cpu_ms_per_workflow() {
             writeln!(f, "server     {cpu:.2} ms of CPU per workflow")?;
         }
         if let Some(memory) = self.memory {
-            let (now, peak) = (mebibytes(memory.now), mebibytes(memory.peak));
+            let now = mebibytes(memory.now);
+            let peak = mebibytes(memory.peak);
             writeln!(f, "memory     {now:.0} MiB resident, {peak:.0} MiB at most")?;
         }
+
         if self.wrong > 0 {
             writeln!(f, "wrong      {} results", self.wrong)?;
         }
-        for (what, times) in &self.errors {
-            writeln!(f, "error      {times} times {what}")?;
+        for (error, times) in &self.errors {
+            writeln!(f, "error      {times} times {error}")?;
         }
         write!(f, "{}{}{}", self.writes, self.lists, self.pages)
     }
 }
 
-/// A quantile of ascending times, in milliseconds.
-pub(crate) fn quantile_ms(took: &[Duration], per_mille: usize) -> f64 {
-    let last = took.len().saturating_sub(1);
-    took.get(last * per_mille / 1000)
-        .map_or(0.0, |took| milliseconds(*took))
+/// A quantile of durations that are sorted in ascending order, in milliseconds; 0 if there are none.
+pub(crate) fn quantile_ms(sorted: &[Duration], per_mille: usize) -> f64 {
+    let last = sorted.len().saturating_sub(1);
+    sorted
+        .get(last * per_mille / 1000)
+        .map_or(0.0, |duration| milliseconds(*duration))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! What many schedules cost: to create them, to have them while nothing is due, and when many are due in the same minute.
+//! Measures the cost of many schedules: their creation, the idle load while none is due, and the delay when many are due
+//! in the same minute.
 //!
-//! Nobody works on what they start. How late a workflow starts is read off the server's own times: its start, less the time that
-//! its schedule names.
+//! No worker polls for the workflows that they start. A workflow's delay is its start time on the server minus its
+//! scheduled time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,9 +18,9 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_calendar::durations::fractional_seconds;
 use prost_types::Timestamp;
 
-use crate::process::{Memory, Process};
+use crate::process::{CpuMeter, Memory, Process};
 use crate::reach::Reach;
-use crate::report::{mebibytes, milliseconds};
+use crate::report::{mebibytes, milliseconds, quantile_ms};
 use crate::server::{Client, Server, seconds};
 
 const PAGE_SIZE: i32 = 1_000;
@@ -27,10 +28,10 @@ const MINUTE: u64 = 60;
 /// Added to the time that the creation of the schedules should take, so that all exist before they must act.
 const HEADROOM: Duration = Duration::from_secs(5);
 /// A workflow that has not started so long after its time counts as missing.
-const STARTS_WITHIN: Duration = Duration::from_secs(120);
-const ASK_EVERY: Duration = Duration::from_secs(1);
-/// How far in the future the others act.
-const FAR_S: u64 = Duration::from_hours(400 * 24).as_secs();
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How far in the future the idle schedules are due.
+const IDLE_DUE_IN_S: u64 = Duration::from_hours(400 * 24).as_secs();
 
 /// Which schedules to make, and where.
 #[derive(Clone, Debug, Args)]
@@ -55,78 +56,95 @@ pub struct ScheduleOptions {
     pub pid: Option<u32>,
 }
 
-/// What was measured.
+/// The results of the benchmark of schedules.
 #[derive(Debug)]
 pub struct Schedules {
     options: ScheduleOptions,
+    /// How long it took to create the idle schedules.
     creating: Duration,
-    /// CPU seconds per second at rest.
+    /// The server's CPU seconds per second while no schedule was due.
     idle: Option<f64>,
     memory: Option<Memory>,
+    /// How long it took to create the schedules that are due soon.
     creating_due: Duration,
-    /// How late each workflow started, ascending.
+    /// The delay of each workflow's start, in ascending order.
     late: Vec<Duration>,
-    /// CPU time from before the tick to the last start.
+    /// The server's CPU time from about a second before the due time until all starts were listed.
     tick_cpu: Option<Duration>,
-    /// Schedules that started nothing, and workflows that nobody asked for.
+    /// The number of due schedules that started nothing.
     missing: u64,
+    /// The number of workflows beyond one for each due schedule.
     surplus: u64,
+    /// A hash of how many workflows each schedule started, for comparing runs.
     digest: u64,
 }
 
-/// Measures; blocks until it is done.
+/// Runs the benchmark, and blocks until it is done.
 ///
 /// # Errors
-/// If the server cannot be reached or refuses, as a sentence.
-pub fn run(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Schedules, String> {
+/// A sentence for the user, if the server cannot be reached or refuses a call.
+pub fn run(options: ScheduleOptions, reach: &Arc<dyn Reach>) -> Result<Schedules, String> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     runtime
         .map_err(|error| format!("no threads: {error}"))?
-        .block_on(measure(options, way))
+        .block_on(measure(options, reach))
 }
 
-async fn measure(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Schedules, String> {
-    let server = Arc::new(Server::connect(way, &options.namespace, 2, 0).await?);
+async fn measure(options: ScheduleOptions, reach: &Arc<dyn Reach>) -> Result<Schedules, String> {
+    let server = Arc::new(Server::connect(reach, &options.namespace, 2, 0).await?);
     let process = options.pid.map(Process::of).transpose()?;
+
     let began = Instant::now();
-    create(&server, &options, "idle", options.count, now_s() + FAR_S).await?;
+    create(
+        &server,
+        &options,
+        "idle",
+        options.count,
+        now_s() + IDLE_DUE_IN_S,
+    )
+    .await?;
     let creating = began.elapsed();
-    let each = creating.div_f64(options.count.max(1) as f64);
-    let before = process.as_ref().map(Process::cpu);
+
+    let cpu_meter = process.as_ref().map(Process::meter_cpu);
     tokio::time::sleep(Duration::from_secs_f64(options.idle.max(0.0))).await;
-    let used = process
-        .as_ref()
-        .zip(before)
-        .map(|(process, before)| process.cpu().saturating_sub(before));
-    let idle = used.map(|used| used.as_secs_f64() / options.idle.max(f64::MIN_POSITIVE));
+    let idle_cpu = cpu_meter.map(CpuMeter::used);
+    let idle = idle_cpu.map(|used| used.as_secs_f64() / options.idle.max(f64::MIN_POSITIVE));
     let memory = process.as_ref().and_then(Process::memory);
-    let ready_s = now_s() + (each.mul_f64(2.0 * options.firing as f64) + HEADROOM).as_secs();
+
+    // The others are due at the first full minute by which they exist, even if their creation is half as fast.
+    let per_schedule = creating.div_f64(options.count.max(1) as f64);
+    let ready_s =
+        now_s() + (per_schedule.mul_f64(2.0 * options.firing as f64) + HEADROOM).as_secs();
     let due_s = (ready_s / MINUTE + 1) * MINUTE;
+
     let began = Instant::now();
     create(&server, &options, "due", options.firing, due_s).await?;
     let creating_due = began.elapsed();
     if now_s() >= due_s {
         return Err("the schedules were not there in time: ask for fewer".into());
     }
-    let before_s = due_s.saturating_sub(1).saturating_sub(now_s());
-    tokio::time::sleep(Duration::from_secs(before_s)).await;
-    let before = process.as_ref().map(Process::cpu);
-    let starts = starts(&server, &options, due_s).await?;
-    let tick_cpu = process
-        .as_ref()
-        .zip(before)
-        .map(|(process, before)| process.cpu().saturating_sub(before));
+
+    // The wait must not count as the cost of the starts, so the meter begins just before they are due.
+    let wait_s = due_s.saturating_sub(1).saturating_sub(now_s());
+    tokio::time::sleep(Duration::from_secs(wait_s)).await;
+    let cpu_meter = process.as_ref().map(Process::meter_cpu);
+    let starts = await_starts(&server, &options, due_s).await?;
+    let tick_cpu = cpu_meter.map(CpuMeter::used);
+
     let mut late: Vec<Duration> = starts.values().flatten().copied().collect();
     late.sort_unstable();
-    let wanted = |number: &u64| starts.get(number).is_some_and(|found| !found.is_empty());
-    let missing = (0..options.firing).filter(|number| !wanted(number)).count() as u64;
-    let surplus = late.len() as u64 + missing - options.firing.min(late.len() as u64 + missing);
-    let digest = starts.iter().fold(0, |digest, (number, found)| {
-        mixed(mixed(digest, *number), found.len() as u64)
+    let has_started = |number: &u64| starts.get(number).is_some_and(|delays| !delays.is_empty());
+    let missing = (0..options.firing)
+        .filter(|number| !has_started(number))
+        .count() as u64;
+    let surplus = (late.len() as u64 + missing).saturating_sub(options.firing);
+    let digest = starts.iter().fold(0, |digest, (number, delays)| {
+        fnv_mix(fnv_mix(digest, *number), delays.len() as u64)
     });
+
     Ok(Schedules {
         options,
         creating,
@@ -141,27 +159,29 @@ async fn measure(options: ScheduleOptions, way: &Arc<dyn Reach>) -> Result<Sched
     })
 }
 
-/// Makes so many schedules that act once, at a time in seconds since the epoch.
+/// Creates `count` schedules that act once, at `due_s` seconds since the epoch. `label` becomes a part of their ids.
 async fn create(
     server: &Arc<Server>,
     options: &ScheduleOptions,
-    what: &'static str,
+    label: &'static str,
     count: u64,
     due_s: u64,
 ) -> Result<(), String> {
     let mut creating = tokio::task::JoinSet::new();
     for client in 0..options.clients {
         let numbers = (client..count).step_by(usize::try_from(options.clients).unwrap_or(1));
-        let (server, mut connection) = (server.clone(), server.client());
+        let server = server.clone();
+        let mut connection = server.client();
         creating.spawn(async move {
             for number in numbers {
                 connection
-                    .create_schedule(request(&server, what, number, due_s))
+                    .create_schedule(create_request(&server, label, number, due_s))
                     .await?;
             }
             Ok::<(), tonic::Status>(())
         });
     }
+
     while let Some(created) = creating.join_next().await {
         created
             .map_err(|error| error.to_string())?
@@ -170,8 +190,13 @@ async fn create(
     Ok(())
 }
 
-fn request(server: &Server, what: &str, number: u64, due_s: u64) -> api::CreateScheduleRequest {
-    let name = format!("{}-{what}", server.run);
+fn create_request(
+    server: &Server,
+    label: &str,
+    number: u64,
+    due_s: u64,
+) -> api::CreateScheduleRequest {
+    let name = format!("{}-{label}", server.run);
     let id = format!("{name}-{number}");
     let workflow = NewWorkflowExecutionInfo {
         workflow_id: id.clone(),
@@ -182,6 +207,7 @@ fn request(server: &Server, what: &str, number: u64, due_s: u64) -> api::CreateS
         }),
         ..NewWorkflowExecutionInfo::default()
     };
+
     let spec = schedule::ScheduleSpec {
         interval: vec![schedule::IntervalSpec {
             interval: seconds(MINUTE as i64),
@@ -199,6 +225,7 @@ fn request(server: &Server, what: &str, number: u64, due_s: u64) -> api::CreateS
         ..Default::default()
     };
     let action = schedule::schedule_action::Action::StartWorkflow(workflow);
+
     api::CreateScheduleRequest {
         namespace: server.namespace.clone(),
         schedule_id: id.clone(),
@@ -216,16 +243,18 @@ fn request(server: &Server, what: &str, number: u64, due_s: u64) -> api::CreateS
     }
 }
 
-/// How late the workflows of each schedule started that are due, as soon as they are all there or it has taken too long.
-async fn starts(
+/// Waits until there is a workflow for each due schedule, or [`START_TIMEOUT`] has passed. Returns the delays of the
+/// workflows by the number of their schedule.
+async fn await_starts(
     server: &Server,
     options: &ScheduleOptions,
     due_s: u64,
 ) -> Result<BTreeMap<u64, Vec<Duration>>, String> {
     let mut client = server.client();
     let query = format!("WorkflowType = '{}-due'", server.run);
-    let until = Instant::now() + STARTS_WITHIN;
+    let deadline = Instant::now() + START_TIMEOUT;
     let refused = |status: tonic::Status| format!("it does not tell what was started: {status}");
+
     loop {
         let request = api::CountWorkflowExecutionsRequest {
             namespace: server.namespace.clone(),
@@ -237,17 +266,19 @@ async fn starts(
             .map_err(refused)?
             .into_inner()
             .count;
-        if count >= options.firing as i64 || Instant::now() > until {
+        if count >= options.firing as i64 || Instant::now() > deadline {
             break;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    list(&mut client, server, query, due_s)
+
+    list_delays(&mut client, server, query, due_s)
         .await
         .map_err(refused)
 }
 
-async fn list(
+/// Lists the workflows that match `query`, and groups their delays by the number of their schedule.
+async fn list_delays(
     client: &mut Client,
     server: &Server,
     query: String,
@@ -263,9 +294,10 @@ async fn list(
             next_page_token,
         };
         let page = client.list_workflow_executions(request).await?.into_inner();
+
         for info in page.executions {
             let id = info.execution.unwrap_or_default().workflow_id;
-            // Behind the schedule's id stands the time.
+            // A workflow's id is the id of its schedule, followed by the scheduled time.
             let rest = id
                 .strip_prefix(&format!("{}-due-", server.run))
                 .unwrap_or_default();
@@ -274,13 +306,16 @@ async fn list(
                 .next()
                 .and_then(|number| number.parse().ok())
                 .unwrap_or(u64::MAX);
-            let at = info.start_time.unwrap_or_default();
-            let at = Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs());
+
+            let started = info.start_time.unwrap_or_default();
+            let started =
+                Duration::new(started.seconds.unsigned_abs(), started.nanos.unsigned_abs());
             starts
                 .entry(number)
                 .or_default()
-                .push(at.saturating_sub(Duration::from_secs(due_s)));
+                .push(started.saturating_sub(Duration::from_secs(due_s)));
         }
+
         next_page_token = page.next_page_token;
         if next_page_token.is_empty() {
             return Ok(starts);
@@ -295,7 +330,8 @@ fn now_s() -> u64 {
         .as_secs()
 }
 
-fn mixed(digest: u64, number: u64) -> u64 {
+/// Adds a number to a digest, with the step of FNV-1a.
+fn fnv_mix(digest: u64, number: u64) -> u64 {
     number.to_be_bytes().iter().fold(digest, |digest, byte| {
         (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
@@ -307,13 +343,6 @@ impl Schedules {
     pub fn is_good(&self) -> bool {
         self.missing == 0 && self.surplus == 0
     }
-
-    fn late_ms(&self, per_mille: usize) -> f64 {
-        let last = self.late.len().saturating_sub(1);
-        self.late
-            .get(last * per_mille / 1000)
-            .map_or(0.0, |late| milliseconds(*late))
-    }
 }
 
 impl fmt::Display for Schedules {
@@ -321,6 +350,7 @@ impl fmt::Display for Schedules {
         let rate =
             |count: u64, took: Duration| count as f64 / took.as_secs_f64().max(f64::MIN_POSITIVE);
         let ScheduleOptions { count, firing, .. } = self.options;
+
         writeln!(
             f,
             "created    {count} schedules, {:.0} per second, by {} clients",
@@ -331,15 +361,17 @@ impl fmt::Display for Schedules {
             writeln!(f, "idle       {:.2} % of one core", idle * 100.0)?;
         }
         if let Some(memory) = self.memory {
-            let (now, peak) = (mebibytes(memory.now), mebibytes(memory.peak));
+            let now = mebibytes(memory.now);
+            let peak = mebibytes(memory.peak);
             writeln!(f, "memory     {now:.0} MiB resident, {peak:.0} MiB at most")?;
         }
+
         writeln!(
             f,
             "created    {firing} schedules of the same minute, {:.0} per second",
             rate(firing, self.creating_due)
         )?;
-        let [p50, p99, max] = [500, 990, 1000].map(|per_mille| self.late_ms(per_mille));
+        let [p50, p99, max] = [500, 990, 1000].map(|per_mille| quantile_ms(&self.late, per_mille));
         writeln!(
             f,
             "started    {} workflows, late by p50 {p50:.0} ms, p99 {p99:.0} ms, max {max:.0} ms",
@@ -352,6 +384,7 @@ impl fmt::Display for Schedules {
                 milliseconds(cpu) / firing as f64
             )?;
         }
+
         if !self.is_good() {
             writeln!(
                 f,

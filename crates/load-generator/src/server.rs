@@ -1,4 +1,4 @@
-//! The calls that clients and workers make, with their fixed parts filled in.
+//! The connections to the measured server, and the names and payloads that clients and workers share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,25 +17,29 @@ pub(crate) type Client = WorkflowServiceClient<Connection>;
 /// A server, and the names that this run uses on it.
 pub(crate) struct Server {
     connections: Vec<Connection>,
+    /// The round-robin counter over `connections`.
     next: AtomicUsize,
     pub namespace: String,
     pub identity: String,
-    /// Unique to this run, so that runs on the same server do not meet.
+    /// A name that is unique to this run, so that runs on the same server share no workflow id and no task queue.
     pub run: String,
+    /// Appended to every input and result, for `--payload`.
     padding: Bytes,
 }
 
 impl Server {
+    /// Opens `count` connections. `padding_bytes` is the size of the padding in each input and result.
     pub async fn connect(
-        way: &Arc<dyn Reach>,
+        reach: &Arc<dyn Reach>,
         namespace: &str,
         count: usize,
-        payload: usize,
+        padding_bytes: usize,
     ) -> Result<Self, String> {
         let mut connections = Vec::new();
         for _ in 0..count {
-            connections.push(way.connect().await?);
+            connections.push(reach.connect().await?);
         }
+
         let nanos = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -46,11 +50,11 @@ impl Server {
             namespace: namespace.to_string(),
             identity: format!("bench-{}", std::process::id()),
             run: format!("bench-{nanos:x}"),
-            padding: incompressible(payload),
+            padding: incompressible(padding_bytes),
         })
     }
 
-    /// The next connection.
+    /// The next connection, round-robin.
     pub fn connection(&self) -> Connection {
         self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()].clone()
     }
@@ -76,7 +80,7 @@ impl Server {
         }
     }
 
-    /// A number as JSON, and padding behind it.
+    /// Encodes a number as a JSON payload, followed by a payload of padding if one is configured.
     pub fn number(&self, number: u32) -> Option<Payloads> {
         let mut payloads = vec![payload("json/plain", Bytes::from(number.to_string()))];
         if !self.padding.is_empty() {
@@ -86,7 +90,7 @@ impl Server {
     }
 }
 
-/// Bytes that do not compress, and are the same in each run.
+/// Pseudo-random bytes (xorshift64 with a fixed seed), which do not compress and are the same in each run.
 fn incompressible(length: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut byte = || {

@@ -1,4 +1,4 @@
-//! Workers without an SDK: what happens next follows from the last activity that history shows.
+//! Workers without an SDK. A workflow's next command follows from the result of the last activity in its history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ const POLLERS_MAX: usize = 64;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 const ACTIVITY_TIMEOUT_S: i64 = 60;
 const STICKY_TIMEOUT_S: i64 = 5;
-/// As long as SDKs wait: a little longer than servers let a poll wait.
-const POLL_WITHIN: Duration = Duration::from_secs(70);
+/// The deadline of a long poll. As in the SDKs, it is a little longer than a server holds a poll.
+const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Starts the pollers; they run until the runtime ends.
 pub(crate) fn start(server: &Arc<Server>, options: &Arc<Options>) {
@@ -41,13 +41,14 @@ pub(crate) fn start(server: &Arc<Server>, options: &Arc<Options>) {
     }
 }
 
-/// A poll that says how long it waits, as servers want it.
-fn patient<T>(poll: T) -> tonic::Request<T> {
+/// Wraps a poll in a request with a deadline, which servers require of a long poll.
+fn with_poll_timeout<T>(poll: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(poll);
-    request.set_timeout(POLL_WITHIN);
+    request.set_timeout(POLL_TIMEOUT);
     request
 }
 
+/// Polls the normal or the sticky queue for workflow tasks and completes them, for ever.
 async fn workflow_tasks(server: Arc<Server>, options: Arc<Options>, sticky: bool) {
     let mut client = server.client();
     loop {
@@ -61,18 +62,23 @@ async fn workflow_tasks(server: Arc<Server>, options: Arc<Options>, sticky: bool
             identity: server.identity.clone(),
             ..Default::default()
         };
-        let Ok(task) = client.poll_workflow_task_queue(patient(request)).await else {
+        let Ok(task) = client
+            .poll_workflow_task_queue(with_poll_timeout(request))
+            .await
+        else {
             tokio::time::sleep(PAUSE_AFTER_ERROR).await;
             continue;
         };
+
         let task = task.into_inner();
         if !task.task_token.is_empty() {
-            // The server repeats a task that failed, and the client that waits for the workflow counts errors.
+            // The server retries a task that failed, and the client that waits for the workflow counts errors.
             let _ = complete_workflow_task(&mut client, &server, &options, task).await;
         }
     }
 }
 
+/// Schedules the next activity, or completes the workflow after the last one.
 async fn complete_workflow_task(
     client: &mut Client,
     server: &Server,
@@ -97,10 +103,11 @@ async fn complete_workflow_task(
             CompleteWorkflowExecutionCommandAttributes { result },
         )
     };
-    let kind = match attributes {
+    let command_type = match attributes {
         Attributes::ScheduleActivityTaskCommandAttributes(_) => CommandType::ScheduleActivityTask,
         _ => CommandType::CompleteWorkflowExecution,
     };
+
     let sticky_attributes = (!options.no_sticky).then(|| StickyExecutionAttributes {
         worker_task_queue: Some(server.sticky_queue()),
         schedule_to_start_timeout: seconds(STICKY_TIMEOUT_S),
@@ -108,7 +115,7 @@ async fn complete_workflow_task(
     let request = api::RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token,
         commands: vec![Command {
-            command_type: kind.into(),
+            command_type: command_type.into(),
             attributes: Some(attributes),
             ..Default::default()
         }],
@@ -123,7 +130,7 @@ async fn complete_workflow_task(
         .map(drop)
 }
 
-/// How many activities have completed, which is what the last one returned. A task without such an event is the first one.
+/// How many activities have completed, which is the result of the last one. 0 if the history has none.
 async fn activities_done(
     client: &mut Client,
     server: &Server,
@@ -131,6 +138,7 @@ async fn activities_done(
 ) -> Result<u32, Status> {
     let mut done =
         last_result(task.history.as_ref().map_or(&[], |history| &history.events)).unwrap_or(0);
+
     let mut next_page_token = task.next_page_token.clone();
     while !next_page_token.is_empty() {
         let request = api::GetWorkflowExecutionHistoryRequest {
@@ -149,6 +157,7 @@ async fn activities_done(
     Ok(done)
 }
 
+/// The result of the last completed activity among these events.
 fn last_result(events: &[Bytes]) -> Option<u32> {
     events.iter().rev().find_map(|event| {
         match HistoryEvent::decode(event.clone()).ok()?.attributes? {
@@ -160,6 +169,7 @@ fn last_result(events: &[Bytes]) -> Option<u32> {
     })
 }
 
+/// Polls for activity tasks for ever, and completes each with its input plus 1.
 async fn activity_tasks(server: Arc<Server>) {
     let mut client = server.client();
     loop {
@@ -169,14 +179,19 @@ async fn activity_tasks(server: Arc<Server>) {
             identity: server.identity.clone(),
             ..Default::default()
         };
-        let Ok(task) = client.poll_activity_task_queue(patient(request)).await else {
+        let Ok(task) = client
+            .poll_activity_task_queue(with_poll_timeout(request))
+            .await
+        else {
             tokio::time::sleep(PAUSE_AFTER_ERROR).await;
             continue;
         };
+
         let task = task.into_inner();
         if task.task_token.is_empty() {
             continue;
         }
+
         let request = api::RespondActivityTaskCompletedRequest {
             task_token: task.task_token,
             result: read_number(task.input.as_ref()).and_then(|done| server.number(done + 1)),

@@ -1,4 +1,4 @@
-//! What nodes wrote during the load, by their metrics: entries of the log, bytes, and syncs.
+//! Measures what the nodes write during the load, from their metrics: log entries, bytes and fsyncs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,23 +17,22 @@ struct Counters {
 #[derive(Debug, Default)]
 pub struct Writes {
     nodes: Vec<(String, Counters)>,
+    /// The number of workflows that completed meanwhile.
     workflows: usize,
 }
 
-/// The counters of all nodes as they are now.
+/// The counters of all nodes at the start of the measurement.
 pub(crate) struct Before(Vec<(String, Counters)>);
 
 /// Reads the counters of the nodes whose metrics are at these addresses.
 ///
 /// # Errors
-/// If one does not answer, as a sentence.
-pub(crate) async fn begin(way: &Arc<dyn Reach>, addresses: &[String]) -> Result<Before, String> {
+/// A sentence for the user, if a node does not respond.
+pub(crate) async fn begin(reach: &Arc<dyn Reach>, addresses: &[String]) -> Result<Before, String> {
     let mut nodes = Vec::new();
     for address in addresses {
-        nodes.push((
-            address.clone(),
-            counters(&page(way.as_ref(), address, "/metrics").await?),
-        ));
+        let metrics = page(reach.as_ref(), address, "/metrics").await?;
+        nodes.push((address.clone(), counters(&metrics)));
     }
     Ok(Before(nodes))
 }
@@ -43,13 +42,13 @@ pub(crate) async fn begin(way: &Arc<dyn Reach>, addresses: &[String]) -> Result<
 /// # Errors
 /// As [`begin`].
 pub(crate) async fn end(
-    way: &Arc<dyn Reach>,
+    reach: &Arc<dyn Reach>,
     before: Before,
     workflows: usize,
 ) -> Result<Writes, String> {
     let mut nodes = Vec::new();
     for (address, before) in before.0 {
-        let now = counters(&page(way.as_ref(), &address, "/metrics").await?);
+        let now = counters(&page(reach.as_ref(), &address, "/metrics").await?);
         let grown = Counters {
             entries: now.entries - before.entries,
             bytes: now.bytes - before.bytes,
@@ -68,35 +67,29 @@ fn counters(text: &str) -> Counters {
     }
 }
 
-/// The sum of a counter over all of its labels.
+/// Sums a counter over all of its labels, in Prometheus's text format.
 fn sum(text: &str, name: &str) -> f64 {
     let values = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
+        // Another metric's name may begin with this one.
+        if !rest.starts_with(['{', ' ']) {
+            return None;
+        }
+
         let labels_end = rest.rfind('}').map_or(0, |at| at + 1);
-        (rest.starts_with(['{', ' '])).then(|| {
-            rest[labels_end..]
-                .split_whitespace()
-                .next()?
-                .parse::<f64>()
-                .ok()
-        })?
+        let value = rest[labels_end..].split_whitespace().next()?;
+        value.parse::<f64>().ok()
     });
     values.sum()
 }
 
 impl fmt::Display for Writes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let each = self.workflows.max(1) as f64;
-        for (
-            address,
-            Counters {
-                entries,
-                bytes,
-                fsyncs,
-            },
-        ) in &self.nodes
-        {
-            let [entries, bytes, fsyncs] = [entries / each, bytes / each, fsyncs / each];
+        let workflows = self.workflows.max(1) as f64;
+        for (address, counters) in &self.nodes {
+            let entries = counters.entries / workflows;
+            let bytes = counters.bytes / workflows;
+            let fsyncs = counters.fsyncs / workflows;
             writeln!(
                 f,
                 "log        {entries:.2} entries, {bytes:.0} bytes, {fsyncs:.3} fsyncs per workflow: {address}"

@@ -31,6 +31,7 @@ pub struct Process {
 }
 
 impl Process {
+    /// The current process.
     #[must_use]
     pub fn own() -> Option<Self> {
         Self::of(std::process::id())
@@ -41,10 +42,11 @@ impl Process {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
     pub resident: u64,
-    /// The most that was resident.
+    /// The peak of the resident memory.
     pub peak: Option<u64>,
-    /// What is resident and not mapped from a file.
+    /// The resident memory that is not mapped from a file.
     pub anonymous: Option<u64>,
+    /// The size of the main thread's stack.
     pub stack: Option<u64>,
 }
 
@@ -61,15 +63,15 @@ pub struct Limits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
     pub address: SocketAddr,
-    /// None if it is another user's.
+    /// `None` if the process belongs to another user.
     pub process: Option<Process>,
 }
 
 impl Listener {
-    /// Whether nobody else can listen at an address because of this one.
+    /// Whether this listener prevents another one from binding `address`.
     #[must_use]
     pub fn is_in_the_way(&self, address: SocketAddr) -> bool {
-        let is_any = self.address.ip().is_unspecified() || address.ip().is_unspecified();
-        self.address.port() == address.port() && (is_any || self.address.ip() == address.ip())
+        let has_wildcard = self.address.ip().is_unspecified() || address.ip().is_unspecified();
+        self.address.port() == address.port() && (has_wildcard || self.address.ip() == address.ip())
     }
 }

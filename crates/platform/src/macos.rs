@@ -15,18 +15,19 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind};
 
 use crate::{Limits, Listener, Memory, Process};
 
-/// Reads these facts of one process.
-fn ask<T>(
+/// Loads the selected `facts` of one process, and passes the process to `read`. `None` if there is no such process.
+fn query_process<T>(
     id: u32,
     facts: ProcessRefreshKind,
     read: impl FnOnce(&sysinfo::Process) -> T,
 ) -> Option<T> {
-    let (mut system, id) = (System::new().ok()?, Pid::from_u32(id));
+    let mut system = System::new().ok()?;
+    let id = Pid::from_u32(id);
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[id]), false, facts);
     system.process(id).map(read)
 }
 
-fn only() -> ProcessRefreshKind {
+fn no_facts() -> ProcessRefreshKind {
     ProcessRefreshKind::nothing()
 }
 
@@ -34,7 +35,7 @@ fn only() -> ProcessRefreshKind {
 impl Process {
     #[must_use]
     pub fn of(id: u32) -> Option<Self> {
-        ask(id, only(), |process| Self {
+        query_process(id, no_facts(), |process| Self {
             id,
             name: process.name().to_string_lossy().into_owned(),
         })
@@ -42,17 +43,19 @@ impl Process {
 
     #[must_use]
     pub fn arguments(&self) -> Vec<OsString> {
-        ask(self.id, only().with_cmd(UpdateKind::Always), |process| {
-            process.cmd().to_vec()
-        })
+        query_process(
+            self.id,
+            no_facts().with_cmd(UpdateKind::Always),
+            |process| process.cmd().to_vec(),
+        )
         .unwrap_or_default()
     }
 
     #[must_use]
     pub fn environment(&self) -> Vec<OsString> {
-        ask(
+        query_process(
             self.id,
-            only().with_environ(UpdateKind::Always),
+            no_facts().with_environ(UpdateKind::Always),
             |process| process.environ().to_vec(),
         )
         .unwrap_or_default()
@@ -60,9 +63,11 @@ impl Process {
 
     #[must_use]
     pub fn directory(&self) -> Option<PathBuf> {
-        ask(self.id, only().with_cwd(UpdateKind::Always), |process| {
-            process.cwd().map(Path::to_owned)
-        })?
+        query_process(
+            self.id,
+            no_facts().with_cwd(UpdateKind::Always),
+            |process| process.cwd().map(Path::to_owned),
+        )?
     }
 
     #[must_use]
@@ -80,7 +85,7 @@ impl Process {
 
     #[must_use]
     pub fn open_files(&self) -> Option<usize> {
-        ask(self.id, only(), sysinfo::Process::open_files)?
+        query_process(self.id, no_facts(), sysinfo::Process::open_files)?
     }
 
     #[must_use]
@@ -90,14 +95,14 @@ impl Process {
 
     #[must_use]
     pub fn cpu_time(&self) -> Option<Duration> {
-        ask(self.id, only().with_cpu(), |process| {
+        query_process(self.id, no_facts().with_cpu(), |process| {
             Duration::from_millis(process.accumulated_cpu_time())
         })
     }
 
     #[must_use]
     pub fn memory(&self) -> Option<Memory> {
-        ask(self.id, only().with_memory(), |process| Memory {
+        query_process(self.id, no_facts().with_memory(), |process| Memory {
             resident: process.memory(),
             ..Memory::default()
         })
@@ -114,11 +119,14 @@ impl Limits {
 /// The TCP listeners of this user's processes.
 #[must_use]
 pub fn listeners() -> Vec<Listener> {
-    let all = listeners::get_all().unwrap_or_default().into_iter();
-    all.filter(|found| found.protocol == Protocol::TCP && found.state == SocketState::Listen)
-        .map(|found| Listener {
-            address: found.socket,
-            process: Process::of(found.process.pid),
+    let sockets = listeners::get_all().unwrap_or_default().into_iter();
+    sockets
+        .filter(|listener| {
+            listener.protocol == Protocol::TCP && listener.state == SocketState::Listen
+        })
+        .map(|listener| Listener {
+            address: listener.socket,
+            process: Process::of(listener.process.pid),
         })
         .collect()
 }
@@ -127,10 +135,8 @@ pub fn listeners() -> Vec<Listener> {
 #[must_use]
 pub fn description() -> String {
     let memory = machine_memory().unwrap_or_default();
-    let (name, kernel) = (
-        System::long_os_version().unwrap_or_default(),
-        System::kernel_long_version().unwrap_or_default(),
-    );
+    let name = System::long_os_version().unwrap_or_default();
+    let kernel = System::kernel_long_version().unwrap_or_default();
     format!("{name}\nkernel {kernel}\nMemTotal: {} kB", memory >> 10)
 }
 
@@ -154,13 +160,15 @@ pub fn file_system(path: &Path) -> Option<String> {
     )
 }
 
-/// There are no mount namespaces, so a read-only mount is one for every process.
+/// Always false: macOS has no mount namespaces, so a read-only mount is read-only for every process.
 #[must_use]
 pub fn is_on_writable_device(_path: &Path) -> bool {
     false
 }
 
-/// A child inherits an ignored signal, which spares an unsafe call of `sigaction`.
+/// Whether this process was started with SIGHUP ignored, as by `nohup`.
+///
+/// A child inherits an ignored signal, so a shell that sends itself SIGHUP finds out without an unsafe call of `sigaction`.
 #[must_use]
 pub fn is_hangup_ignored() -> bool {
     Command::new("/bin/sh")
@@ -169,7 +177,7 @@ pub fn is_hangup_ignored() -> bool {
         .is_ok_and(|status| status.signal().is_none())
 }
 
-/// Every name is a path.
+/// The address of a Unix socket. macOS has no abstract namespace, so every name is a path.
 pub fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
     SocketAddr::from_pathname(name)
 }

@@ -10,7 +10,7 @@ use crate::Limits;
 const UNLIMITED_FROM: u64 = 1 << 62;
 
 impl Limits {
-    /// Of a process on this machine. What cannot be read limits nothing.
+    /// The limits of the process with this id. A limit that cannot be read counts as no limit.
     #[must_use]
     pub fn of(process: u32) -> Self {
         Self::from_tables(
@@ -19,6 +19,7 @@ impl Limits {
         )
     }
 
+    /// `groups` is the text of `/proc/PID/cgroup`, and `mounts` that of `/proc/self/mountinfo`.
     fn from_tables(groups: &str, mounts: &str) -> Self {
         let lowest = |controller, limit: fn(&Path) -> Option<u64>| {
             directories(groups, mounts, controller)
@@ -36,6 +37,8 @@ impl Limits {
 /// The directories of a process's group for a controller, and of the groups above it as far as they are mounted.
 fn directories(groups: &str, mounts: &str, controller: &str) -> Vec<PathBuf> {
     let has_controller = |list: &str| list.split(',').any(|name| name == controller);
+
+    // A line of `groups` is `ID:CONTROLLERS:PATH`. Version 2 has one line, with an empty list of controllers.
     let group = |is_wanted: &dyn Fn(&str) -> bool| {
         let mut lines = groups
             .lines()
@@ -44,33 +47,39 @@ fn directories(groups: &str, mounts: &str, controller: &str) -> Vec<PathBuf> {
             .find(|(controllers, _)| is_wanted(controllers))
             .map(|(_, path)| path)
     };
+
+    // A line of `mounts` is `ID PARENT DEVICE ROOT MOUNT_POINT … - TYPE SOURCE OPTIONS`.
     let of_mount = |line: &str| {
-        let (place, kind) = line.split_once(" - ")?;
-        let mut place = place.split(' ').skip(3).map(unescaped);
-        let (root, point) = (place.next()?, PathBuf::from(place.next()?));
-        let path = match kind.split(' ').collect::<Vec<_>>().as_slice() {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let mut fields = mount.split(' ').skip(3).map(unescaped);
+        let root = fields.next()?;
+        let mount_point = PathBuf::from(fields.next()?);
+
+        let path = match file_system.split(' ').collect::<Vec<_>>().as_slice() {
             ["cgroup2", ..] => group(&str::is_empty)?,
             ["cgroup", _, options] if has_controller(options) => group(&has_controller)?,
             _ => return None,
         };
+
         // A container may have only its own group mounted.
         let below = Path::new(path).strip_prefix(root).ok()?;
         Some(
             below
                 .ancestors()
-                .map(|group| point.join(group))
+                .map(|group| mount_point.join(group))
                 .collect::<Vec<_>>(),
         )
     };
+
     mounts.lines().filter_map(of_mount).flatten().collect()
 }
 
-/// A path of the table of mounts. The names of systemd's units have backslashes.
+/// Decodes the octal escapes of spaces and backslashes in a path of `mountinfo`. Names of systemd units have backslashes.
 fn unescaped(path: &str) -> String {
     path.replace("\\040", " ").replace("\\134", "\\")
 }
 
-/// The words of a file that are numbers; "max" and -1 mean no limit.
+/// The numbers with which a file begins. There are none if it is missing, or begins with "max" or -1, which mean no limit.
 fn numbers(directory: &Path, name: &str) -> Vec<u64> {
     let text = fs::read_to_string(directory.join(name)).unwrap_or_default();
     text.split_whitespace()
@@ -78,6 +87,7 @@ fn numbers(directory: &Path, name: &str) -> Vec<u64> {
         .collect()
 }
 
+/// The memory limit of one group, in bytes.
 fn memory(directory: &Path) -> Option<u64> {
     // Above `memory.high` a process is slowed down to a halt.
     let limits =
@@ -89,6 +99,7 @@ fn memory(directory: &Path) -> Option<u64> {
         .min()
 }
 
+/// The CPU quota of one group. Version 2 has the quota and the period in one file, and version 1 in two.
 fn millicores(directory: &Path) -> Option<u64> {
     let files =
         ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| numbers(directory, name));

@@ -21,6 +21,7 @@ pub fn description() -> String {
         .find_map(|line| line.strip_prefix("PRETTY_NAME="))
         .unwrap_or_default();
     let memory = read("/proc/meminfo");
+
     format!(
         "{name}\nkernel {}\n{}",
         read("/proc/version").trim_end(),
@@ -39,7 +40,7 @@ pub fn machine_memory() -> Option<u64> {
     Some(kib << 10)
 }
 
-/// Empty if it cannot be read.
+/// Reads a text file. Returns an empty string if it cannot be read.
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

@@ -14,33 +14,40 @@ pub fn file_system(path: &Path) -> Option<String> {
     kind(&read("/proc/mounts"), &fs::canonicalize(path).ok()?)
 }
 
-/// The file system of a path, by the longest mount above it.
+/// The type of the file system at the longest mount point above `path`. `mounts` is the text of `/proc/mounts`, whose
+/// lines begin with the device, the mount point and the type.
 fn kind(mounts: &str, path: &Path) -> Option<String> {
     let fields = mounts
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>());
     let above = fields
         .filter(|fields| fields.len() > 2 && path.starts_with(fields[1].replace("\\040", " ")));
-    // Of several at one place the last one is seen.
+
+    // Of several mounts at one point the last is visible, and `max_by_key` returns the last of equals.
     above
         .max_by_key(|fields| fields[1].len())
         .map(|fields| fields[2].to_owned())
 }
 
-/// A sandbox makes a mount read-only. After a disk error the kernel makes the whole file system read-only.
+/// Whether the file system that holds a path is writable, even if this process sees it through a read-only mount.
+///
+/// This tells two causes apart: a sandbox makes only a mount read-only, while after a disk error the kernel makes the
+/// whole file system read-only.
 #[must_use]
 pub fn is_on_writable_device(path: &Path) -> bool {
-    let (Ok(found), Ok(mounts)) = (
+    let (Ok(metadata), Ok(mounts)) = (
         fs::metadata(path),
         fs::read_to_string("/proc/self/mountinfo"),
     ) else {
         return false;
     };
-    let device = found.dev() as rustix::fs::Dev;
+
+    let device = metadata.dev() as rustix::fs::Dev;
     !is_read_only(&mounts, &format!("{}:{}", major(device), minor(device)))
 }
 
-/// A line of `mountinfo` has the device in its third field, and the options of the file system in its last.
+/// Whether the file system on `device` (`MAJOR:MINOR`) is read-only. A line of `mountinfo` has the device in its third
+/// field, and the options of the file system in its last.
 fn is_read_only(mounts: &str, device: &str) -> bool {
     let of_device = mounts
         .lines()

@@ -10,54 +10,42 @@ use super::read;
 use crate::{Memory, Process};
 
 impl Process {
-    /// None if there is none, or not any more.
+    /// Finds the process with this id, if there is one.
     #[must_use]
     pub fn of(id: u32) -> Option<Self> {
-        let name = fs::read_to_string(
-            Self {
-                id,
-                name: String::new(),
-            }
-            .about("comm"),
-        )
-        .ok()?;
+        let name = fs::read_to_string(proc_file(id, "comm")).ok()?;
         Some(Self {
             id,
             name: name.trim().to_owned(),
         })
     }
 
-    /// In a PID namespace without a `/proc` of its own, this process has another number there.
-    fn about(&self, what: &str) -> PathBuf {
-        let name = if self.id == std::process::id() {
-            "self".into()
-        } else {
-            self.id.to_string()
-        };
-        Path::new("/proc").join(name).join(what)
+    fn file(&self, name: &str) -> PathBuf {
+        proc_file(self.id, name)
     }
 
+    /// Its command line, beginning with the program.
     #[must_use]
     pub fn arguments(&self) -> Vec<OsString> {
-        parts(&self.about("cmdline"))
+        read_nul_terminated(&self.file("cmdline"))
     }
 
-    /// Each variable as `NAME=VALUE`.
+    /// The environment with which it was started, each variable as `NAME=VALUE`.
     #[must_use]
     pub fn environment(&self) -> Vec<OsString> {
-        parts(&self.about("environ"))
+        read_nul_terminated(&self.file("environ"))
     }
 
     /// Its working directory.
     #[must_use]
     pub fn directory(&self) -> Option<PathBuf> {
-        fs::read_link(self.about("cwd")).ok()
+        fs::read_link(self.file("cwd")).ok()
     }
 
     /// Its standard error, if that is a file.
     #[must_use]
     pub fn log(&self) -> Option<PathBuf> {
-        fs::read_link(self.about("fd/2"))
+        fs::read_link(self.file("fd/2"))
             .ok()
             .filter(|path| path.is_file())
     }
@@ -65,23 +53,26 @@ impl Process {
     /// Its soft limit of open files.
     #[must_use]
     pub fn files_max(&self) -> Option<u64> {
-        number(&read(self.about("limits")), "Max open files")
+        number(&read(self.file("limits")), "Max open files")
     }
 
+    /// The number of its open file descriptors.
     #[must_use]
     pub fn open_files(&self) -> Option<usize> {
-        fs::read_dir(self.about("fd")).ok().map(Iterator::count)
+        fs::read_dir(self.file("fd")).ok().map(Iterator::count)
     }
 
+    /// The number of its threads.
     #[must_use]
     pub fn threads(&self) -> Option<u64> {
-        number(&read(self.about("status")), "Threads:")
+        number(&read(self.file("status")), "Threads:")
     }
 
-    /// Of all threads, in user and in kernel mode.
+    /// The CPU time of all its threads, in user and in kernel mode.
     #[must_use]
     pub fn cpu_time(&self) -> Option<Duration> {
-        let text = read(self.about("stat"));
+        let text = read(self.file("stat"));
+
         // The name in parentheses may hold anything; the two times are the 12th and 13th field after it.
         let mut times = text
             .rsplit_once(')')?
@@ -97,7 +88,7 @@ impl Process {
 
     #[must_use]
     pub fn memory(&self) -> Option<Memory> {
-        let status = read(self.about("status"));
+        let status = read(self.file("status"));
         let bytes = |name| number(&status, name).map(|kib| kib << 10);
         let resident = bytes("VmRSS:")?;
         Some(Memory {
@@ -109,20 +100,31 @@ impl Process {
     }
 }
 
+/// The path of a file in a process's directory in `/proc`.
+fn proc_file(id: u32, name: &str) -> PathBuf {
+    // In a PID namespace without a `/proc` of its own, this process has another number there.
+    let directory = if id == std::process::id() {
+        "self".into()
+    } else {
+        id.to_string()
+    };
+    Path::new("/proc").join(directory).join(name)
+}
+
 /// Whether this process was started with SIGHUP ignored, as by `nohup`.
 #[must_use]
 pub fn is_hangup_ignored() -> bool {
     ignores_hangup(&read("/proc/self/status"))
 }
 
-/// The lowest bit of the mask is signal 1.
+/// Reads the mask of ignored signals from the text of `/proc/PID/status`. Its lowest bit is signal 1, SIGHUP.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .is_some_and(|mask| mask & 1 == 1)
 }
 
-/// The first word behind the name of a line.
+/// The number that follows `name` on the first line that begins with `name`.
 fn number(text: &str, name: &str) -> Option<u64> {
     text.lines()
         .find_map(|line| line.strip_prefix(name))?
@@ -132,14 +134,17 @@ fn number(text: &str, name: &str) -> Option<u64> {
         .ok()
 }
 
-/// Texts with a zero behind each.
-fn parts(path: &Path) -> Vec<OsString> {
+/// Reads a file of NUL-terminated strings. An empty or unreadable file has none.
+fn read_nul_terminated(path: &Path) -> Vec<OsString> {
     let bytes = fs::read(path).unwrap_or_default();
-    let all = bytes
+    if bytes.is_empty() {
+        return Vec::new();
+    }
+
+    bytes
         .strip_suffix(&[0])
         .unwrap_or(&bytes)
-        .split(|byte| *byte == 0);
-    all.filter(|_| !bytes.is_empty())
+        .split(|byte| *byte == 0)
         .map(|part| OsString::from_vec(part.to_vec()))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! Who listens on which TCP port, and the addresses of Unix sockets.
+//! The TCP listeners of this machine, and the addresses of Unix sockets.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use crate::{Listener, Process};
 
-/// How `/proc/net/tcp` calls a socket that listens.
-const LISTENS: &str = "0A";
+/// The state of a listening socket in `/proc/net/tcp`.
+const STATE_LISTEN: &str = "0A";
 
-/// A path, or behind `@` a name in the abstract namespace.
+/// The address of a Unix socket: a path, or `@` followed by a name in the abstract namespace.
 pub fn socket_address(name: &OsStr) -> io::Result<net::SocketAddr> {
     match name.as_bytes() {
         [b'@', name @ ..] => net::SocketAddr::from_abstract_name(name),
@@ -28,8 +28,8 @@ pub fn with_short_path<T>(
     directory: &Path,
     use_path: impl FnOnce(&Path) -> io::Result<T>,
 ) -> io::Result<T> {
-    let open = File::open(directory)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
+    let descriptor = File::open(directory)?;
+    let short = PathBuf::from(format!("/proc/self/fd/{}", descriptor.as_raw_fd()));
     if !short.exists() {
         let text = format!(
             "the path {} is too long for a socket while /proc is not mounted",
@@ -40,28 +40,26 @@ pub fn with_short_path<T>(
     use_path(&short)
 }
 
-/// Everybody who listens on this machine.
+/// The TCP listeners of this network namespace, with their processes as far as this user may see them.
 #[must_use]
 pub fn listeners() -> Vec<Listener> {
-    let sockets = ["/proc/net/tcp", "/proc/net/tcp6"]
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
         .map(|path| fs::read_to_string(path).unwrap_or_default());
-    let sockets: Vec<(SocketAddr, String)> = sockets
+    let sockets: Vec<(SocketAddr, String)> = tables
         .iter()
         .flat_map(|table| table.lines())
         .filter_map(socket)
         .collect();
-    let owners = owners(
-        &sockets
-            .iter()
-            .map(|(_, link)| link.as_str())
-            .collect::<Vec<_>>(),
-    );
+
+    let links: Vec<&str> = sockets.iter().map(|(_, link)| link.as_str()).collect();
+    let owners = owners(&links);
     let owner = |link: &str| {
         owners
             .iter()
             .find(|(owned, _)| owned == link)
             .map(|(_, process)| process.clone())
     };
+
     sockets
         .into_iter()
         .map(|(address, link)| Listener {
@@ -71,18 +69,22 @@ pub fn listeners() -> Vec<Listener> {
         .collect()
 }
 
-/// The address of a line of the table, if somebody listens there, and how links to the socket look.
+/// Parses a line of `/proc/net/tcp`, if it is of a listening socket. Returns its address, and the target of the links to
+/// it in `/proc/PID/fd`.
 fn socket(line: &str) -> Option<(SocketAddr, String)> {
     let fields: Vec<&str> = line.split_whitespace().collect();
-    let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
-    let (ip, port) = local.split_once(':').filter(|_| *state == LISTENS)?;
+    let local = fields.get(1)?;
+    let state = fields.get(3)?;
+    let inode = fields.get(9)?;
+
+    let (ip, port) = local.split_once(':').filter(|_| *state == STATE_LISTEN)?;
     Some((
         SocketAddr::new(address(ip)?, u16::from_str_radix(port, 16).ok()?),
         format!("socket:[{inode}]"),
     ))
 }
 
-/// Reads words of four bytes, each in the order of this machine.
+/// Parses an IP address of `/proc/net/tcp`: hexadecimal words of four bytes, each in this machine's byte order.
 fn address(text: &str) -> Option<IpAddr> {
     let words: Option<Vec<[u8; 4]>> = (0..text.len() / 8)
         .map(|word| {
@@ -100,29 +102,34 @@ fn address(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Which of these sockets belong to whom.
+/// Finds the processes that have these sockets open. Returns a pair for each socket and each of its processes.
 fn owners(links: &[&str]) -> Vec<(String, Process)> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let mut found = Vec::new();
+
+    let mut owners = Vec::new();
     for id in ids {
         let files = fs::read_dir(format!("/proc/{id}/fd"))
             .into_iter()
             .flatten()
             .flatten();
-        let open = files.filter_map(|file| {
+        let targets = files.filter_map(|file| {
             fs::read_link(file.path())
                 .ok()?
                 .into_os_string()
                 .into_string()
                 .ok()
         });
-        let own: Vec<String> = open.filter(|link| links.contains(&link.as_str())).collect();
-        if let Some(process) = Process::of(id).filter(|_| !own.is_empty()) {
-            found.extend(own.into_iter().map(|link| (link, process.clone())));
+        let owned: Vec<String> = targets
+            .filter(|link| links.contains(&link.as_str()))
+            .collect();
+        if !owned.is_empty()
+            && let Some(process) = Process::of(id)
+        {
+            owners.extend(owned.into_iter().map(|link| (link, process.clone())));
         }
     }
-    found
+    owners
 }
 
 #[cfg(test)]
