@@ -131,13 +131,27 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
             settings.reload.settings_from(sources);
             serve::run(settings)
         }
-        Command::Cluster { command } => cluster::run(&cli.global, command),
-        Command::Backup { command } => backup::run(&cli.global, &command),
-        Command::Standby { command } => commands::standby::run(&cli.global, &command),
-        Command::Archival { command } => commands::archival::run(&cli.global, &command),
-        Command::Auth { command } => auth::run(&cli.global, &command),
-        Command::Ui { command } => auth::link::run(&cli.global, &command),
-        Command::Certs { command } => certs::run(&cli.global, &command),
+        Command::Cluster { command } => {
+            cluster::run(&cli.global, command).map_err(|error| error.to_string())
+        }
+        Command::Backup { command } => {
+            backup::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Standby { command } => {
+            commands::standby::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Archival { command } => {
+            commands::archival::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Auth { command } => {
+            auth::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Ui { command } => {
+            auth::link::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Certs { command } => {
+            certs::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
         Command::Config { command } => {
             config::run(&Cli::command(), &command, typed).map_err(|error| error.to_string())
         }

@@ -1,21 +1,24 @@
-//! `mainstay archival …`: where histories go at the end of their retention, and how they are read without a server.
+//! `mainstay archival …`: configures where histories are moved at the end of their retention, and reads them there
+//! without a server.
 
+mod error;
 mod read;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use mainstay_api::admin::PutArchivalRequest;
+use mainstay_api::admin::{NodeStatus, PutArchivalRequest};
 use mainstay_api::record::ArchivalRecord;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::client::{ClientFlags, Target};
-use crate::commands::backup::archive::{absolute, whole_address};
+pub use self::error::ArchivalError;
+use crate::client::{ClientError, ClientFlags, Target};
+use crate::commands::backup::archive::{absolute, absolute_address};
 use crate::commands::cluster::status;
+use crate::durations;
 use crate::global_flags::Global;
 use crate::output::{printable, say, wants_json};
-use crate::{Failure, durations};
 
 #[derive(Debug, Subcommand)]
 pub enum ArchivalCommand {
@@ -48,50 +51,55 @@ pub struct Start {
     pub client: ClientFlags,
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &ArchivalCommand) -> Result<(), Failure> {
+/// Runs an `archival` command.
+pub fn run(global: &Global, command: &ArchivalCommand) -> Result<(), ArchivalError> {
     TokioRuntime::new(1).block_on(async {
         match command {
             ArchivalCommand::Start(flags) => start(flags).await,
             ArchivalCommand::Status(client) => show_status(client, wants_json(global)?).await,
-            ArchivalCommand::Stop(client) => put(client, ArchivalRecord::default()).await.map(|()| {
-                say("archival has stopped; namespaces that have it enabled keep their expired workflows until it starts again");
-            }),
+            ArchivalCommand::Stop(client) => stop(client).await,
             ArchivalCommand::List(flags) => read::list(flags, wants_json(global)?).await,
             ArchivalCommand::Show(flags) => read::show(flags).await,
         }
     })
 }
 
-async fn put(client: &ClientFlags, record: ArchivalRecord) -> Result<(), Failure> {
+/// Replaces the cluster's archival settings. An empty record turns archival off.
+async fn put(client: &ClientFlags, record: ArchivalRecord) -> Result<(), ClientError> {
     let target = Target::new(&client.connect, None)?;
-    let answer = target
-        .admin()
-        .await?
-        .put_archival(PutArchivalRequest {
-            archival: Some(record),
-        })
-        .await;
-    answer.map(drop).map_err(|refusal| target.explain(&refusal))
+    let request = PutArchivalRequest {
+        archival: Some(record),
+    };
+
+    let response = target.admin().await?.put_archival(request).await;
+    response
+        .map(drop)
+        .map_err(|status| target.call_error(&status))
 }
 
-async fn start(flags: &Start) -> Result<(), Failure> {
-    let address = whole_address(&flags.place)?;
+async fn stop(client: &ClientFlags) -> Result<(), ArchivalError> {
+    put(client, ArchivalRecord::default()).await?;
+    say(
+        "archival has stopped; namespaces that have it enabled keep their expired workflows until it starts again",
+    );
+    Ok(())
+}
+
+async fn start(flags: &Start) -> Result<(), ArchivalError> {
+    let address = absolute_address(&flags.place)?;
     let key_file = flags
         .key_file
         .as_deref()
         .map(absolute)
         .transpose()?
         .unwrap_or_default();
-    put(
-        &flags.client,
-        ArchivalRecord {
-            address: address.clone(),
-            key_file,
-            every_s: flags.every,
-        },
-    )
-    .await?;
+    let record = ArchivalRecord {
+        address: address.clone(),
+        key_file,
+        every_s: flags.every,
+    };
+    put(&flags.client, record).await?;
+
     let encrypted = if flags.key_file.is_some() {
         "encrypted"
     } else {
@@ -104,30 +112,16 @@ async fn start(flags: &Start) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), Failure> {
+async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), ArchivalError> {
     let status = status::of(&Target::new(&client.connect, None)?).await?;
-    let problems = status
-        .nodes
-        .iter()
-        .filter(|node| !node.archival_problem.is_empty())
-        .map(|node| {
-            let name = node
-                .member
-                .as_ref()
-                .filter(|it| !it.name.is_empty())
-                .map(|it| format!("node {}: ", it.name));
-            format!(
-                "{}{}",
-                name.unwrap_or_default(),
-                printable(&node.archival_problem)
-            )
-        });
+    let problems: Vec<String> = status.nodes.iter().filter_map(problem_of).collect();
+
     if is_json {
-        say(
-            serde_json::json!({"address": status.archival.as_ref().map(|it| &it.address), "problems": Vec::from_iter(problems)}),
-        );
+        let address = status.archival.as_ref().map(|record| &record.address);
+        say(serde_json::json!({"address": address, "problems": problems}));
         return Ok(());
     }
+
     match &status.archival {
         Some(record) => say(format_args!(
             "expired histories go to {}, every {} s",
@@ -135,6 +129,21 @@ async fn show_status(client: &ClientFlags, is_json: bool) -> Result<(), Failure>
         )),
         None => say("archival is off; to start it: mainstay archival start DIRECTORY|URL"),
     }
-    problems.for_each(|problem| say(format_args!("problem: {problem}")));
+    for problem in problems {
+        say(format_args!("problem: {problem}"));
+    }
     Ok(())
+}
+
+/// The problem with archival that a node reports, if any. It begins with the node's name, which a single node lacks.
+fn problem_of(node: &NodeStatus) -> Option<String> {
+    if node.archival_problem.is_empty() {
+        return None;
+    }
+
+    let prefix = match &node.member {
+        Some(member) if !member.name.is_empty() => format!("node {}: ", member.name),
+        _ => String::new(),
+    };
+    Some(format!("{prefix}{}", printable(&node.archival_problem)))
 }

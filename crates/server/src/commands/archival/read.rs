@@ -7,18 +7,17 @@ use std::path::PathBuf;
 use clap::Args;
 use mainstay_api::record::VisibilityRecord;
 use mainstay_api::wire::readable_event;
-use mainstay_backup::Problem;
 use mainstay_backup::archival::{Location, NamespaceFolder};
 use mainstay_base::RunId;
 use mainstay_http::Events;
 use mainstay_node::{Resources, execution_info};
 use mainstay_visibility::Query;
 
-use crate::Failure;
+use super::ArchivalError;
 use crate::client::LOCAL_NAMESPACE;
 use crate::client::profile::NAMESPACE;
 use crate::commands::backup::archive::open_store;
-use crate::commands::backup::key_of;
+use crate::commands::backup::read_key;
 use crate::commands::query::{Export, rows::Writer};
 use crate::output::{print, printable_json};
 
@@ -66,52 +65,52 @@ pub struct Show {
     pub run_id: Option<String>,
 }
 
-fn text(problem: Problem) -> Failure {
-    problem.to_string()
-}
-
 impl Source {
-    async fn open(&self) -> Result<(Location, Vec<NamespaceFolder>), Failure> {
+    /// Opens the location, and finds the folders of the namespace in it. Fails if there is none.
+    async fn open(&self) -> Result<(Location, Vec<NamespaceFolder>), ArchivalError> {
         let name = self.namespace.clone().or_else(|| {
             std::env::var(NAMESPACE)
                 .ok()
                 .filter(|name| !name.is_empty())
         });
         let name = name.unwrap_or_else(|| LOCAL_NAMESPACE.into());
+
         let location = Location::new(
             open_store(&self.place)?,
-            key_of(self.key_file.as_deref())?,
+            read_key(self.key_file.as_deref())?,
             Resources::default().archival,
         );
-        location.check().await.map_err(text)?;
-        let folders = location.folders(&name).await.map_err(text)?;
+        location.check().await?;
+
+        let folders = location.folders(&name).await?;
         if folders.is_empty() {
-            return Err(format!(
-                "{} has no archived workflows of namespace {name:?}",
-                self.place
-            ));
+            return Err(ArchivalError::NamespaceNotFound {
+                place: self.place.clone(),
+                namespace: name,
+            });
         }
         Ok((location, folders))
     }
 }
 
-/// Gives pages to `visit` until `left` is 0, or it returns false.
+/// Passes the rows of a folder that match `query` to `visit`, page by page, and subtracts them from `remaining`. Stops
+/// when that is 0. If `visit` returns false, `remaining` is set to 0, which also ends the scans of later folders.
 async fn scan(
     location: &Location,
     folder: &NamespaceFolder,
     query: &Query,
-    left: &mut usize,
+    remaining: &mut usize,
     visit: &mut dyn FnMut(Vec<VisibilityRecord>) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), ArchivalError> {
     let mut after = None;
-    while *left > 0 {
+    while *remaining > 0 {
         let (rows, next) = location
-            .list(folder, query, PAGE_SIZE.min(*left), after)
-            .await
-            .map_err(text)?;
-        *left -= rows.len();
+            .list(folder, query, PAGE_SIZE.min(*remaining), after)
+            .await?;
+        *remaining -= rows.len();
+
         if !visit(rows) {
-            *left = 0;
+            *remaining = 0;
         }
         let Some(next) = next else { break };
         after = Some(next);
@@ -119,60 +118,67 @@ async fn scan(
     Ok(())
 }
 
-pub async fn list(flags: &List, is_json: bool) -> Result<(), Failure> {
-    let ((location, folders), mut types) = (flags.source.open().await?, BTreeMap::new());
+/// Prints the archived workflows that match the filter.
+pub async fn list(flags: &List, is_json: bool) -> Result<(), ArchivalError> {
+    let (location, folders) = flags.source.open().await?;
+
+    // The filter may name custom search attributes, whose types are archived too.
+    let mut attribute_types = BTreeMap::new();
     for folder in &folders {
-        types.extend(location.attributes(folder).await.map_err(text)?);
+        attribute_types.extend(location.attributes(folder).await?);
     }
-    let query = Query::parse_filter(flags.query.as_deref().unwrap_or_default(), &types)?;
-    let mut writer = Writer::new(
-        io::stdout(),
-        flags.export.or(is_json.then_some(Export::Jsonl)),
-    );
-    let (mut left, mut written) = (flags.limit.unwrap_or(usize::MAX), Ok(()));
+    let filter = flags.query.as_deref().unwrap_or_default();
+    let query = Query::parse_filter(filter, &attribute_types)
+        .map_err(|reason| ArchivalError::InvalidFilter { reason })?;
+
+    let export = flags.export.or(is_json.then_some(Export::Jsonl));
+    let mut writer = Writer::new(io::stdout(), export);
+    let mut remaining = flags.limit.unwrap_or(usize::MAX);
+    let mut written = Ok(());
     for folder in &folders {
         let visit = &mut |rows: Vec<_>| {
             written = writer.page(&Vec::from_iter(rows.into_iter().map(execution_info)));
             written.is_ok()
         };
-        scan(&location, folder, &query, &mut left, visit).await?;
+        scan(&location, folder, &query, &mut remaining, visit).await?;
     }
+
+    // A reader such as `head` may close the pipe early, which is no failure.
     match written {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(format!("the output cannot be written: {error}"))
-        }
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(ArchivalError::Output(error)),
         _ => Ok(()),
     }
 }
 
-pub async fn show(flags: &Show) -> Result<(), Failure> {
-    let ((location, folders), workflow_id) = (flags.source.open().await?, &flags.workflow_id);
-    let missing = || {
-        format!(
-            "{} has no such run of workflow {workflow_id:?}",
-            flags.source.place
-        )
+/// Prints the history of one archived run as JSON.
+pub async fn show(flags: &Show) -> Result<(), ArchivalError> {
+    let (location, folders) = flags.source.open().await?;
+    let workflow_id = &flags.workflow_id;
+    let not_found = || ArchivalError::RunNotFound {
+        place: flags.source.place.clone(),
+        workflow_id: workflow_id.clone(),
     };
+
     let run_id = match &flags.run_id {
         Some(id) => id
             .parse::<RunId>()
-            .map_err(|_| format!("--run-id must be a UUID, got {id:?}"))?
+            .map_err(|_| ArchivalError::InvalidRunId { run_id: id.clone() })?
             .to_string(),
         None => last_run(&location, &folders, workflow_id)
             .await?
-            .ok_or_else(missing)?,
+            .ok_or_else(not_found)?,
     };
+
     for folder in &folders {
-        let Some(history) = location
-            .history(folder, workflow_id, &run_id)
-            .await
-            .map_err(text)?
-        else {
+        let Some(history) = location.history(folder, workflow_id, &run_id).await? else {
             continue;
         };
-        let (events, mut separator) = (Events::new()?, "{\"events\":[\n");
+
+        let not_converted = |reason| ArchivalError::EventToJson { reason };
+        let events = Events::new().map_err(not_converted)?;
+        let mut separator = "{\"events\":[\n";
         for event in history {
-            let json = events.json(readable_event(event))?;
+            let json = events.json(readable_event(event)).map_err(not_converted)?;
             print(format_args!(
                 "{separator}{}",
                 printable_json(&String::from_utf8_lossy(&json))
@@ -182,30 +188,32 @@ pub async fn show(flags: &Show) -> Result<(), Failure> {
         print("\n]}\n");
         return Ok(());
     }
-    Err(missing())
+    Err(not_found())
 }
 
+/// The id of the workflow's run that closed last, if one is archived.
 async fn last_run(
     location: &Location,
     folders: &[NamespaceFolder],
     workflow_id: &str,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, ArchivalError> {
     let filter = format!(
         "WorkflowId = '{}'",
         workflow_id.replace('\\', "\\\\").replace('\'', "\\'")
     );
-    let (query, mut found) = (
-        Query::parse_filter::<i32>(&filter, &BTreeMap::new())?,
-        Vec::new(),
-    );
+    let query = Query::parse_filter::<i32>(&filter, &BTreeMap::new())
+        .map_err(|reason| ArchivalError::InvalidFilter { reason })?;
+
+    // A folder lists the last closed run first, so one row of each is enough.
+    let mut candidates = Vec::new();
     for folder in folders {
         let visit = &mut |rows| {
-            found.extend(rows);
+            candidates.extend(rows);
             true
         };
         scan(location, folder, &query, &mut 1, visit).await?;
     }
-    Ok(found
+    Ok(candidates
         .into_iter()
         .max_by_key(|row| row.close_ns)
         .map(|row| row.run_id))

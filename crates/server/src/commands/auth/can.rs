@@ -1,13 +1,12 @@
-//! `auth can METHOD`: whether the caller is authorized for a method. The server reports the caller's roles; what a
-//! method needs is known here.
+//! `auth can METHOD`: checks whether the caller is authorized for a method. The server reports the caller's roles, and
+//! this command compares them with what the method needs.
 
 use clap::Args;
 use mainstay_access::{Caller, CallerKind, Needs, Rights, methods};
 use mainstay_api::admin::WhoAmIResponse;
 use serde_json::{Value, json};
 
-use super::{say, whoami};
-use crate::Failure;
+use super::{AuthCommandError, say, whoami};
 use crate::client::{ClientFlags, Target};
 
 const SERVICES: [&str; 3] = ["WorkflowService", "OperatorService", "AdminService"];
@@ -29,72 +28,79 @@ pub struct Can {
 pub struct Decision {
     allowed: bool,
     method: String,
-    /// Empty for calls that are about no namespace.
+    /// Empty for a method that is not about a namespace.
     namespace: String,
     /// The lowest role that is authorized, if one is needed.
     needs: String,
-    /// What the caller has there.
+    /// The caller's role in that namespace, or in the cluster.
     has: String,
 }
 
-pub async fn run(flags: &Can, json_wanted: bool) -> Result<(), Failure> {
+/// Prints the decision. Fails if the caller is not authorized.
+pub async fn run(flags: &Can, is_json: bool) -> Result<(), AuthCommandError> {
     let (method, needs) = find(&flags.method)?;
     let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
-    let who = whoami::ask(&target).await?;
-    let answer = Decision::of(&who, method, needs, target.namespace())?;
-    if json_wanted {
-        say(answer.json().to_string());
-    } else if answer.allowed {
+    let identity = whoami::fetch(&target).await?;
+    let decision = Decision::of(&identity, method, needs, target.namespace())?;
+
+    if is_json {
+        say(decision.json().to_string());
+    } else if decision.allowed {
         say("yes");
     }
-    let Decision {
-        method, needs, has, ..
-    } = &answer;
-    if answer.allowed {
-        Ok(())
-    } else {
-        Err(format!(
-            "no: {} has {has}; {method} needs {needs}",
-            who.name
-        ))
+
+    if !decision.allowed {
+        let Decision {
+            method, needs, has, ..
+        } = decision;
+        return Err(AuthCommandError::NotAuthorized {
+            caller: identity.name,
+            has,
+            method,
+            needs,
+        });
     }
+    Ok(())
 }
 
 impl Decision {
+    /// Decides as the server would, from the grants that it has reported.
     fn of(
-        who: &WhoAmIResponse,
+        identity: &WhoAmIResponse,
         method: &str,
         needs: Needs,
         namespace: &str,
-    ) -> Result<Self, Failure> {
-        let grants = who
+    ) -> Result<Self, AuthCommandError> {
+        let grants = identity
             .grants
             .iter()
             .map(|grant| grant.parse())
             .collect::<Result<_, _>>();
-        let grants = grants.map_err(|problem| {
-            format!("the server names a role that this release does not know: {problem}")
-        })?;
+        let grants = grants.map_err(|reason| AuthCommandError::UnknownRole { reason })?;
         let caller = Caller {
             grants,
-            ..Caller::admin(CallerKind::Anonymous, who.name.clone())
+            ..Caller::admin(CallerKind::Anonymous, identity.name.clone())
         };
-        let least = |rights: Rights| rights.least_role().map_or("", mainstay_access::Role::name);
-        let (place, needs_text) = match needs {
+
+        let least_role =
+            |rights: Rights| rights.least_role().map_or("", mainstay_access::Role::name);
+        let (scope, needs_text) = match needs {
             Needs::Nothing | Needs::Credentials => ("", ""),
             Needs::AnyRole => ("", "any role"),
-            Needs::Namespace(any_of) => (namespace, least(any_of)),
-            Needs::Cluster(any_of) => ("", least(any_of)),
+            Needs::Namespace(any_of) => (namespace, least_role(any_of)),
+            Needs::Cluster(any_of) => ("", least_role(any_of)),
         };
+
         Ok(Self {
             allowed: caller.allows(needs, namespace),
             method: method.to_owned(),
-            namespace: place.to_owned(),
+            namespace: scope.to_owned(),
             needs: needs_text.to_owned(),
-            has: caller.describe_rights(place),
+            has: caller.describe_rights(scope),
         })
     }
 
+    /// What `-o json` prints.
     pub fn json(&self) -> Value {
         let Self {
             allowed,
@@ -107,7 +113,8 @@ impl Decision {
     }
 }
 
-fn all() -> impl Iterator<Item = (&'static str, &'static str, Needs)> {
+/// Every method: the name of its service, its own name, and what it needs.
+fn all_methods() -> impl Iterator<Item = (&'static str, &'static str, Needs)> {
     let tables = [
         methods::WORKFLOW_SERVICE,
         methods::OPERATOR_SERVICE,
@@ -123,37 +130,43 @@ fn all() -> impl Iterator<Item = (&'static str, &'static str, Needs)> {
         })
 }
 
-/// A method by its name, with or without its service, as `SERVICE/METHOD`.
-fn find(text: &str) -> Result<(&'static str, Needs), Failure> {
+/// Finds a method by `METHOD`, `SERVICE/METHOD` or its full gRPC path, ignoring case. The error suggests the nearest name.
+fn find(text: &str) -> Result<(&'static str, Needs), AuthCommandError> {
     let (service, name) = text.rsplit_once('/').unwrap_or(("", text));
     let service = service.rsplit(['.', '/']).next().unwrap_or_default();
-    let mut found = all().filter(|(known, method, _)| {
+    let mut matching = all_methods().filter(|(known_service, method, _)| {
         method.eq_ignore_ascii_case(name)
-            && (service.is_empty() || known.eq_ignore_ascii_case(service))
+            && (service.is_empty() || known_service.eq_ignore_ascii_case(service))
     });
-    if let Some((_, method, needs)) = found.next() {
+    if let Some((_, method, needs)) = matching.next() {
         return Ok((method, needs));
     }
+
     let name = name.to_lowercase();
-    // A substring of the name is more likely than a typo.
+    // A method whose name contains the text ranks before all others: an abbreviation is more likely than a typo.
     let distance = |method: &str| (!method.contains(&name), edit_distance(method, &name));
-    let near = all()
+    let nearest = all_methods()
         .map(|(_, method, _)| (distance(&method.to_lowercase()), method))
         .min();
-    let near = near.map_or("", |(_, method)| method);
-    Err(format!("there is no method {text}; did you mean {near}?"))
+    let nearest = nearest.map_or("", |(_, method)| method);
+    Err(AuthCommandError::UnknownMethod {
+        method: text.to_owned(),
+        nearest,
+    })
 }
 
 /// The Levenshtein distance.
 fn edit_distance(one: &str, other: &str) -> usize {
+    // One row of the usual table, which is overwritten from left to right for each character of `one`.
     let mut row: Vec<usize> = (0..=other.chars().count()).collect();
     for (line, a) in one.chars().enumerate() {
-        let mut before = row[0];
+        let mut diagonal = row[0];
         row[0] = line + 1;
         for (column, b) in other.chars().enumerate() {
-            let changed = before + usize::from(a != b);
-            before = row[column + 1];
-            row[column + 1] = changed.min(before + 1).min(row[column] + 1);
+            let above = row[column + 1];
+            let substitution = diagonal + usize::from(a != b);
+            row[column + 1] = substitution.min(above + 1).min(row[column] + 1);
+            diagonal = above;
         }
     }
     row.last().copied().unwrap_or_default()
@@ -172,11 +185,11 @@ mod tests {
             "/temporal.api.workflowservice.v1.WorkflowService/TerminateWorkflowExecution",
         ] {
             assert_eq!(
-                find(text).map(|(method, _)| method),
-                Ok("TerminateWorkflowExecution")
+                find(text).ok().map(|(method, _)| method),
+                Some("TerminateWorkflowExecution")
             );
         }
-        let near = |text: &str| find(text).expect_err("is none");
+        let near = |text: &str| find(text).expect_err("is none").to_string();
         assert!(near("TerminateWorkflow").ends_with("did you mean TerminateWorkflowExecution?"));
         assert!(near("terminate").contains("did you mean Terminate"));
         assert!(near("CreateKye").ends_with("did you mean CreateKey?"));

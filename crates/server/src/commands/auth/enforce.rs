@@ -1,11 +1,10 @@
-//! `auth enforce`: whether the cluster requires authentication.
+//! `auth enforce`: turns the requirement of authentication on or off for the whole cluster.
 
 use clap::Args;
 use mainstay_api::admin::EnforceAccessRequest;
 use serde_json::json;
 
-use super::say;
-use crate::Failure;
+use super::{AuthCommandError, say};
 use crate::client::{ClientFlags, Target};
 
 /// Flags of `auth enforce`.
@@ -21,22 +20,26 @@ pub struct Enforce {
     pub client: ClientFlags,
 }
 
-pub async fn run(flags: &Enforce, json_wanted: bool) -> Result<(), Failure> {
+pub async fn run(flags: &Enforce, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = EnforceAccessRequest {
         enforce: !flags.off,
         dry_run: flags.dry_run,
     };
-    let answer = target.admin().await?.enforce_access(request).await;
-    let remarks = answer
-        .map_err(|refusal| target.explain(&refusal))?
+    let response = target.admin().await?.enforce_access(request).await;
+    let remarks = response
+        .map_err(|status| target.call_error(&status))?
         .into_inner()
         .remarks;
-    if json_wanted {
+
+    if is_json {
         say(json!({ "enforced": !flags.off && !flags.dry_run, "remarks": remarks }).to_string());
         return Ok(());
     }
-    remarks.iter().for_each(say);
+
+    for remark in &remarks {
+        say(remark);
+    }
     match (flags.dry_run, flags.off) {
         (true, _) if remarks.is_empty() => say("no recent caller would be denied"),
         (true, _) => {}

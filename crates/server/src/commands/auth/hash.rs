@@ -1,4 +1,4 @@
-//! `auth hash`: the hash of a key for a server's configuration, which then never holds the key.
+//! `auth hash`: hashes an API key, so that a server's configuration need not hold the key itself.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -9,8 +9,7 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
-use super::say;
-use crate::Failure;
+use super::{AuthCommandError, say};
 use crate::output::tell;
 
 /// Longer input is not a key.
@@ -24,7 +23,7 @@ pub struct Hash {
     pub new: bool,
 }
 
-pub fn run(flags: &Hash, json_wanted: bool) -> Result<(), Failure> {
+pub fn run(flags: &Hash, is_json: bool) -> Result<(), AuthCommandError> {
     let key = if flags.new {
         ApiKey::new([
             TokioRuntime::random(),
@@ -32,10 +31,11 @@ pub fn run(flags: &Hash, json_wanted: bool) -> Result<(), Failure> {
             TokioRuntime::random(),
         ])
     } else {
-        read()?
+        read_key()?
     };
     let hash = hex(&key.hash());
-    match (json_wanted, flags.new) {
+
+    match (is_json, flags.new) {
         (true, true) => say(json!({ "hash": hash, "key": key.reveal() }).to_string()),
         (true, false) => say(json!({ "hash": hash }).to_string()),
         (false, true) => {
@@ -50,16 +50,17 @@ pub fn run(flags: &Hash, json_wanted: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read() -> Result<ApiKey, Failure> {
+/// Reads an API key from stdin.
+fn read_key() -> Result<ApiKey, AuthCommandError> {
     if io::stdin().is_terminal() {
         tell("paste the key, then press Enter and Ctrl-D; --new makes one:");
     }
+
     let mut text = String::new();
-    let read = io::stdin()
+    io::stdin()
         .lock()
         .take(INPUT_MAX_BYTES)
-        .read_to_string(&mut text);
-    read.map_err(|error| format!("stdin cannot be read: {error}"))?;
-    ApiKey::parse(text.trim())
-        .map_err(|problem| format!("stdin holds no API key: {problem}; --new makes one"))
+        .read_to_string(&mut text)
+        .map_err(AuthCommandError::ReadStdin)?;
+    ApiKey::parse(text.trim()).map_err(|problem| AuthCommandError::MalformedKey { problem })
 }

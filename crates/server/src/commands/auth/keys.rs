@@ -12,8 +12,7 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::{Value, json};
 
-use super::{programs, say, scopes};
-use crate::Failure;
+use super::{AuthCommandError, programs, say, scopes};
 use crate::client::{ClientFlags, ConnectFlags, Target};
 use crate::durations;
 use crate::output::{printable, tell};
@@ -83,36 +82,39 @@ pub struct Revoke {
     pub client: ClientFlags,
 }
 
-pub async fn run(command: &KeyCommand, json_wanted: bool) -> Result<(), Failure> {
+pub async fn run(command: &KeyCommand, is_json: bool) -> Result<(), AuthCommandError> {
     match command {
-        KeyCommand::Create(flags) => create(flags, json_wanted).await,
-        KeyCommand::List(flags) => list(flags, json_wanted).await,
-        KeyCommand::Rotate(flags) => rotate(flags, json_wanted).await,
-        KeyCommand::Revoke(flags) => revoke(flags, json_wanted).await,
+        KeyCommand::Create(flags) => create(flags, is_json).await,
+        KeyCommand::List(flags) => list(flags, is_json).await,
+        KeyCommand::Rotate(flags) => rotate(flags, is_json).await,
+        KeyCommand::Revoke(flags) => revoke(flags, is_json).await,
     }
 }
 
-async fn create(flags: &Create, json_wanted: bool) -> Result<(), Failure> {
+async fn create(flags: &Create, is_json: bool) -> Result<(), AuthCommandError> {
     let request = CreateKeyRequest {
         name: flags.name.clone(),
         grants: grants(flags)?,
         ttl_s: lifetime(flags)?,
         calls_per_second: flags.calls_per_second,
     };
+
     let target = Target::new(&flags.client.connect, None)?;
-    let made = target.admin().await?.create_key(request).await;
-    let made = made
-        .map_err(|refusal| target.explain(&refusal))?
+    let response = target.admin().await?.create_key(request).await;
+    let created = response
+        .map_err(|status| target.call_error(&status))?
         .into_inner();
-    let record = made.record.unwrap_or_default();
-    show(
+
+    let record = created.record.unwrap_or_default();
+    show_secret(
         &target,
         &flags.client.connect,
-        &made.key,
+        &created.key,
         &record,
-        json_wanted,
+        is_json,
     )
     .await;
+
     if let Some(namespaces) = scopes::namespaces(&target).await {
         for warning in unused_scopes(&record, &namespaces) {
             tell(format_args!("warning: {warning}"));
@@ -130,72 +132,75 @@ fn unused_scopes(key: &KeyRecord, namespaces: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// What the flags give, as `SCOPE:ROLE`.
-fn grants(flags: &Create) -> Result<Vec<String>, Failure> {
+/// The grants of `--role` with `--namespace`, and of `--grant`, each as `SCOPE:ROLE`. Fails if there is none.
+fn grants(flags: &Create) -> Result<Vec<String>, AuthCommandError> {
     let role = flags.role.as_deref().unwrap_or_default();
     let by_namespace = flags
         .namespace
         .iter()
         .map(|namespace| format!("{namespace}:{role}"));
-    let all = by_namespace.chain(
-        flags
-            .grant
-            .iter()
-            .flat_map(|list| split_grants(list))
-            .map(str::to_owned),
-    );
-    let all = all
+    let explicit = flags
+        .grant
+        .iter()
+        .flat_map(|list| split_grants(list))
+        .map(str::to_owned);
+
+    let grants = by_namespace
+        .chain(explicit)
         .map(|text| text.parse::<Grant>().map(|grant| grant.to_string()))
-        .collect::<Result<Vec<_>, _>>()?;
-    if all.is_empty() {
-        return Err("the key needs a role: pass --role worker --namespace NAMESPACE, or --grant cluster:admin".into());
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|reason| AuthCommandError::InvalidGrant { reason })?;
+    if grants.is_empty() {
+        return Err(AuthCommandError::KeyWithoutRole);
     }
-    Ok(all)
+    Ok(grants)
 }
 
-/// Seconds, or 0 for a key that does not expire, which must be asked for explicitly.
-fn lifetime(flags: &Create) -> Result<u64, Failure> {
+/// The key's lifetime in seconds, or 0 if it does not expire. There is no default: the operator must choose.
+fn lifetime(flags: &Create) -> Result<u64, AuthCommandError> {
     match (flags.ttl, flags.no_expiry) {
         (Some(seconds), _) => Ok(seconds),
         (None, true) => Ok(0),
-        (None, false) => {
-            Err("the key needs a lifetime: pass --ttl 90d, or --no-expiry; workers stop when their key expires".into())
-        }
+        (None, false) => Err(AuthCommandError::KeyWithoutLifetime),
     }
 }
 
-async fn rotate(flags: &Rotate, json_wanted: bool) -> Result<(), Failure> {
+async fn rotate(flags: &Rotate, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = RotateKeyRequest {
         key: flags.key.clone(),
         overlap_s: flags.overlap,
     };
-    let made = target.admin().await?.rotate_key(request).await;
-    let made = made
-        .map_err(|refusal| target.explain(&refusal))?
+    let response = target.admin().await?.rotate_key(request).await;
+    let rotated = response
+        .map_err(|status| target.call_error(&status))?
         .into_inner();
-    show(
+
+    let record = rotated.record.unwrap_or_default();
+    show_secret(
         &target,
         &flags.client.connect,
-        &made.key,
-        &made.record.unwrap_or_default(),
-        json_wanted,
+        &rotated.key,
+        &record,
+        is_json,
     )
     .await;
+
     Ok(())
 }
 
-/// Shows a new secret: alone on stdout, so that scripts can take it, with all that people want to know on stderr.
-async fn show(
+/// Prints a new secret. It is alone on stdout, so that scripts can capture it; the explanations go to stderr.
+async fn show_secret(
     target: &Target,
     flags: &ConnectFlags,
     key: &str,
     record: &KeyRecord,
-    json_wanted: bool,
+    is_json: bool,
 ) {
-    if json_wanted {
+    if is_json {
         return say(json(record, Some(key)).to_string());
     }
+
     say(key);
     let KeyRecord { name, grants, .. } = record;
     tell(format_args!(
@@ -203,51 +208,53 @@ async fn show(
         grants.join(" "),
         expiry(record)
     ));
-    if let Some(until) = older_until(record) {
+    if let Some(until) = previous_secret_expiry(record) {
         tell(format_args!(
             "Its previous secret is valid until {}.",
             durations::shown(until)
         ));
     }
-    let lines = programs::lines(target, flags, grants).await;
-    tell(format_args!("\n{}", lines.trim_end()));
+
+    let snippets = programs::snippets(target, flags, grants).await;
+    tell(format_args!("\n{}", snippets.trim_end()));
 }
 
-async fn revoke(flags: &Revoke, json_wanted: bool) -> Result<(), Failure> {
+async fn revoke(flags: &Revoke, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
-    let revoked = target
-        .admin()
-        .await?
-        .revoke_key(RevokeKeyRequest {
-            key: flags.key.clone(),
-        })
-        .await;
-    let record = revoked
-        .map_err(|refusal| target.explain(&refusal))?
-        .into_inner()
-        .record
-        .unwrap_or_default();
-    say(match json_wanted {
-        true => json(&record, None).to_string(),
-        false => format!(
+    let request = RevokeKeyRequest {
+        key: flags.key.clone(),
+    };
+    let response = target.admin().await?.revoke_key(request).await;
+    let revoked = response
+        .map_err(|status| target.call_error(&status))?
+        .into_inner();
+
+    let record = revoked.record.unwrap_or_default();
+    if is_json {
+        say(json(&record, None).to_string());
+    } else {
+        say(format_args!(
             "{} ({}) is revoked; all nodes refuse it within seconds",
             record.name, record.id
-        ),
-    });
+        ));
+    }
     Ok(())
 }
 
-async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
+async fn list(flags: &ClientFlags, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.connect, None)?;
-    let answer = target.admin().await?.list_keys(ListKeysRequest {}).await;
-    let mut keys = answer
-        .map_err(|refusal| target.explain(&refusal))?
+    let response = target.admin().await?.list_keys(ListKeysRequest {}).await;
+    let mut keys = response
+        .map_err(|status| target.call_error(&status))?
         .into_inner()
         .keys;
+
+    // Revoked keys come last.
     keys.sort_by(|a, b| {
         (a.revoked_ns != 0, &a.name, &a.id).cmp(&(b.revoked_ns != 0, &b.name, &b.id))
     });
-    if json_wanted {
+
+    if is_json {
         let keys: Vec<Value> = keys.iter().map(|key| json(key, None)).collect();
         say(json!({ "keys": keys }).to_string());
     } else if keys.is_empty() {
@@ -260,8 +267,8 @@ async fn list(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Names the valid keys that whoever registers a namespace would let in. Earlier releases left such keys behind when they
-/// deleted a namespace.
+/// Warns of valid keys with a grant for a namespace that does not exist: they would gain access as soon as a namespace of
+/// that name is registered. Earlier releases left such grants behind when they deleted a namespace.
 async fn warn_of_waiting_grants(target: &Target, keys: &[KeyRecord], now: Timestamp) {
     let Some(namespaces) = scopes::namespaces(target).await else {
         return;
@@ -279,9 +286,9 @@ async fn warn_of_waiting_grants(target: &Target, keys: &[KeyRecord], now: Timest
 
 fn table(keys: &[KeyRecord], now: Timestamp) -> String {
     let name_width = column_width("name", keys.iter().map(|key| key.name.as_str()));
-    let maker_width = column_width("created by", keys.iter().map(maker));
+    let creator_width = column_width("created by", keys.iter().map(creator));
     let mut text = format!(
-        "{:<name_width$}  {:<12}  {:<32}  {:<10}  {:<maker_width$}  roles\n",
+        "{:<name_width$}  {:<12}  {:<32}  {:<10}  {:<creator_width$}  roles\n",
         "name", "id", "state", "last used", "created by"
     );
 
@@ -295,13 +302,14 @@ fn table(keys: &[KeyRecord], now: Timestamp) -> String {
         };
         let used = last_used(key).unwrap_or_else(|| "never".into());
         text += &format!(
-            "{:<name_width$}  {:<12}  {state:<32}  {used:<10}  {:<maker_width$}  {}\n",
+            "{:<name_width$}  {:<12}  {state:<32}  {used:<10}  {:<creator_width$}  {}\n",
             key.name,
             key.id,
-            maker(key),
+            creator(key),
             roles(key)
         );
     }
+
     text
 }
 
@@ -315,8 +323,8 @@ fn has_expired(key: &KeyRecord, now: Timestamp) -> bool {
     key.expires_ns != 0 && key.expires_ns <= now.as_nanos()
 }
 
-/// Who created a key, such as `key:ada`. The subject of a token may hold any character.
-fn maker(key: &KeyRecord) -> Cow<'_, str> {
+/// The caller that created a key, such as `key:ada`. It is escaped, since the subject of a token may hold any character.
+fn creator(key: &KeyRecord) -> Cow<'_, str> {
     if key.created_by.is_empty() {
         "unknown".into()
     } else {
@@ -344,34 +352,40 @@ fn expiry(key: &KeyRecord) -> String {
     }
 }
 
-/// The day, as `2026-12-20`.
+/// The day on which a key was last used, as `2026-12-20`. `None` if it was never used.
 fn last_used(key: &KeyRecord) -> Option<String> {
-    let day = rfc3339(Timestamp::from_nanos(
-        i64::from(key.last_used_day).saturating_mul(durations::DAY_NS),
-    ));
-    (key.last_used_day != 0).then(|| day.get(..10).unwrap_or(&day).to_owned())
+    if key.last_used_day == 0 {
+        return None;
+    }
+
+    let day_ns = i64::from(key.last_used_day).saturating_mul(durations::DAY_NS);
+    let time = rfc3339(Timestamp::from_nanos(day_ns));
+    Some(time.get(..10).unwrap_or(&time).to_owned())
 }
 
 /// When the previous secret expires, if it is still valid.
-fn older_until(key: &KeyRecord) -> Option<i64> {
+fn previous_secret_expiry(key: &KeyRecord) -> Option<i64> {
     let until = key.secrets.get(1).map(|secret| secret.until_ns)?;
     let until = if key.expires_ns == 0 {
         until
     } else {
         until.min(key.expires_ns)
     };
+
     (until > TokioRuntime::wall_clock().as_nanos()).then_some(until)
 }
 
-/// A key for programs; with its text if it was just made.
-pub fn json(key: &KeyRecord, text: Option<&str>) -> Value {
+/// A key as `-o json` prints it. `secret` is given only when it has just been created.
+pub fn json(key: &KeyRecord, secret: Option<&str>) -> Value {
     let time = |nanos: i64| (nanos != 0).then(|| rfc3339(Timestamp::from_nanos(nanos)));
+
     let ended_grants: Vec<Value> = key
         .ended_grants
         .iter()
         .map(|ended| json!({ "grant": ended.grant, "ended": time(ended.ended_ns) }))
         .collect();
-    let mut all = json!({
+
+    let mut object = json!({
         "id": key.id,
         "name": key.name,
         "grants": key.grants,
@@ -382,16 +396,17 @@ pub fn json(key: &KeyRecord, text: Option<&str>) -> Value {
         "revoked_by": key.revoked_by,
         "last_used": last_used(key),
         "calls_per_second": key.calls_per_second,
-        "older_secret_until": older_until(key).and_then(time),
+        "older_secret_until": previous_secret_expiry(key).and_then(time),
     });
-    // Without it, a key is listed exactly as earlier releases listed it.
+
+    // The field is left out if it is empty, so that such a key is listed exactly as earlier releases listed it.
     if !ended_grants.is_empty() {
-        all["ended_grants"] = ended_grants.into();
+        object["ended_grants"] = ended_grants.into();
     }
-    if let Some(text) = text {
-        all["key"] = text.into();
+    if let Some(secret) = secret {
+        object["key"] = secret.into();
     }
-    all
+    object
 }
 
 #[cfg(test)]
@@ -416,17 +431,26 @@ mod tests {
     fn a_key_needs_roles_and_an_end() {
         let both = create("create a --role worker -n b -n c* --grant cluster:read --ttl 1h");
         assert_eq!(
-            grants(&both).as_deref(),
-            Ok(&["b:worker", "c*:worker", "cluster:read"].map(str::to_owned)[..])
+            grants(&both).ok().as_deref(),
+            Some(&["b:worker", "c*:worker", "cluster:read"].map(str::to_owned)[..])
         );
         assert_eq!(
-            (lifetime(&both), lifetime(&create("create a --no-expiry"))),
-            (Ok(3_600), Ok(0))
+            (
+                lifetime(&both).ok(),
+                lifetime(&create("create a --no-expiry")).ok()
+            ),
+            (Some(3_600), Some(0))
         );
-        assert!(lifetime(&create("create a")).is_err_and(|text| text.contains("--no-expiry")));
-        assert!(grants(&create("create a")).is_err_and(|text| text.contains("--role")));
         assert!(
-            grants(&create("create a --role boss -n b")).is_err_and(|text| text.contains("boss"))
+            lifetime(&create("create a"))
+                .is_err_and(|error| error.to_string().contains("--no-expiry"))
+        );
+        assert!(
+            grants(&create("create a")).is_err_and(|error| error.to_string().contains("--role"))
+        );
+        assert!(
+            grants(&create("create a --role boss -n b"))
+                .is_err_and(|error| error.to_string().contains("boss"))
         );
         assert!(One::try_parse_from(["create", "a", "--role", "read"]).is_err());
     }

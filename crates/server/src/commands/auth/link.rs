@@ -1,4 +1,4 @@
-//! `mainstay ui login`: a link that logs a browser in as whoever runs the command.
+//! `mainstay ui login`: creates a link that logs a browser in with the identity of the command's caller.
 
 use std::net::SocketAddr;
 
@@ -8,12 +8,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
-use super::say;
-use crate::Failure;
+use super::{AuthCommandError, say};
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::tell;
-use crate::output::wants_json;
+use crate::output::{tell, wants_json};
 
 #[derive(Debug, Subcommand)]
 pub enum UiCommand {
@@ -31,37 +29,41 @@ pub struct LoginFlags {
     pub client: ClientFlags,
 }
 
-/// Does what the command says.
-pub fn run(global: &Global, command: &UiCommand) -> Result<(), Failure> {
+/// Runs `ui login`.
+pub fn run(global: &Global, command: &UiCommand) -> Result<(), AuthCommandError> {
     let UiCommand::Login(flags) = command;
-    let json_wanted = wants_json(global)?;
+    let is_json = wants_json(global)?;
+
     TokioRuntime::new(1).block_on(async {
         let target = Target::new(&flags.client.connect, None)?;
-        let made = target
+        let response = target
             .admin()
             .await?
             .create_login_link(CreateLoginLinkRequest {})
             .await;
-        let made = made
-            .map_err(|refusal| target.explain(&refusal))?
+        let login = response
+            .map_err(|status| target.call_error(&status))?
             .into_inner();
-        let asked = target.address().map(|(address, _)| address);
+
+        let grpc_address = target.address().map(|(address, _)| address);
         let address = flags
             .ui
             .clone()
-            .unwrap_or_else(|| reachable(&made.address, asked.as_deref()));
+            .unwrap_or_else(|| reachable(&login.address, grpc_address.as_deref()));
         let address = address.trim_end_matches('/');
-        let link = match made.secret.as_str() {
+        let link = match login.secret.as_str() {
             "" => format!("{address}/"),
             secret => format!("{address}/login/link?secret={secret}"),
         };
-        if json_wanted {
-            say(json!({ "url": link, "ttl_s": made.ttl_s }).to_string());
+
+        if is_json {
+            say(json!({ "url": link, "ttl_s": login.ttl_s }).to_string());
             return Ok(());
         }
+
         say(&link);
-        // Not on stdout, so that the link alone can be given to another program.
-        match made.ttl_s {
+        // This goes to stderr, so that stdout has only the link, for another program.
+        match login.ttl_s {
             0 => tell("No login is required there."),
             seconds => tell(format_args!(
                 "Valid for one login within {} minutes.",
@@ -72,20 +74,22 @@ pub fn run(global: &Global, command: &UiCommand) -> Result<(), Failure> {
     })
 }
 
-/// A server that listens on all addresses is found where it was asked.
-fn reachable(told: &str, asked: Option<&str>) -> String {
-    let Some((scheme, rest)) = told.split_once("://") else {
-        return told.to_owned();
+/// Makes the URL that the server reports usable for a browser. If it has a wildcard address such as 0.0.0.0, that is
+/// replaced by the host at which this command has reached the server.
+fn reachable(reported_url: &str, grpc_address: Option<&str>) -> String {
+    let Some((scheme, rest)) = reported_url.split_once("://") else {
+        return reported_url.to_owned();
     };
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+
     match authority.parse::<SocketAddr>() {
-        Ok(listens) if listens.ip().is_unspecified() => {
-            let host = asked
-                .and_then(|asked| asked.rsplit_once(':'))
+        Ok(listen_address) if listen_address.ip().is_unspecified() => {
+            let host = grpc_address
+                .and_then(|address| address.rsplit_once(':'))
                 .map_or("localhost", |(host, _)| host);
-            format!("{scheme}://{host}:{}/{path}", listens.port())
+            format!("{scheme}://{host}:{}/{path}", listen_address.port())
         }
-        _ => told.to_owned(),
+        _ => reported_url.to_owned(),
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub mod can;
 mod enforce;
+mod error;
 mod hash;
 pub mod keys;
 pub mod link;
@@ -17,11 +18,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
-use crate::Failure;
+pub use self::error::AuthCommandError;
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::say;
-use crate::output::wants_json;
+use crate::output::{say, wants_json};
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
@@ -62,41 +62,43 @@ pub struct EndSessions {
     pub client: ClientFlags,
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
-    let json_wanted = wants_json(global)?;
+/// Runs an `auth` command.
+pub fn run(global: &Global, command: &AuthCommand) -> Result<(), AuthCommandError> {
+    let is_json = wants_json(global)?;
+
+    // These two call no server, and so need no runtime.
     match command {
-        AuthCommand::Hash(flags) => return hash::run(flags, json_wanted),
+        AuthCommand::Hash(flags) => return hash::run(flags, is_json),
         AuthCommand::Try(flags) => return try_rules::run(flags),
         _ => {}
     }
+
     TokioRuntime::new(1).block_on(async {
         match command {
-            AuthCommand::Key { command } => keys::run(command, json_wanted).await,
-            AuthCommand::Whoami(flags) => whoami::run(flags, json_wanted).await,
-            AuthCommand::Can(flags) => can::run(flags, json_wanted).await,
-            AuthCommand::Enforce(flags) => enforce::run(flags, json_wanted).await,
+            AuthCommand::Key { command } => keys::run(command, is_json).await,
+            AuthCommand::Whoami(flags) => whoami::run(flags, is_json).await,
+            AuthCommand::Can(flags) => can::run(flags, is_json).await,
+            AuthCommand::Enforce(flags) => enforce::run(flags, is_json).await,
             AuthCommand::Sessions {
                 command: SessionsCommand::End(flags),
-            } => end_sessions(flags, json_wanted).await,
+            } => end_sessions(flags, is_json).await,
             AuthCommand::Hash(_) | AuthCommand::Try(_) => Ok(()),
         }
     })
 }
 
-async fn end_sessions(flags: &EndSessions, json_wanted: bool) -> Result<(), Failure> {
+async fn end_sessions(flags: &EndSessions, is_json: bool) -> Result<(), AuthCommandError> {
     let target = Target::new(&flags.client.connect, None)?;
-    let ended = target
-        .admin()
-        .await?
-        .end_sessions(EndSessionsRequest {
-            name: flags.name.clone(),
-        })
-        .await;
-    ended.map_err(|refusal| target.explain(&refusal))?;
-    say(match json_wanted {
-        true => json!({ "ended": flags.name }).to_string(),
-        false => format!("{} is logged out everywhere", flags.name),
-    });
+    let request = EndSessionsRequest {
+        name: flags.name.clone(),
+    };
+    let response = target.admin().await?.end_sessions(request).await;
+    response.map_err(|status| target.call_error(&status))?;
+
+    if is_json {
+        say(json!({ "ended": flags.name }).to_string());
+    } else {
+        say(format_args!("{} is logged out everywhere", flags.name));
+    }
     Ok(())
 }

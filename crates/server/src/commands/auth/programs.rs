@@ -1,4 +1,4 @@
-//! How programs use a new key: a line to paste for each SDK. The key itself is not in them, since programs read it from
+//! Code snippets that show how each SDK connects with a new API key. They do not contain the key: programs read it from
 //! the environment.
 
 use std::time::Duration;
@@ -13,14 +13,18 @@ use crate::commands::cluster::status;
 
 /// Stands for the file of a private CA whose path is not known.
 const CA_FILE: &str = "ca.crt";
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The lines, for the server that made the key.
-pub async fn lines(target: &Target, flags: &ConnectFlags, grants: &[String]) -> String {
+/// The snippets for the server at `target`, which has created a key with these grants. It may connect to the server to
+/// find out whether it uses TLS, and with which kind of CA.
+pub async fn snippets(target: &Target, flags: &ConnectFlags, grants: &[String]) -> String {
     let (address, has_tls) = match target.address() {
-        Some(known) => known,
+        Some(address_and_tls) => address_and_tls,
+        // The command came through the admin socket, which programs cannot use.
         None => {
-            let address = listens(target).await.unwrap_or_else(|| LOCAL.to_owned());
+            let address = grpc_address(target)
+                .await
+                .unwrap_or_else(|| LOCAL.to_owned());
             let has_tls = match Target::plain(&address) {
                 Ok(port) => port.speaks_tls().await,
                 Err(_) => false,
@@ -28,7 +32,8 @@ pub async fn lines(target: &Target, flags: &ConnectFlags, grants: &[String]) -> 
             (address, has_tls)
         }
     };
-    let ca = match named_ca(flags).filter(|_| target.address().is_some()) {
+
+    let ca = match configured_ca(flags).filter(|_| target.address().is_some()) {
         _ if !has_tls => None,
         Some(path) => Some(path),
         None => has_private_ca(&address).await.then(|| CA_FILE.to_owned()),
@@ -36,19 +41,16 @@ pub async fn lines(target: &Target, flags: &ConnectFlags, grants: &[String]) -> 
     for_server(&address, has_tls, ca.as_deref(), &namespace(grants))
 }
 
-/// The CA file that this command was given: by a flag, the environment or a profile.
-fn named_ca(flags: &ConnectFlags) -> Option<String> {
+/// The absolute path of the CA file that a flag, the environment or a profile names for this command.
+fn configured_ca(flags: &ConnectFlags) -> Option<String> {
     let environment: Environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     let of_profile = || {
-        Some(
-            Profile::load(flags, &environment)
-                .ok()?
-                .tls?
-                .server_ca_cert_path,
-        )
+        let profile = Profile::load(flags, &environment).ok()?;
+        Some(profile.tls?.server_ca_cert_path)
     };
+
     let path = flags
         .tls_ca_path
         .clone()
@@ -59,7 +61,7 @@ fn named_ca(flags: &ConnectFlags) -> Option<String> {
 
 /// Whether none of the system's CAs has signed the server's certificate.
 async fn has_private_ca(address: &str) -> bool {
-    let refusal = async {
+    let handshake_error = async {
         let client = Client::new(&ClientOptions {
             protocols: vec![HTTP_2],
             ..ClientOptions::default()
@@ -69,11 +71,12 @@ async fn has_private_ca(address: &str) -> bool {
         let stream = TcpStream::connect(address).await.ok()?;
         client.connect(host, stream).await.err()
     };
-    let refusal = tokio::time::timeout(HANDSHAKE_WITHIN, refusal)
+
+    let handshake_error = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake_error)
         .await
         .ok()
         .flatten();
-    refusal.is_some_and(|error| {
+    handshake_error.is_some_and(|error| {
         let cause = error
             .get_ref()
             .and_then(|cause| cause.downcast_ref::<rustls::Error>());
@@ -86,31 +89,32 @@ async fn has_private_ca(address: &str) -> bool {
     })
 }
 
-/// Where the node listens that was asked through its socket.
-async fn listens(target: &Target) -> Option<String> {
+/// The gRPC address of the node at `target`, according to the cluster's status.
+async fn grpc_address(target: &Target) -> Option<String> {
     let status = status::of(target).await.ok()?;
-    let members = status.nodes.into_iter().filter_map(|node| node.member);
-    let mut own =
-        members.filter(|member| member.node_id == status.asked_node && !member.address.is_empty());
-    own.next().map(|member| member.address)
+    status
+        .nodes
+        .into_iter()
+        .filter_map(|node| node.member)
+        .find(|member| member.node_id == status.asked_node && !member.address.is_empty())
+        .map(|member| member.address)
 }
 
-/// A namespace that the key is for.
+/// The first namespace that a grant names exactly, or the default namespace.
 fn namespace(grants: &[String]) -> String {
-    let scopes = grants
-        .iter()
-        .filter_map(|grant| Some(grant.parse::<Grant>().ok()?.scope));
-    let mut named = scopes.filter_map(|scope| {
-        if let Scope::Namespace(name) = scope {
-            Some(name)
-        } else {
-            None
+    for grant in grants {
+        if let Ok(Grant {
+            scope: Scope::Namespace(name),
+            ..
+        }) = grant.parse()
+        {
+            return name;
         }
-    });
-    named.next().unwrap_or_else(|| LOCAL_NAMESPACE.to_owned())
+    }
+    LOCAL_NAMESPACE.to_owned()
 }
 
-/// What each SDK is told about TLS.
+/// The part of each SDK's snippet that configures TLS.
 #[derive(Default)]
 struct TlsOptions {
     shell: String,
@@ -174,7 +178,7 @@ impl TlsOptions {
     }
 }
 
-/// `ca` is the file of the server's CA, unless the system trusts it.
+/// Formats the snippets. `ca` is the file of the server's CA, unless the system trusts that CA.
 fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -> String {
     let TlsOptions {
         shell,
@@ -190,6 +194,7 @@ fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -
         Some(path) => TlsOptions::private_ca(path),
         None => TlsOptions::public_ca(),
     };
+
     let note = match ca {
         _ if !has_tls => String::new(),
         Some(path) => format!(
@@ -201,6 +206,7 @@ fn for_server(address: &str, has_tls: bool, ca: Option<&str>, namespace: &str) -
             )
         }
     };
+
     format!(
         r#"Put it into TEMPORAL_API_KEY where programs run. They then reach {address} so:
   shell       export TEMPORAL_ADDRESS={address} TEMPORAL_NAMESPACE={namespace}{shell}

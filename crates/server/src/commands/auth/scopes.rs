@@ -9,14 +9,16 @@ use mainstay_api::temporal::workflowservice::v1::workflow_service_client::Workfl
 
 use crate::client::Target;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds the listing if a server never ends it.
 const PAGES_MAX: usize = 100;
 
 /// The names of the namespaces in which the caller has a role; `None` if they cannot be listed.
 pub async fn namespaces(target: &Target) -> Option<Vec<String>> {
-    let mut client = WorkflowServiceClient::new(target.connect(Some(ANSWER_WITHIN)).await.ok()?);
-    let (mut names, mut request) = (Vec::new(), ListNamespacesRequest::default());
+    let mut client = WorkflowServiceClient::new(target.connect(Some(RESPONSE_TIMEOUT)).await.ok()?);
+
+    let mut names = Vec::new();
+    let mut request = ListNamespacesRequest::default();
     for _ in 0..PAGES_MAX {
         let page = client
             .list_namespaces(request.clone())
@@ -28,6 +30,7 @@ pub async fn namespaces(target: &Target) -> Option<Vec<String>> {
                 .into_iter()
                 .filter_map(|namespace| Some(namespace.namespace_info?.name)),
         );
+
         if page.next_page_token.is_empty() {
             return Some(names);
         }
@@ -36,7 +39,7 @@ pub async fn namespaces(target: &Target) -> Option<Vec<String>> {
     None
 }
 
-/// The warning for a grant that applies to none of these namespaces.
+/// A warning if a grant is for a name or a prefix that matches none of these namespaces.
 pub fn warning(grant: &Grant, namespaces: &[String]) -> Option<String> {
     match &grant.scope {
         Scope::Namespace(name) if !namespaces.contains(name) => {

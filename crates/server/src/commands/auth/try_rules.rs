@@ -4,19 +4,19 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use mainstay_access::Grant;
 use mainstay_access::rules::{Rules, Verdict, sum};
+use mainstay_access::{AuthError, Grant};
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 use mainstay_login::tokens::{Permissions, Token, subject};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::Failure;
+use super::AuthCommandError;
 use crate::output::print;
 use crate::serve::auth::parse_rules;
 
-/// Nobody's token or certificate is larger.
+/// Only so much is read of a file of rules or a token. Real ones are much smaller.
 const INPUT_MAX_BYTES: u64 = 1 << 20;
 
 /// Flags of `auth try`.
@@ -38,23 +38,27 @@ pub struct TryRules {
     pub cert: Option<PathBuf>,
 }
 
-/// Prints which rules apply and what comes out.
-pub fn run(flags: &TryRules) -> Result<(), Failure> {
+/// Prints which rules apply to the token or the certificate, and the resulting roles.
+pub fn run(flags: &TryRules) -> Result<(), AuthCommandError> {
     let text = read(&flags.rules)?;
-    let rules =
-        parse_rules(&text).map_err(|wrong| format!("{}, {wrong}", flags.rules.display()))?;
-    let told = match (&flags.token, &flags.cert) {
+    let rules = parse_rules(&text).map_err(|source| AuthCommandError::InvalidRules {
+        path: flags.rules.clone(),
+        source,
+    })?;
+
+    let explanation = match (&flags.token, &flags.cert) {
         (Some(path), _) => token(&rules, &read(path)?, TokioRuntime::wall_clock())?,
         (None, Some(path)) => certificate(&rules, path, TokioRuntime::wall_clock())?,
-        (None, None) => return Err("give --token FILE or --cert FILE".into()),
+        (None, None) => return Err(AuthCommandError::NoCredential),
     };
-    print(told);
+    print(explanation);
     Ok(())
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
+/// Reads a file, or stdin if the path is `-`.
+fn read(path: &Path) -> Result<String, AuthCommandError> {
     let mut text = String::new();
-    let read = match path.to_str() {
+    let result = match path.to_str() {
         Some("-") => io::stdin()
             .lock()
             .take(INPUT_MAX_BYTES)
@@ -62,71 +66,92 @@ fn read(path: &Path) -> Result<String, Failure> {
         _ => std::fs::File::open(path)
             .and_then(|file| file.take(INPUT_MAX_BYTES).read_to_string(&mut text)),
     };
-    read.map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+    result.map_err(|source| AuthCommandError::ReadFile {
+        path: path.to_owned(),
+        source,
+    })?;
     Ok(text)
 }
 
-fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, Failure> {
-    let refused = |why| match why {
-        mainstay_access::AuthError::Rejected(why)
-        | mainstay_access::AuthError::Unavailable(why) => why,
+fn reason_of(error: AuthError) -> String {
+    match error {
+        AuthError::Rejected(reason) | AuthError::Unavailable(reason) => reason,
+    }
+}
+
+/// Explains the roles that a JWT gets at the time `now`. Its signature is not verified.
+fn token(rules: &Rules, text: &str, now: Timestamp) -> Result<String, AuthCommandError> {
+    let malformed = |error| AuthCommandError::MalformedToken {
+        reason: reason_of(error),
     };
     let text = text.trim();
     let token =
-        Token::read(text.strip_prefix("Bearer ").unwrap_or(text).trim()).map_err(refused)?;
-    let name = subject(&token.claims).map_err(refused)?;
+        Token::read(text.strip_prefix("Bearer ").unwrap_or(text).trim()).map_err(malformed)?;
+    let name = subject(&token.claims).map_err(malformed)?;
+
     let jwt = &rules.jwt;
     let permissions = Permissions::new(
         jwt.permissions_claim.as_deref(),
         jwt.permissions_regex.as_deref(),
-    )?;
-    let checked = token.check_claims(jwt.audience.as_deref(), now);
-    let mut told = match checked.and_then(|until| token.check_issuer(&jwt.issuers).map(|()| until))
-    {
+    )
+    .map_err(|reason| AuthCommandError::InvalidPermissionsRegex { reason })?;
+
+    let validity = token
+        .check_claims(jwt.audience.as_deref(), now)
+        .and_then(|until| token.check_issuer(&jwt.issuers).map(|()| until));
+    let mut explanation = match validity {
         Ok(until) => format!(
             "The token of {name} is valid until {}, if its signature is.\n",
             rfc3339(until)
         ),
-        Err(why) => format!(
+        Err(error) => format!(
             "The token of {name} would be refused now: {}. If it were valid:\n",
-            refused(why)
+            reason_of(error)
         ),
     };
+
+    // A token's roles come from its claim of permissions, and from the rules.
     let (mut grants, remarks) = permissions.read(&token.claims);
     if !grants.is_empty() {
-        told += &format!("its permissions: {}\n", listed(&grants));
+        explanation += &format!("its permissions: {}\n", listed(&grants));
     }
-    remarks
-        .iter()
-        .for_each(|remark| told += &format!("{remark}\n"));
+    for remark in remarks {
+        explanation += &format!("{remark}\n");
+    }
+
     let verdicts = rules.explain_claims(&token.claims);
-    explain(&mut told, &verdicts);
+    explain(&mut explanation, &verdicts);
     grants.extend(sum(&verdicts));
-    conclude(&mut told, name, &grants);
-    Ok(told)
+    conclude(&mut explanation, name, &grants);
+    Ok(explanation)
 }
 
-fn certificate(rules: &Rules, path: &Path, now: Timestamp) -> Result<String, Failure> {
-    let chain = mainstay_tls::read_certificates(path)?;
-    let Some(holder) = chain.first().map(|dated| &dated.subject) else {
-        return Err(format!("{} holds no certificate", path.display()));
+/// Explains the roles that the first certificate of a file gets at the time `now`. Its issuer is not verified.
+fn certificate(rules: &Rules, path: &Path, now: Timestamp) -> Result<String, AuthCommandError> {
+    let chain = mainstay_tls::read_certificates(path)
+        .map_err(|reason| AuthCommandError::UnusableCertificate { reason })?;
+    let Some(holder) = chain.first().map(|leaf| &leaf.subject) else {
+        return Err(AuthCommandError::NoCertificate {
+            path: path.to_owned(),
+        });
     };
+
     let name = mainstay_login::authenticator::name_of(holder);
     let until = rfc3339(holder.not_after);
-    let mut told = match holder.not_after > now {
-        true => format!(
-            "The certificate of {name} is valid until {until}, if the server trusts its CA.\n"
-        ),
-        false => format!("The certificate of {name} expired at {until}. If it were valid:\n"),
+    let mut explanation = if holder.not_after > now {
+        format!("The certificate of {name} is valid until {until}, if the server trusts its CA.\n")
+    } else {
+        format!("The certificate of {name} expired at {until}. If it were valid:\n")
     };
+
     let verdicts = rules.explain_certificate(holder);
-    explain(&mut told, &verdicts);
-    conclude(&mut told, &name, &sum(&verdicts));
-    Ok(told)
+    explain(&mut explanation, &verdicts);
+    conclude(&mut explanation, &name, &sum(&verdicts));
+    Ok(explanation)
 }
 
-/// A line for each rule, in the order of the file.
-fn explain(told: &mut String, verdicts: &[Verdict<'_>]) {
+/// Appends a line for each rule, in the order of the file.
+fn explain(explanation: &mut String, verdicts: &[Verdict<'_>]) {
     for Verdict {
         line,
         when,
@@ -140,28 +165,31 @@ fn explain(told: &mut String, verdicts: &[Verdict<'_>]) {
             (true, true) => "applies, and gives nothing".to_owned(),
             (true, false) => format!("gives {}", listed(grants)),
         };
-        *told += &format!("line {line}, {when}: {gives}\n");
-        remarks
-            .iter()
-            .for_each(|remark| *told += &format!("    {remark}\n"));
-    }
-}
-
-fn conclude(told: &mut String, name: &str, grants: &[Grant]) {
-    *told += &match grants.is_empty() {
-        true => format!("{name} may do nothing\n"),
-        false => format!("{name} has {}\n", listed(grants)),
-    };
-}
-
-fn listed(grants: &[Grant]) -> String {
-    let mut all: Vec<String> = Vec::new();
-    for grant in grants.iter().map(ToString::to_string) {
-        if !all.contains(&grant) {
-            all.push(grant);
+        *explanation += &format!("line {line}, {when}: {gives}\n");
+        for remark in remarks {
+            *explanation += &format!("    {remark}\n");
         }
     }
-    all.join(", ")
+}
+
+/// Appends the line with all roles of the caller.
+fn conclude(explanation: &mut String, name: &str, grants: &[Grant]) {
+    if grants.is_empty() {
+        *explanation += &format!("{name} may do nothing\n");
+    } else {
+        *explanation += &format!("{name} has {}\n", listed(grants));
+    }
+}
+
+/// Joins grants with commas, without duplicates.
+fn listed(grants: &[Grant]) -> String {
+    let mut distinct: Vec<String> = Vec::new();
+    for grant in grants.iter().map(ToString::to_string) {
+        if !distinct.contains(&grant) {
+            distinct.push(grant);
+        }
+    }
+    distinct.join(", ")
 }
 
 #[cfg(test)]

@@ -5,31 +5,29 @@ use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 use serde_json::{Value, json};
 
-use super::say;
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::{AuthCommandError, say};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::durations;
 
-pub async fn run(flags: &ClientFlags, json_wanted: bool) -> Result<(), Failure> {
-    let answer = ask(&Target::new(&flags.connect, None)?).await?;
-    say(if json_wanted {
-        json(&answer).to_string()
+pub async fn run(flags: &ClientFlags, is_json: bool) -> Result<(), AuthCommandError> {
+    let identity = fetch(&Target::new(&flags.connect, None)?).await?;
+    say(if is_json {
+        json(&identity).to_string()
     } else {
-        describe(&answer)
+        describe(&identity)
     });
     Ok(())
 }
 
-/// Asks a server.
-pub async fn ask(target: &Target) -> Result<WhoAmIResponse, Failure> {
-    let answer = target.admin().await?.who_am_i(WhoAmIRequest {}).await;
-    Ok(answer
-        .map_err(|refusal| target.explain(&refusal))?
-        .into_inner())
+/// Asks the server how it authenticates the caller, and which roles the caller has.
+pub async fn fetch(target: &Target) -> Result<WhoAmIResponse, ClientError> {
+    let response = target.admin().await?.who_am_i(WhoAmIRequest {}).await;
+    let response = response.map_err(|status| target.call_error(&status))?;
+    Ok(response.into_inner())
 }
 
-fn describe(who: &WhoAmIResponse) -> String {
-    let known_by = match who.kind.as_str() {
+fn describe(identity: &WhoAmIResponse) -> String {
+    let credential = match identity.kind.as_str() {
         "anybody" => {
             return "you are anonymous: authentication is not required here, and every caller may do everything".into();
         }
@@ -39,34 +37,37 @@ fn describe(who: &WhoAmIResponse) -> String {
         "local" => "as a user of the server's machine",
         other => other,
     };
-    let until = if who.until_ns == 0 {
+
+    let until = if identity.until_ns == 0 {
         String::new()
     } else {
-        format!(", until {}", durations::shown(who.until_ns))
+        format!(", until {}", durations::shown(identity.until_ns))
     };
-    let roles = if who.grants.is_empty() {
+    let roles = if identity.grants.is_empty() {
         "no role".to_owned()
     } else {
-        who.grants.join(" ")
+        identity.grants.join(" ")
     };
-    let open = if who.asked_for_credentials {
+    let open_port_note = if identity.asked_for_credentials {
         ""
     } else {
         "\nothers need no credentials here; see `mainstay auth enforce`"
     };
+
     format!(
-        "you are {}, authenticated {known_by}{until}\nroles: {roles}{open}",
-        who.name
+        "you are {}, authenticated {credential}{until}\nroles: {roles}{open_port_note}",
+        identity.name
     )
 }
 
-pub fn json(who: &WhoAmIResponse) -> Value {
+/// What `-o json` prints.
+pub fn json(identity: &WhoAmIResponse) -> Value {
     json!({
-        "kind": who.kind,
-        "name": who.name,
-        "grants": who.grants,
-        "until": (who.until_ns != 0).then(|| rfc3339(Timestamp::from_nanos(who.until_ns))),
-        "asked_for_credentials": who.asked_for_credentials,
+        "kind": identity.kind,
+        "name": identity.name,
+        "grants": identity.grants,
+        "until": (identity.until_ns != 0).then(|| rfc3339(Timestamp::from_nanos(identity.until_ns))),
+        "asked_for_credentials": identity.asked_for_credentials,
     })
 }
 

@@ -8,25 +8,24 @@ use bytesize::ByteSize;
 use clap::Args;
 use mainstay_api::admin::{ArchiveStatus, GetClusterStatusResponse, PutArchiveRequest};
 use mainstay_api::record::ArchiveRecord;
-use mainstay_backup::Key;
 use mainstay_backup::archive::{Archive, Store};
+use mainstay_backup::{Key, Problem};
 use mainstay_base::Timestamp;
 use mainstay_calendar::{rfc3339, rfc3339_nanos};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use serde_json::json;
 
-use super::key_of;
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::{BackupError, PathError, read_key};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::commands::cluster::status;
 use crate::durations;
 use crate::global_flags::Global;
 use crate::output::{print, say, tell, wants_json};
 
 /// How long a server may take to open an archive.
-const BEGIN_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SECOND_NS: i64 = 1_000_000_000;
 
 /// Flags of `backup start`.
@@ -71,26 +70,23 @@ pub struct Expire {
     pub key_file: Option<PathBuf>,
 }
 
-/// The object store at an address, for a command: it retries.
-pub fn open_store(address: &str) -> Result<Arc<dyn Store>, Failure> {
+/// Opens the object store at an address for a command. It retries failed requests, and says so on stderr.
+pub fn open_store(address: &str) -> Result<Arc<dyn Store>, Problem> {
     mainstay_backup_store::open_with_retries(address, &|name| std::env::var(name).ok(), |notice| {
         tell(notice)
     })
-    .map_err(|problem| problem.to_string())
 }
 
-/// The archive at an address.
+/// Finds the archive at an address. `cluster` selects one if there are several.
 pub async fn find(
     address: &str,
     cluster: Option<&str>,
     key: Option<Key>,
-) -> Result<Archive, Failure> {
-    Archive::find(open_store(address)?, cluster, key)
-        .await
-        .map_err(|problem| problem.to_string())
+) -> Result<Archive, Problem> {
+    Archive::find(open_store(address)?, cluster, key).await
 }
 
-/// Whether there is an archive, and not a single backup.
+/// Whether an address is that of an archive, and not of a single backup. A bucket always counts as an archive.
 pub fn is_archive(address: &Path) -> bool {
     address
         .to_str()
@@ -98,8 +94,8 @@ pub fn is_archive(address: &Path) -> bool {
         || mainstay_backup::archive::is_in_directory(address)
 }
 
-/// An address that means the same wherever a command is typed.
-pub fn whole_address(place: &str) -> Result<String, Failure> {
+/// Makes the address of an object store independent of the working directory. A URL is so already.
+pub fn absolute_address(place: &str) -> Result<String, PathError> {
     if mainstay_backup_store::is_remote(place) {
         Ok(place.to_owned())
     } else {
@@ -107,38 +103,46 @@ pub fn whole_address(place: &str) -> Result<String, Failure> {
     }
 }
 
-pub fn absolute(path: &Path) -> Result<String, Failure> {
-    let whole =
-        std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    whole
+/// Makes a path absolute, as text that another process can use.
+pub fn absolute(path: &Path) -> Result<String, PathError> {
+    let absolute = std::path::absolute(path).map_err(|source| PathError::NotAbsolute {
+        path: path.to_owned(),
+        source,
+    })?;
+    absolute
         .into_os_string()
         .into_string()
-        .map_err(|_| format!("{} is no text", path.display()))
-}
-
-async fn put(target: &Target, archive: ArchiveRecord) -> Result<(), Failure> {
-    let answer = target
-        .admin()
-        .await?
-        .put_archive(PutArchiveRequest {
-            archive: Some(archive),
+        .map_err(|_| PathError::NotUnicode {
+            path: path.to_owned(),
         })
-        .await;
-    answer
-        .map(|_| ())
-        .map_err(|refusal| target.explain(&refusal))
 }
 
-/// The cluster's current archive and its status, once the archiver has reported.
-pub fn written(status: &GetClusterStatusResponse) -> Option<(&ArchiveRecord, &ArchiveStatus)> {
+/// Replaces the cluster's settings of continuous backup. An empty record turns it off.
+async fn put(target: &Target, archive: ArchiveRecord) -> Result<(), ClientError> {
+    let request = PutArchiveRequest {
+        archive: Some(archive),
+    };
+    let response = target.admin().await?.put_archive(request).await;
+    response
+        .map(drop)
+        .map_err(|status| target.call_error(&status))
+}
+
+/// The cluster's current archive and the archiver's report on it. `None` until the archiver has reported.
+pub fn reported_archive(
+    status: &GetClusterStatusResponse,
+) -> Option<(&ArchiveRecord, &ArchiveStatus)> {
     let record = status.archive.as_ref()?;
-    let mut notes = status.nodes.iter().filter_map(|node| node.archive.as_ref());
-    Some((record, notes.find(|note| note.begun_ns == record.begun_ns)?))
+
+    // A node may still report on an earlier archive, which began at another time.
+    let mut reports = status.nodes.iter().filter_map(|node| node.archive.as_ref());
+    let report = reports.find(|report| report.begun_ns == record.begun_ns)?;
+    Some((record, report))
 }
 
-/// Starts continuous backup, and waits until the archive is open. On failure it is stopped again.
-pub fn start(flags: &Start) -> Result<(), Failure> {
-    let address = whole_address(&flags.place)?;
+/// Starts continuous backup, and waits until the archive is open. If it does not open, continuous backup is stopped again.
+pub fn start(flags: &Start) -> Result<(), BackupError> {
+    let address = absolute_address(&flags.place)?;
     let key_file = flags
         .key_file
         .as_deref()
@@ -153,38 +157,57 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
         lease_s: flags.lease.unwrap_or_default(),
         ..ArchiveRecord::default()
     };
+
     let target = Target::new(&flags.client.connect, None)?;
     TokioRuntime::new(1).block_on(async {
         put(&target, record.clone()).await?;
-        let begun = Instant::now();
-        loop {
-            let status = status::of(&target).await?;
-            let problem = match written(&status) {
-                Some((_, note)) if !note.problem.is_empty() => Some(note.problem.clone()),
-                // An earlier release drops the field that it does not know.
-                Some((stored, _)) if stored.lease_s != record.lease_s => {
-                    Some("the server's release does not know --lease; upgrade it first".into())
-                }
-                Some((record, _)) if record.is_open => None,
-                _ if begun.elapsed() < BEGIN_WITHIN => {
-                    TokioRuntime::sleep(LOOK_EVERY).await;
-                    continue;
-                }
-                _ => Some(format!(
-                    "{} was not opened within {} s",
-                    record.address,
-                    BEGIN_WITHIN.as_secs()
-                )),
-            };
-            return match problem {
-                None => Ok(()),
-                Some(problem) => {
-                    put(&target, ArchiveRecord::default()).await?;
-                    Err(problem)
-                }
-            };
-        }
+        let Some(failure) = await_opening(&target, &record).await? else {
+            return Ok(());
+        };
+        put(&target, ArchiveRecord::default()).await?;
+        Err(failure)
     })?;
+
+    announce_start(flags, &record);
+    Ok(())
+}
+
+/// Polls the cluster until it has opened the archive of `requested`. Returns why it has not, if it reports a problem or
+/// takes too long. An `Err` means that the cluster's status cannot be read.
+async fn await_opening(
+    target: &Target,
+    requested: &ArchiveRecord,
+) -> Result<Option<BackupError>, ClientError> {
+    let begun = Instant::now();
+    loop {
+        let status = status::of(target).await?;
+        if let Some((stored, report)) = reported_archive(&status) {
+            if !report.problem.is_empty() {
+                return Ok(Some(BackupError::Archiver {
+                    reason: report.problem.clone(),
+                }));
+            }
+            // An earlier release drops the field that it does not know.
+            if stored.lease_s != requested.lease_s {
+                return Ok(Some(BackupError::LeaseUnsupported));
+            }
+            if stored.is_open {
+                return Ok(None);
+            }
+        }
+
+        if begun.elapsed() >= OPEN_TIMEOUT {
+            return Ok(Some(BackupError::OpenTimedOut {
+                address: requested.address.clone(),
+                timeout: OPEN_TIMEOUT,
+            }));
+        }
+        TokioRuntime::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Tells the operator that continuous backup has started, and what its flags entail.
+fn announce_start(flags: &Start, record: &ArchiveRecord) {
     let every = flags.every.unwrap_or(10);
     say(format_args!(
         "continuous backup to {} has started, with a restore point every {every} seconds",
@@ -193,6 +216,7 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
     say(
         "The first full copy has begun; you can restore as soon as it is complete: mainstay backup status",
     );
+
     if let Some(lease_s) = flags.lease {
         say(format_args!(
             "The cluster becomes read-only whenever it has not reached the archive for {lease_s} seconds."
@@ -206,10 +230,10 @@ pub fn start(flags: &Start) -> Result<(), Failure> {
             "Keep a copy of the key away from the archive and from the servers: without it nobody can restore.",
         );
     }
-    Ok(())
 }
 
-/// A deletion in a bucket with versioning succeeds and frees nothing, and the credentials of a backup seldom allow asking for that setting.
+/// Warns that a deletion frees no space in a bucket with versioning. The warning is unconditional, since the credentials
+/// of a backup seldom allow reading that setting.
 fn mention_versioning(address: &str) {
     if mainstay_backup_store::is_remote(address) {
         say(
@@ -219,27 +243,29 @@ fn mention_versioning(address: &str) {
 }
 
 /// Stops continuous backup. The archive stays.
-pub fn stop(client: &ClientFlags) -> Result<(), Failure> {
+pub fn stop(client: &ClientFlags) -> Result<(), BackupError> {
     let target = Target::new(&client.connect, None)?;
     let address = TokioRuntime::new(1).block_on(async {
         let archive = status::of(&target)
             .await?
             .archive
-            .ok_or("continuous backup is off")?;
+            .ok_or(BackupError::ContinuousBackupOff)?;
         put(&target, ArchiveRecord::default()).await?;
-        Ok::<_, Failure>(archive.address)
+        Ok::<_, BackupError>(archive.address)
     })?;
+
     say(format_args!(
         "continuous backup has stopped; the archive stays at {address}"
     ));
     Ok(())
 }
 
-/// Prints to which times one can restore.
-pub fn status(global: &Global, client: &ClientFlags) -> Result<(), Failure> {
+/// Prints the times that can be restored, and the archiver's problems.
+pub fn status(global: &Global, client: &ClientFlags) -> Result<(), BackupError> {
     let is_json = wants_json(global)?;
     let target = Target::new(&client.connect, None)?;
     let status = TokioRuntime::new(1).block_on(status::of(&target))?;
+
     let now_ns = TokioRuntime::wall_clock().as_nanos();
     print(if is_json {
         json(&status) + "\n"
@@ -253,7 +279,7 @@ fn time(nanos: i64) -> String {
     rfc3339(Timestamp::from_nanos(nanos))
 }
 
-/// How long ago something was, for people.
+/// Formats an age in the unit that suits it, from seconds to days.
 pub fn age(nanos: i64) -> String {
     match nanos.max(0) / SECOND_NS {
         seconds @ 0..120 => format!("{seconds} seconds"),
@@ -263,6 +289,7 @@ pub fn age(nanos: i64) -> String {
     }
 }
 
+/// The text of `backup status`.
 fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     let Some(record) = &status.archive else {
         return "continuous backup is off; to start it: mainstay backup start DIRECTORY|URL\n"
@@ -278,14 +305,15 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
             record.address, fence.successor
         );
     }
-    let Some((_, note)) = written(status) else {
+    let Some((_, report)) = reported_archive(status) else {
         return format!(
             "{}: the node that writes it has not reported yet\n",
             record.address
         );
     };
+
     let mut text = format!("{}: ", record.address);
-    match note.spans.split_last() {
+    match report.spans.split_last() {
         None => text += "you cannot restore from it yet, since there is no full copy\n",
         Some((last, earlier)) => {
             text += "you can restore to any time\n";
@@ -296,8 +324,8 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
                     time(span.to_ns)
                 );
             }
-            // Nothing has happened since the last restore point.
-            let until = last.to_ns.max(note.complete_ns);
+            // The archive is complete beyond its last restore point if nothing has happened since.
+            let until = last.to_ns.max(report.complete_ns);
             text += &format!(
                 "  from {} to {} ({} ago)\n",
                 time(last.from_ns),
@@ -306,21 +334,23 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
             );
         }
     }
+
     if record.lease_s != 0 {
         text += &format!(
             "the cluster holds a lease of {} seconds on it\n",
             record.lease_s
         );
     }
-    if note.base_bytes > 0 {
+    if report.base_bytes > 0 {
         text += &format!(
             "a full copy is in progress, and has written {}\n",
-            ByteSize(note.base_bytes)
+            ByteSize(report.base_bytes)
         );
     }
-    if !note.problem.is_empty() {
-        text += &format!("problem: {}\n", note.problem);
+    if !report.problem.is_empty() {
+        text += &format!("problem: {}\n", report.problem);
     }
+
     for node in status
         .nodes
         .iter()
@@ -335,23 +365,24 @@ fn describe(status: &GetClusterStatusResponse, now_ns: i64) -> String {
     text
 }
 
-/// Times are exact, so that they can be given to `restore --at`.
+/// What `backup status -o json` prints. Times have nanoseconds, so that they can be passed to `restore --at`.
 fn json(status: &GetClusterStatusResponse) -> String {
     let time = |nanos| rfc3339_nanos(Timestamp::from_nanos(nanos));
-    let note = written(status)
-        .map(|(_, note)| note.clone())
+    let report = reported_archive(status)
+        .map(|(_, report)| report.clone())
         .unwrap_or_default();
-    let spans: Vec<_> = note
+    let spans: Vec<_> = report
         .spans
         .iter()
         .map(|span| json!({"from": time(span.from_ns), "to": time(span.to_ns)}))
         .collect();
+
     json!({
         "address": status.archive.as_ref().map(|record| &record.address),
         "spans": spans,
-        "complete_until": (note.complete_ns != 0).then(|| time(note.complete_ns)),
-        "copying_bytes": note.base_bytes,
-        "problem": note.problem,
+        "complete_until": (report.complete_ns != 0).then(|| time(report.complete_ns)),
+        "copying_bytes": report.base_bytes,
+        "problem": report.problem,
     })
     .to_string()
 }
@@ -378,25 +409,24 @@ pub fn json_example() -> String {
 }
 
 /// Deletes what is older than the retention.
-pub fn expire(flags: &Expire) -> Result<(), Failure> {
-    let key = key_of(flags.key_file.as_deref())?;
+pub fn expire(flags: &Expire) -> Result<(), BackupError> {
+    let key = read_key(flags.key_file.as_deref())?;
     let now_ns = TokioRuntime::wall_clock().as_nanos();
     let keep_ns = i64::try_from(flags.keep)
         .unwrap_or(i64::MAX)
         .saturating_mul(SECOND_NS);
+
     let expired = TokioRuntime::new(1).block_on(async {
         let archive = find(&flags.place, flags.cluster.as_deref(), key).await?;
-        archive
-            .expire(now_ns.saturating_sub(keep_ns), now_ns)
-            .await
-            .map_err(|problem| problem.to_string())
+        archive.expire(now_ns.saturating_sub(keep_ns), now_ns).await
     })?;
+
     let Some(first_ns) = expired.first_ns else {
-        return Err(format!(
-            "{} has no full copy yet, so nothing was removed",
-            flags.place
-        ));
+        return Err(BackupError::NothingToExpire {
+            place: flags.place.clone(),
+        });
     };
+
     say(format_args!(
         "removed: full copies: {}, parts of the log: {}; the archive begins at {}",
         expired.copies,

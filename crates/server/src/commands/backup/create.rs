@@ -1,4 +1,4 @@
-//! `backup create`: takes what a node sends, and writes it into files.
+//! `backup create`: receives a backup as a stream from a node, and writes it into files.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,14 +12,13 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{describe, key_of, pace};
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::{BackupError, describe, describe_throughput, read_key};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::durations;
 use crate::output::{say, tell};
 
-/// A part is about a megabyte, unless a single row is larger.
-const PART_MAX: usize = 256 << 20;
+/// The largest message that is accepted. A part of a backup is about a megabyte, unless a single row is larger.
+const PART_MAX_BYTES: usize = 256 << 20;
 
 /// Flags of `backup create`.
 #[derive(Debug, Args)]
@@ -50,6 +49,7 @@ pub enum Retention {
 }
 
 impl Retention {
+    /// Parses `--keep`: a number is a count, and anything else must be a duration.
     fn parse(text: &str) -> Result<Self, String> {
         match text.parse::<i128>().map(u32::try_from) {
             Ok(Ok(count @ 1..)) => Ok(Self::Count(count)),
@@ -65,7 +65,8 @@ impl Retention {
         }
     }
 
-    /// Removes the others. A duration counts back from the newest backup, so this machine's clock does not matter.
+    /// Removes the cluster's backups in `folder` that are not to be kept, and returns their paths. A duration counts back
+    /// from the newest backup, so this machine's clock does not matter.
     fn apply(self, folder: &Path, newest: &Manifest) -> Result<Vec<PathBuf>, Problem> {
         match self {
             Self::Count(count) => series::keep_newest(folder, &newest.cluster, count as usize),
@@ -82,22 +83,33 @@ impl Retention {
     }
 }
 
-/// Writes the backup, and removes what it wrote if something goes wrong.
-pub fn run(flags: &Create) -> Result<(), Failure> {
-    let sentence = |problem: Problem| problem.to_string();
-    let key = key_of(flags.key_file.as_deref())?;
-    // Before the cluster raises a write barrier for it.
+/// A backup that has been written completely.
+struct WrittenBackup {
+    directory: PathBuf,
+    manifest: Manifest,
+    elapsed: Duration,
+}
+
+/// Writes the backup, and then applies the retention. An incomplete backup is removed.
+pub fn run(flags: &Create) -> Result<(), BackupError> {
+    let key = read_key(flags.key_file.as_deref())?;
+
+    // The destination is checked first, so that the cluster does not raise a write barrier in vain.
     match (&flags.directory, &flags.into) {
-        (Some(directory), _) => Writer::examine(directory),
-        (None, folder) => series::examine(folder.as_deref().unwrap_or(Path::new("."))),
+        (Some(directory), _) => Writer::examine(directory)?,
+        (None, folder) => series::examine(folder.as_deref().unwrap_or(Path::new(".")))?,
     }
-    .map_err(sentence)?;
+
     let target = Target::new(&flags.client.connect, None)?;
     let mut runtime = TokioRuntime::new(1);
-    let (directory, manifest, took) = runtime.block_on(async {
+    let WrittenBackup {
+        directory,
+        manifest,
+        elapsed,
+    } = runtime.block_on(async {
         tokio::select! {
-            made = copy(flags, &target, key.as_ref()) => made,
-            () = stopped() => Err("the backup was interrupted, and what there was of it is removed".into()),
+            written = download(flags, &target, key.as_ref()) => written,
+            () = interrupted() => Err(BackupError::CreateInterrupted),
         }
     })?;
     say(format_args!(
@@ -107,48 +119,52 @@ pub fn run(flags: &Create) -> Result<(), Failure> {
     ));
     say(format_args!(
         "written {}; new work waited {} ms for it",
-        pace(manifest.unpacked(), took),
+        describe_throughput(manifest.unpacked(), elapsed),
         manifest.stood_still_ms
     ));
+
+    // Older backups are removed only in favor of one that is known to be intact.
     if flags.keep.is_some() {
-        mainstay_backup::verify(&directory, key.as_ref()).map_err(sentence)?;
+        mainstay_backup::verify(&directory, key.as_ref())?;
     }
-    if let Err(reason) = runtime.block_on(report(&target, &manifest)) {
+    if let Err(error) = runtime.block_on(report(&target, &manifest)) {
         tell(format_args!(
-            "the backup is complete, but metrics and `doctor` do not count it: {reason}"
+            "the backup is complete, but metrics and `doctor` do not count it: {error}"
         ));
     }
+
     if let (Some(folder), Some(keep)) = (&flags.into, flags.keep) {
-        let removed = keep.apply(folder, &manifest).map_err(sentence)?;
+        let removed = keep.apply(folder, &manifest)?;
         say("the new backup was verified");
-        removed
-            .iter()
-            .for_each(|old| say(format_args!("removed {}", old.display())));
+        for path in removed {
+            say(format_args!("removed {}", path.display()));
+        }
     }
     Ok(())
 }
 
-/// Returns where the backup is, what it is of, and how long it took to write.
-async fn copy(
+/// Requests a backup from the server, and writes its parts as they arrive.
+async fn download(
     flags: &Create,
     target: &Target,
     key: Option<&Key>,
-) -> Result<(PathBuf, Manifest, Duration), Failure> {
-    // Without a time limit: the whole takes as long as it takes.
-    let mut admin =
-        AdminServiceClient::new(target.connect(None).await?).max_decoding_message_size(PART_MAX);
-    let answer = admin
+) -> Result<WrittenBackup, BackupError> {
+    let call_error = |status| target.call_error(&status);
+
+    // The call has no timeout, since its duration depends on the amount of data.
+    let mut admin = AdminServiceClient::new(target.connect(None).await?)
+        .max_decoding_message_size(PART_MAX_BYTES);
+    let response = admin
         .create_backup(CreateBackupRequest {})
         .await
-        .map_err(|refusal| target.explain(&refusal))?;
-    let mut parts = answer.into_inner();
-    let first = parts
-        .message()
-        .await
-        .map_err(|refusal| target.explain(&refusal))?;
+        .map_err(call_error)?;
+    let mut parts = response.into_inner();
+
+    // The first part describes the backup, whose time may become the name of its directory.
+    let first = parts.message().await.map_err(call_error)?;
     let point = first
         .and_then(|part| part.point)
-        .ok_or("the server sent no backup; try again")?;
+        .ok_or(BackupError::EmptyStream)?;
     let directory = match (&flags.directory, &flags.into) {
         (Some(directory), _) => directory.clone(),
         (None, folder) => folder
@@ -156,21 +172,22 @@ async fn copy(
             .unwrap_or_default()
             .join(series::name(point.taken_ns)),
     };
+
     let begun = Instant::now();
-    let mut writer = Writer::new(&directory, &point, key).map_err(|problem| problem.to_string())?;
-    while let Some(part) = parts
-        .message()
-        .await
-        .map_err(|refusal| target.explain(&refusal))?
-    {
-        writer.take(part).map_err(|problem| problem.to_string())?;
+    let mut writer = Writer::new(&directory, &point, key)?;
+    while let Some(part) = parts.message().await.map_err(call_error)? {
+        writer.take(part)?;
     }
-    let manifest = writer.finish().map_err(|problem| problem.to_string())?;
-    Ok((directory, manifest, begun.elapsed()))
+    let manifest = writer.finish()?;
+    Ok(WrittenBackup {
+        directory,
+        manifest,
+        elapsed: begun.elapsed(),
+    })
 }
 
 /// Returns on SIGINT or SIGTERM.
-pub(super) async fn stopped() {
+pub(super) async fn interrupted() {
     let wait = async |kind| match signal(kind) {
         Ok(mut signal) => drop(signal.recv().await),
         Err(_) => std::future::pending().await,
@@ -181,18 +198,18 @@ pub(super) async fn stopped() {
     }
 }
 
-/// Tells the cluster that it has a backup.
-async fn report(target: &Target, manifest: &Manifest) -> Result<(), Failure> {
+/// Tells the cluster of the finished backup, for its metrics and for `doctor`.
+async fn report(target: &Target, manifest: &Manifest) -> Result<(), ClientError> {
     let backup = Some(BackupRecord {
         taken_ns: manifest.taken_ns,
         bytes: manifest.bytes(),
     });
-    let answer = target
+    let response = target
         .admin()
         .await?
         .report_backup(ReportBackupRequest { backup })
         .await;
-    answer
-        .map(|_| ())
-        .map_err(|refusal| target.explain(&refusal))
+    response
+        .map(drop)
+        .map_err(|status| target.call_error(&status))
 }

@@ -2,6 +2,7 @@
 
 pub mod archive;
 mod create;
+mod error;
 mod restore;
 mod verify;
 
@@ -10,11 +11,11 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Subcommand;
-use mainstay_backup::{Key, Manifest};
+use mainstay_backup::{Key, Manifest, Problem};
 use mainstay_base::Timestamp;
 use mainstay_calendar::rfc3339;
 
-use crate::Failure;
+pub use self::error::{BackupError, PathError};
 use crate::client::ClientFlags;
 use crate::global_flags::Global;
 
@@ -36,8 +37,8 @@ pub enum BackupCommand {
     Restore(restore::Restore),
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &BackupCommand) -> Result<(), Failure> {
+/// Runs a `backup` command.
+pub fn run(global: &Global, command: &BackupCommand) -> Result<(), BackupError> {
     match command {
         BackupCommand::Create(flags) => create::run(flags),
         BackupCommand::Start(flags) => archive::start(flags),
@@ -49,29 +50,29 @@ pub fn run(global: &Global, command: &BackupCommand) -> Result<(), Failure> {
     }
 }
 
-/// Reads a key, if there is one.
-pub fn key_of(path: Option<&Path>) -> Result<Option<Key>, Failure> {
-    path.map(Key::read)
-        .transpose()
-        .map_err(|problem| problem.to_string())
+/// Reads the encryption key of `--key-file`, if that flag is given.
+pub fn read_key(path: Option<&Path>) -> Result<Option<Key>, Problem> {
+    path.map(Key::read).transpose()
 }
 
-/// How long something took with so many bytes of rows, and how fast that was.
-fn pace(bytes: u64, took: Duration) -> String {
-    let (seconds, bytes) = (took.as_secs_f64(), bytes as f64);
+/// Describes the duration and the throughput of copying `bytes` of rows.
+fn describe_throughput(bytes: u64, elapsed: Duration) -> String {
+    let seconds = elapsed.as_secs_f64();
+    let mebibytes = bytes as f64 / f64::from(1 << 20);
     format!(
         "in {seconds:.1} s, {:.1} MiB/s",
-        bytes / f64::from(1 << 20) / seconds.max(1e-3)
+        mebibytes / seconds.max(1e-3)
     )
 }
 
-/// What a backup is of, in a line.
+/// Describes a backup in one line: its cluster, its time, its size and its key.
 pub fn describe(manifest: &Manifest) -> String {
     let rows: u64 = manifest.groups.iter().map(|group| group.rows).sum();
     let key = manifest
         .sealed
         .as_ref()
         .map(|sealed| format!(", encrypted with the key {}", sealed.key));
+
     format!(
         "cluster {} as of {}, {rows} rows, {} in {} of files{}",
         manifest.cluster,

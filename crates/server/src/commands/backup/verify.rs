@@ -7,16 +7,15 @@ use std::sync::Arc;
 use bytesize::ByteSize;
 use clap::Args;
 use mainstay_backup::archive::{Archive, ArchiveSummary, CopyPair, MARK, ReplayStats};
-use mainstay_backup::{Key, Manifest, Problem};
+use mainstay_backup::{Key, Manifest};
 use mainstay_base::{RunId, Timestamp};
 use mainstay_calendar::rfc3339;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage_rocksdb::RocksState;
 
-use super::restore::{check_room, explain};
-use super::{archive, create, describe, key_of};
-use crate::Failure;
+use super::restore::{check_free_space, recognize_full_disk};
+use super::{BackupError, archive, create, describe, read_key};
 use crate::data_dir::{DataDirectory, Identity};
 use crate::output::{Progress, say, tell};
 
@@ -38,25 +37,26 @@ pub struct Verify {
 }
 
 /// Verifies a backup or an archive.
-pub fn run(flags: &Verify) -> Result<(), Failure> {
-    let key = key_of(flags.key_file.as_deref())?;
+pub fn run(flags: &Verify) -> Result<(), BackupError> {
+    let key = read_key(flags.key_file.as_deref())?;
     if archive::is_archive(&flags.directory) {
-        of_archive(flags, key)
+        verify_archive(flags, key)
     } else {
-        of_backup(flags, key.as_ref())
+        verify_backup(flags, key.as_ref())
     }
 }
 
-fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
+fn verify_backup(flags: &Verify, key: Option<&Key>) -> Result<(), BackupError> {
     let directory = &flags.directory;
     if flags.replay {
-        Manifest::read(directory).map_err(sentence)?;
-        return Err(format!(
-            "{} is not an archive, so it has no log to replay: leave out --replay",
-            directory.display()
-        ));
+        // A directory that is no backup either gets the error that says so.
+        Manifest::read(directory)?;
+        return Err(BackupError::NoLogToReplay {
+            directory: directory.clone(),
+        });
     }
-    let manifest = mainstay_backup::verify(directory, key).map_err(sentence)?;
+
+    let manifest = mainstay_backup::verify(directory, key)?;
     say(format_args!(
         "{} is intact: {}",
         directory.display(),
@@ -68,70 +68,84 @@ fn of_backup(flags: &Verify, key: Option<&Key>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn of_archive(flags: &Verify, key: Option<Key>) -> Result<(), Failure> {
+fn verify_archive(flags: &Verify, key: Option<Key>) -> Result<(), BackupError> {
     let address = flags.directory.to_string_lossy();
     let mut runtime = TokioRuntime::new(1);
-    let (archive, stretches, found) = runtime.block_on(async {
+    let (archive, pairs, summary) = runtime.block_on(async {
         let archive = archive::find(&address, flags.cluster.as_deref(), key).await?;
-        // Before much is read: it may need a key.
-        let stretches = if flags.replay { archive.copy_pairs().await.map_err(sentence)? } else { Vec::new() };
-        let found = archive.verify().await.map_err(sentence)?;
-        if !archive.is_marked().await.map_err(sentence)? {
+
+        // This comes before the long verification, since it fails if a needed key is missing.
+        let pairs = if flags.replay {
+            archive.copy_pairs().await?
+        } else {
+            Vec::new()
+        };
+
+        let summary = archive.verify().await?;
+        if !archive.is_marked().await? {
             tell(format_args!(
                 "the object {MARK} is missing; if a lifecycle rule deleted it, remove the rule, since it also deletes what a restore needs"
             ));
         }
-        Ok::<_, Failure>((archive, stretches, found))
+        Ok::<_, BackupError>((archive, pairs, summary))
     })?;
-    tell_whole(&address, &found);
+
+    print_summary(&address, &summary);
     if !flags.replay {
         return Ok(());
     }
-    if stretches.is_empty() {
+
+    if pairs.is_empty() {
         say(
             "there is nothing to compare yet: that takes two full copies, and an unbroken log from one to the other",
         );
         return Ok(());
     }
+
     let ReplayStats {
         copies,
         commands,
         rows,
-    } = replay(&mut runtime, &archive, &stretches)?;
+    } = replay(&mut runtime, &archive, &pairs)?;
     say(format_args!(
         "its log leads from each full copy to the next: copies compared: {copies}, commands applied: {commands}, rows compared: {rows}"
     ));
-    if copies + 1 < found.copies {
+    if copies + 1 < summary.copies {
         say("not compared: copies behind a gap, and one that the log has not reached yet");
     }
     Ok(())
 }
 
-fn tell_whole(address: &str, found: &ArchiveSummary) {
-    let (copies, parts, bytes) = (found.copies, found.parts, ByteSize(found.bytes));
+fn print_summary(address: &str, summary: &ArchiveSummary) {
+    let ArchiveSummary { copies, parts, .. } = summary;
+    let bytes = ByteSize(summary.bytes);
     say(format_args!(
         "{address} is intact: full copies: {copies}, parts of the log: {parts}, together {bytes}"
     ));
+
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
-    for span in &found.spans {
+    for span in &summary.spans {
         say(format_args!(
             "  you can restore to any time from {} to {}",
             time(span.from_ns),
             time(span.to_ns)
         ));
     }
-    if !found.is_opened {
+
+    if !summary.is_opened {
         say("only its checksums were verified; with --key-file it is decrypted as well");
     }
 }
 
-/// Compares full copies in a directory that nobody else can read, and that is removed at the end. What a killed process
-/// left, the next one removes.
+/// Replays the log between each pair of full copies, and compares the result with the later copy.
+///
+/// The rows are kept in a temporary directory that only this user can read, and that is removed at the end. If the process
+/// is killed, the next one removes it.
 fn replay(
     runtime: &mut TokioRuntime,
     archive: &Archive,
-    stretches: &[CopyPair],
-) -> Result<ReplayStats, Failure> {
+    pairs: &[CopyPair],
+) -> Result<ReplayStats, BackupError> {
     let name = RunId::from_random(TokioRuntime::random()).to_string();
     let scratch = DataDirectory::temporary(
         &name,
@@ -140,21 +154,22 @@ fn replay(
             ..Identity::default()
         },
     )?;
+
     let place = scratch.path().display();
-    let bytes = stretches
+    let bytes = pairs
         .iter()
-        .map(|stretch| stretch.from.bytes.max(stretch.to.bytes))
+        .map(|pair| pair.from.bytes.max(pair.to.bytes))
         .max()
         .unwrap_or_default();
-    let compared = check_room(bytes, scratch.path()).and_then(|()| {
+    let compared = check_free_space(bytes, scratch.path()).and_then(|()| {
         runtime.block_on(async {
             tokio::select! {
-                // First, so that from here on nothing ends the process before the directory is removed.
+                // Polled first, which installs the signal handlers: from then on the directory is always removed.
                 biased;
-                () = create::stopped() => Err("it was interrupted, and did not compare all full copies".into()),
+                () = create::interrupted() => Err(BackupError::ReplayInterrupted),
                 compared = async {
                     tell(format_args!("applying the log takes {} or more in {place} until this ends", ByteSize(bytes)));
-                    compare(archive, stretches, &scratch.state()).await
+                    compare(archive, pairs, &scratch.state()).await
                 } => compared,
             }
         })
@@ -163,29 +178,27 @@ fn replay(
     compared
 }
 
+/// Runs the comparison with a new store in the directory `state`, and prints its progress.
 async fn compare(
     archive: &Archive,
-    stretches: &[CopyPair],
+    pairs: &[CopyPair],
     state: &Path,
-) -> Result<ReplayStats, Failure> {
-    let store = mainstay_node::Replay::cached(Arc::new(
-        RocksState::open(state).map_err(|error| error.to_string())?,
-    ));
+) -> Result<ReplayStats, BackupError> {
+    let store = mainstay_node::Replay::cached(Arc::new(RocksState::open(state)?));
+
     let mut progress = Progress::new();
-    let compared = archive.compare(stretches, store, async |done: ReplayStats| {
+    let compared = archive.compare(pairs, store, async |done: ReplayStats| {
         let ReplayStats { copies, commands, rows } = done;
         progress.tell(|| {
             format!(
                 "copies compared: {copies} of {}, commands applied: {commands}, rows compared: {rows}",
-                stretches.len()
+                pairs.len()
             )
         });
-        // So that an interrupt is heard.
+        // The comparison may never wait otherwise, and the caller must get to see a signal.
         tokio::task::yield_now().await;
     });
-    compared.await.map_err(|problem| explain(problem, state))
-}
-
-fn sentence(problem: Problem) -> Failure {
-    problem.to_string()
+    compared
+        .await
+        .map_err(|problem| recognize_full_disk(problem, state).into())
 }

@@ -1,18 +1,16 @@
-//! `certs create-ca`: two CAs with separate keys, so that whoever may sign client certificates cannot impersonate a
-//! node.
+//! `certs create-ca`: creates two CAs with separate keys, so that the key that signs client certificates cannot be used
+//! to impersonate a node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mainstay_tls::read_certificates;
-
 use super::files::{self, CA, CLIENT_CA, PEER_CA};
-use super::{CreateCa, Outcome, YEAR, issue};
-use crate::Failure;
+use super::{CertsError, CreateCa, Outcome, YEAR, issue};
 
-const AUTHORITIES_FOR_YEARS: u32 = 10;
+const CA_LIFETIME_YEARS: u32 = 10;
 
-pub fn run(flags: &CreateCa) -> Result<Outcome, Failure> {
+/// Creates the CAs, or begins or ends their rotation.
+pub fn run(flags: &CreateCa) -> Result<Outcome, CertsError> {
     let directory = &flags.directory.dir;
     if flags.retire_old {
         retire(directory)
@@ -23,40 +21,52 @@ pub fn run(flags: &CreateCa) -> Result<Outcome, Failure> {
 
 /// Creates the CAs. With `renew` the old ones stay in the files after the new ones, so their certificates remain
 /// trusted.
-pub fn create(directory: &Path, renew: bool) -> Result<Outcome, Failure> {
-    let there = [CA, PEER_CA]
+pub fn create(directory: &Path, renew: bool) -> Result<Outcome, CertsError> {
+    let existing = [CA, PEER_CA]
         .into_iter()
-        .find(|name| files::certificate(directory, name).exists());
-    if let Some(name) = there.filter(|_| !renew) {
-        return Err(format!(
-            "{} is there already, and what it signed would no longer be trusted; --renew makes another beside it",
-            files::certificate(directory, name).display()
-        ));
+        .map(|name| files::certificate(directory, name))
+        .find(|path| path.exists());
+    let is_rotation = existing.is_some();
+    if let Some(path) = existing
+        && !renew
+    {
+        return Err(CertsError::CaExists { path });
     }
     files::prepare(directory)?;
-    let clients = files::certificate(directory, CLIENT_CA);
-    // The client CA may be an external one.
-    let is_ours =
-        !clients.exists() && there.is_none() || same(&clients, &files::certificate(directory, CA));
-    let mut made = Vec::new();
-    for (name, what) in [(CA, "CA"), (PEER_CA, "CA of nodes")] {
-        let mut pair = issue::authority(what, AUTHORITIES_FOR_YEARS * YEAR)?;
-        pair.certificate += &still_good(&files::certificate(directory, name), issue::now());
-        made.extend(files::write_pair(directory, name, &pair)?);
+
+    // The client CA is a copy of the CA, unless the operator has put an external one there or has deleted it.
+    let client_ca = files::certificate(directory, CLIENT_CA);
+    let is_first_client_ca = !client_ca.exists() && !is_rotation;
+    let is_client_ca_a_copy =
+        is_first_client_ca || have_same_content(&client_ca, &files::certificate(directory, CA));
+
+    let mut written = Vec::new();
+    for (name, purpose) in [(CA, "CA"), (PEER_CA, "CA of nodes")] {
+        let mut pair = issue::authority(purpose, CA_LIFETIME_YEARS * YEAR)?;
+        pair.certificate +=
+            &unexpired_certificates(&files::certificate(directory, name), issue::now());
+        written.extend(files::write_pair(directory, name, &pair)?);
     }
-    if is_ours {
-        files::write_certificates(&clients, &files::read(&files::certificate(directory, CA))?)?;
-        made.push(clients);
+    if is_client_ca_a_copy {
+        files::write_certificates(
+            &client_ca,
+            &files::read(&files::certificate(directory, CA))?,
+        )?;
+        written.push(client_ca);
     }
+
     Ok(Outcome {
-        told: told(directory, there.is_some()),
-        files: made,
+        message: next_steps(directory, is_rotation),
+        files: written,
     })
 }
 
-fn told(directory: &Path, was_there: bool) -> String {
-    let (at, flag) = (directory.display(), files::flag(directory));
-    if was_there {
+/// Tells the operator what was created, and what to do next.
+fn next_steps(directory: &Path, is_rotation: bool) -> String {
+    let at = directory.display();
+    let flag = files::dir_flag(directory);
+
+    if is_rotation {
         return format!(
             "{at} has new CAs, and the old ones are still trusted. Now, one after the other:\n\
              1. copy ca.crt, client-ca.crt and peer-ca.crt to every node, and ca.crt to the clients\n\
@@ -64,6 +74,7 @@ fn told(directory: &Path, was_there: bool) -> String {
              3. `mainstay certs create-ca --retire-old{flag}`, and copy the three files once more"
         );
     }
+
     format!(
         "{at}/ca.crt       the CA of servers and clients; clients need this file\n\
          {at}/peer-ca.crt  the CA of nodes\n\
@@ -72,27 +83,27 @@ fn told(directory: &Path, was_there: bool) -> String {
     )
 }
 
-/// Keeps only the newest CA in each file.
-fn retire(directory: &Path) -> Result<Outcome, Failure> {
-    if let Some((path, holder)) = signed_by_old(directory)? {
-        return Err(format!(
-            "{} was signed by an old CA and would no longer be trusted; renew {holder} first",
-            path.display()
-        ));
+/// Ends a rotation: keeps only the newest CA in each file. Fails if a certificate in the directory still needs an old one.
+fn retire(directory: &Path) -> Result<Outcome, CertsError> {
+    if let Some((path, subject)) = signed_by_old(directory)? {
+        return Err(CertsError::SignedByOldCa { path, subject });
     }
+
     let mut retired = Vec::new();
     for name in [CA, CLIENT_CA, PEER_CA] {
         let path = files::certificate(directory, name);
         if name == CLIENT_CA && !path.exists() {
             continue;
         }
+
         let text = files::read(&path)?;
         if let [newest, _, ..] = files::split(&text)[..] {
             files::write_certificates(&path, &format!("{newest}\n"))?;
             retired.push(path);
         }
     }
-    let told = if retired.is_empty() {
+
+    let message = if retired.is_empty() {
         "There is no old CA.".to_owned()
     } else {
         "Only the newest CAs are trusted. Copy ca.crt, client-ca.crt and peer-ca.crt to every node."
@@ -100,46 +111,51 @@ fn retire(directory: &Path) -> Result<Outcome, Failure> {
     };
     Ok(Outcome {
         files: retired,
-        told,
+        message,
     })
 }
 
-/// A certificate in this directory that an old CA signed, and its subject.
-fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, Failure> {
-    let mut old = Vec::new();
+/// Finds a certificate in this directory that an old CA has signed. Returns its path and its common name.
+fn signed_by_old(directory: &Path) -> Result<Option<(PathBuf, String)>, CertsError> {
+    let mut old_names = Vec::new();
     for name in [CA, PEER_CA] {
-        let authorities = read_certificates(&files::certificate(directory, name))?;
-        old.extend(
+        let authorities = files::parse(&files::certificate(directory, name))?;
+        old_names.extend(
             authorities
                 .into_iter()
                 .skip(1)
                 .map(|authority| authority.subject.common_name),
         );
     }
+
     for path in files::certificates(directory)? {
-        let first = read_certificates(&path)
+        let first = files::parse(&path)
             .ok()
-            .and_then(|dated| dated.into_iter().next());
-        if let Some(first) = first.filter(|first| !first.is_ca && old.contains(&first.issuer)) {
+            .and_then(|certificates| certificates.into_iter().next());
+        if let Some(first) = first.filter(|first| !first.is_ca && old_names.contains(&first.issuer))
+        {
             return Ok(Some((path, first.subject.common_name)));
         }
     }
     Ok(None)
 }
 
-/// The certificates of a file that have not expired.
-fn still_good(path: &Path, now: Duration) -> String {
-    let (Ok(text), Ok(dated)) = (files::read(path), read_certificates(path)) else {
+/// The PEM text of a file's certificates that have not expired. Empty if the file is missing or unreadable.
+fn unexpired_certificates(path: &Path, now: Duration) -> String {
+    let (Ok(text), Ok(certificates)) = (files::read(path), files::parse(path)) else {
         return String::new();
     };
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let good = files::split(&text)
+
+    let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    files::split(&text)
         .into_iter()
-        .zip(dated)
-        .filter(|(_, dated)| dated.subject.not_after.to_parts().0 > now);
-    good.map(|(text, _)| format!("{text}\n")).collect()
+        .zip(certificates)
+        .filter(|(_, certificate)| certificate.subject.not_after.to_parts().0 > now_s)
+        .map(|(text, _)| format!("{text}\n"))
+        .collect()
 }
 
-fn same(one: &Path, other: &Path) -> bool {
+/// Whether both files can be read and are equal.
+fn have_same_content(one: &Path, other: &Path) -> bool {
     matches!((files::read(one), files::read(other)), (Ok(one), Ok(other)) if one == other)
 }

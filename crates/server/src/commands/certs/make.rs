@@ -5,22 +5,20 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use mainstay_calendar::rfc3339;
-use mainstay_tls::read_certificates;
 
 use super::files::{self, CA, CLIENT_CA, NODE, PEER, PEER_CA};
 use super::issue::{Authority, Subject};
-use super::{CreateClient, CreateNode, Outcome, ca, inspect, issue};
-use crate::Failure;
+use super::{CertsError, CreateClient, CreateNode, Outcome, ca, inspect, issue};
 
-/// At which every node can be reached from its own machine.
-const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+/// The hosts at which a node is reached from its own machine. Every node's certificates name them.
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Creates the CAs of a directory that has none.
-pub fn authorities(directory: &Path) -> Result<Outcome, Failure> {
+pub fn authorities(directory: &Path) -> Result<Outcome, CertsError> {
     ca::create(directory, false)
 }
 
-/// Whether a directory has a node's certificates, and nothing is to be said about them.
+/// Whether a directory has both certificates of a node, without a problem and without a near expiry.
 pub fn is_good_for_long(directory: &Path) -> bool {
     [NODE, PEER].into_iter().all(|name| {
         let inspection = inspect::file(&files::certificate(directory, name), issue::now());
@@ -29,67 +27,89 @@ pub fn is_good_for_long(directory: &Path) -> bool {
     })
 }
 
-pub fn node(flags: &CreateNode) -> Result<Outcome, Failure> {
-    let (name, authorities) = (&flags.name, &flags.issue.directory.dir);
-    must_be_name(name, "-_.")?;
-    let (for_clients, for_nodes) = (
-        Authority::read(authorities, CA)?,
-        Authority::read(authorities, PEER_CA)?,
+/// Creates or renews the server certificate and the peer certificate of a node.
+pub fn node(flags: &CreateNode) -> Result<Outcome, CertsError> {
+    let name = &flags.name;
+    check_name(name, "-_.")?;
+
+    let ca_directory = &flags.issue.directory.dir;
+    let server_ca = Authority::read(ca_directory, CA)?;
+    let peer_ca = Authority::read(ca_directory, PEER_CA)?;
+
+    let directory = flags.to.as_ref().unwrap_or(ca_directory);
+    let hosts = hosts_to_certify(flags, directory)?;
+
+    files::prepare(directory)?;
+    let mut written = Vec::new();
+    let pair = server_ca.issue(Subject::Node(name, &hosts), flags.issue.ttl)?;
+    written.extend(files::write_pair(directory, NODE, &pair)?);
+    let pair = peer_ca.issue(Subject::Peer(name, &hosts), flags.issue.ttl)?;
+    written.extend(files::write_pair(directory, PEER, &pair)?);
+
+    // A separate directory gets all that the node needs: the certificates of the CAs, but never their keys.
+    if directory != ca_directory {
+        for authority in [CA, CLIENT_CA, PEER_CA] {
+            let from = files::certificate(ca_directory, authority);
+            let to = files::certificate(directory, authority);
+            if from.exists() {
+                files::write_certificates(&to, &files::read(&from)?)?;
+                written.push(to);
+            }
+        }
+    }
+
+    let until = expiry_day(&files::certificate(directory, NODE))?;
+    let mut message = format!(
+        "Node {name}, until {until}, reached at {}.\n",
+        hosts.join(", ")
     );
-    let directory = flags.to.as_ref().unwrap_or(authorities);
-    let known = hosts_there(directory, name, flags.issue.renew)?;
-    let asked = flags
+    if hosts.len() == LOCAL_HOSTS.len() {
+        message += "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
+    }
+    message += &deployment_advice(ca_directory, directory, name);
+    Ok(Outcome {
+        files: written,
+        message,
+    })
+}
+
+/// The hosts for a node's certificates: the local ones, and those of `--host`. A renewal without `--host` keeps the
+/// hosts of the old certificate.
+fn hosts_to_certify(flags: &CreateNode, directory: &Path) -> Result<Vec<String>, CertsError> {
+    let previous = hosts_of_replaced_certificate(directory, &flags.name, flags.issue.renew)?;
+    let requested = flags
         .host
         .iter()
-        .map(|host| host_of(host))
+        .map(|host| normalize_host(host))
         .collect::<Result<Vec<_>, _>>()?;
-    let mut hosts: Vec<String> = LOCAL.map(str::to_owned).to_vec();
-    for host in if asked.is_empty() { known } else { asked } {
+    let additional = if requested.is_empty() {
+        previous
+    } else {
+        requested
+    };
+
+    let mut hosts: Vec<String> = LOCAL_HOSTS.map(str::to_owned).to_vec();
+    for host in additional {
         if !hosts.contains(&host) {
             hosts.push(host);
         }
     }
-    files::prepare(directory)?;
-    let mut made = Vec::new();
-    let pair = for_clients.issue(Subject::Node(name, &hosts), flags.issue.ttl)?;
-    made.extend(files::write_pair(directory, NODE, &pair)?);
-    let pair = for_nodes.issue(Subject::Peer(name, &hosts), flags.issue.ttl)?;
-    made.extend(files::write_pair(directory, PEER, &pair)?);
-    if directory != authorities {
-        for authority in [CA, CLIENT_CA, PEER_CA] {
-            let (from, to) = (
-                files::certificate(authorities, authority),
-                files::certificate(directory, authority),
-            );
-            if from.exists() {
-                files::write_certificates(&to, &files::read(&from)?)?;
-                made.push(to);
-            }
-        }
-    }
-    let until = until(&files::certificate(directory, NODE))?;
-    let mut told = format!(
-        "Node {name}, until {until}, reached at {}.\n",
-        hosts.join(", ")
-    );
-    if hosts.len() == LOCAL.len() {
-        told += "Other machines cannot reach it by these names; add --host HOST for each name or address that they use.\n";
-    }
-    told += &which_go_where(authorities, directory, name);
-    Ok(Outcome { files: made, told })
+    Ok(hosts)
 }
 
-fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
+/// Tells the operator which files to copy to the node.
+fn deployment_advice(ca_directory: &Path, directory: &Path, name: &str) -> String {
     let at = directory.display();
-    if directory != authorities {
+    if directory != ca_directory {
         return format!(
             "{at} has all that node {name} needs: copy it there, and start the node with --certs-dir {at}"
         );
     }
-    let mut told = format!(
+
+    let mut message = format!(
         "On this machine, start it with --certs-dir {at}. On another it needs of these files:\n"
     );
-    let of_node = [
+    let needed_files = [
         ("node.crt, node.key", "its server certificate"),
         (
             "peer.crt, peer.key",
@@ -101,107 +121,122 @@ fn which_go_where(authorities: &Path, directory: &Path, name: &str) -> String {
             "the CA of clients; without it the node does not ask for client certificates",
         ),
     ];
-    for (file, what) in of_node {
-        let _ = writeln!(told, "  {file:<20} {what}");
+    for (file, what) in needed_files {
+        let _ = writeln!(message, "  {file:<20} {what}");
     }
-    told + "ca.key and peer-ca.key stay here. For the next node, --to DIRECTORY gathers its files."
+    message
+        + "ca.key and peer-ca.key stay here. For the next node, --to DIRECTORY gathers its files."
 }
 
-pub fn client(flags: &CreateClient) -> Result<Outcome, Failure> {
-    let (name, directory) = (&flags.name, &flags.issue.directory.dir);
-    must_be_name(name, "-_.@")?;
+/// Creates or renews the certificate of a client.
+pub fn client(flags: &CreateClient) -> Result<Outcome, CertsError> {
+    let name = &flags.name;
+    let directory = &flags.issue.directory.dir;
+    check_name(name, "-_.@")?;
     if files::FIXED.contains(&name.as_str()) {
-        return Err(format!(
-            "{name}.crt is another file of this directory; choose another name"
-        ));
+        return Err(CertsError::ReservedName { name: name.clone() });
     }
+
     let authority = Authority::read(directory, CA)?;
     let path = files::certificate(directory, name);
     if path.exists() && !flags.issue.renew {
-        return Err(format!(
-            "{} is there already; --renew replaces it",
-            path.display()
-        ));
+        return Err(CertsError::CertificateExists { path });
     }
-    let made = files::write_pair(
-        directory,
-        name,
-        &authority.issue(Subject::Client(name), flags.issue.ttl)?,
-    )?;
-    let (at, until) = (directory.display(), until(&path)?);
-    let told = format!(
+
+    let pair = authority.issue(Subject::Client(name), flags.issue.ttl)?;
+    let written = files::write_pair(directory, name, &pair)?;
+
+    let at = directory.display();
+    let until = expiry_day(&path)?;
+    let message = format!(
         "Client {name}, until {until}. It needs {at}/{name}.crt, {at}/{name}.key and {at}/ca.crt.\n\
          A [[rule]] of the server's file says what it may do; `mainstay certs show {at}/{name}.crt` has the lines for SDKs."
     );
     Ok(Outcome {
-        files: made.to_vec(),
-        told,
+        files: written.to_vec(),
+        message,
     })
 }
 
-/// The hosts that a node's certificate names already, if it may be replaced.
-fn hosts_there(directory: &Path, name: &str, renew: bool) -> Result<Vec<String>, Failure> {
+/// The hosts that the node certificate in `directory` names; none if there is no such file. Fails if it must not be
+/// replaced: it belongs to another node, or `renew` is not set.
+fn hosts_of_replaced_certificate(
+    directory: &Path,
+    name: &str,
+    renew: bool,
+) -> Result<Vec<String>, CertsError> {
     let path = files::certificate(directory, NODE);
     if !path.exists() {
         return Ok(Vec::new());
     }
-    let there = read_certificates(&path)?
+
+    let subject = files::parse(&path)?
         .into_iter()
         .next()
-        .map(|dated| dated.subject)
+        .map(|certificate| certificate.subject)
         .unwrap_or_default();
-    let file = path.display();
-    if let Some(other) = there.nodes().find(|other| *other != name) {
-        return Err(format!(
-            "{file} is of node {other}; --to DIRECTORY makes a directory with all that node {name} needs"
-        ));
+    if let Some(owner) = subject.nodes().find(|owner| *owner != name) {
+        return Err(CertsError::CertificateOfOtherNode {
+            path,
+            owner: owner.to_owned(),
+            name: name.to_owned(),
+        });
     }
     if !renew {
-        return Err(format!("{file} is there already; --renew replaces it"));
+        return Err(CertsError::CertificateExists { path });
     }
-    Ok(there.dns_names.into_iter().chain(there.addresses).collect())
+
+    Ok(subject
+        .dns_names
+        .into_iter()
+        .chain(subject.addresses)
+        .collect())
 }
 
-fn must_be_name(name: &str, also: &str) -> Result<(), Failure> {
-    let is_good = |c: char| c.is_ascii_alphanumeric() || also.contains(c);
-    if !name.is_empty() && !name.starts_with(['-', '.']) && name.chars().all(is_good) {
+/// Checks that a name consists of ASCII letters, digits and `punctuation`, and looks neither like a flag nor like a
+/// hidden file.
+fn check_name(name: &str, punctuation: &'static str) -> Result<(), CertsError> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
+    if !name.is_empty() && !name.starts_with(['-', '.']) && name.chars().all(is_allowed) {
         return Ok(());
     }
-    let also: Vec<String> = also.chars().map(|c| format!("'{c}'")).collect();
-    Err(format!(
-        "{name:?} is not a valid name: it may have letters, digits and {}",
-        also.join(", ")
-    ))
+    Err(CertsError::InvalidName {
+        name: name.to_owned(),
+        punctuation,
+    })
 }
 
-/// A host as it stands in certificates.
-fn host_of(text: &str) -> Result<String, Failure> {
+/// Validates a value of `--host`, and returns it as certificates spell it: a canonical IP address, or a DNS name in
+/// lower case, which may begin with a wildcard.
+fn normalize_host(text: &str) -> Result<String, CertsError> {
     let host = text.trim_matches(['[', ']']);
     if let Ok(address) = host.parse::<IpAddr>() {
         if address.is_unspecified() {
-            return Err(format!(
-                "--host {text} stands for all addresses; say those that clients and nodes connect to"
-            ));
+            return Err(CertsError::UnspecifiedHost {
+                host: text.to_owned(),
+            });
         }
         return Ok(address.to_string());
     }
-    let plain = host.strip_prefix("*.").unwrap_or(host);
+
+    let domain = host.strip_prefix("*.").unwrap_or(host);
     let is_label = |label: &str| {
-        let is_good = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        (1..=63).contains(&label.len()) && label.chars().all(is_good)
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        (1..=63).contains(&label.len()) && label.chars().all(is_allowed)
     };
-    if plain.len() <= 253 && plain.split('.').all(is_label) {
+    if domain.len() <= 253 && domain.split('.').all(is_label) {
         return Ok(host.to_ascii_lowercase());
     }
-    Err(format!(
-        "--host {text} is not a host name or address; say it without a scheme or port, as a.example or 10.0.0.7"
-    ))
+    Err(CertsError::InvalidHost {
+        host: text.to_owned(),
+    })
 }
 
-fn until(certificate: &Path) -> Result<String, Failure> {
-    let dated = read_certificates(certificate)?.into_iter().next();
-    Ok(dated
-        .map(|dated| day(dated.subject.not_after))
+/// The day on which the first certificate of a file expires.
+fn expiry_day(path: &Path) -> Result<String, CertsError> {
+    let first = files::parse(path)?.into_iter().next();
+    Ok(first
+        .map(|certificate| day(certificate.subject.not_after))
         .unwrap_or_default())
 }
 

@@ -1,8 +1,9 @@
-//! `mainstay certs …`: makes the certificates of a cluster and its clients, and shows what certificates say.
+//! `mainstay certs …`: creates and inspects the certificates of a cluster and its clients.
 //!
-//! All files lie in one directory under fixed names, see [`files`]; a server finds them there with `--certs-dir`.
+//! All files are in one directory under fixed names, see [`files`]. A server finds them there with `--certs-dir`.
 
 mod ca;
+mod error;
 pub mod files;
 pub mod inspect;
 pub mod issue;
@@ -16,12 +17,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::Failure;
+pub use self::error::CertsError;
 use crate::durations::{self, DAY_S};
 use crate::global_flags::Global;
 use crate::output::say;
 
-/// How long a certificate is good.
+/// The default lifetime of a node's or a client's certificate.
 pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
 
 #[derive(Debug, Subcommand)]
@@ -107,41 +108,49 @@ pub struct Show {
     pub directory: Directory,
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &CertsCommand) -> Result<(), Failure> {
+/// Runs a `certs` command.
+pub fn run(global: &Global, command: &CertsCommand) -> Result<(), CertsError> {
     let is_json = match global.ignored.output.as_deref() {
         None | Some("text" | "table") => false,
         Some("json") => true,
-        Some(other) => return Err(format!("-o {other} is not text or json")),
+        Some(other) => {
+            return Err(CertsError::UnknownOutputFormat {
+                format: other.to_owned(),
+            });
+        }
     };
-    let made = match command {
+
+    let outcome = match command {
         CertsCommand::CreateCa(flags) => ca::run(flags)?,
         CertsCommand::CreateNode(flags) => make::node(flags)?,
         CertsCommand::CreateClient(flags) => make::client(flags)?,
         CertsCommand::Show(flags) => return show::run(flags, is_json),
     };
+
     if is_json {
-        say(serde_json::json!({ "files": made.files }));
+        say(serde_json::json!({ "files": outcome.files }));
     } else {
-        say(made.told);
+        say(outcome.message);
     }
     Ok(())
 }
 
-/// What a command wrote, and what it says to people.
+/// The result of a command that creates certificates.
 #[derive(Debug)]
 pub struct Outcome {
+    /// The files that were written, for `-o json`.
     pub files: Vec<PathBuf>,
-    pub told: String,
+    /// The text output: what was created, and what to do next.
+    pub message: String,
 }
 
-/// Reads a certificate's lifetime.
+/// Parses a certificate's lifetime, for `--ttl`.
 fn span(text: &str) -> Result<Duration, String> {
-    let seconds =
-        Some(durations::seconds(text)?).filter(|seconds| (1..=3_650 * DAY_S).contains(seconds));
-    seconds
-        .map(Duration::from_secs)
-        .ok_or_else(|| format!("{text} is not between 1s and 3650d"))
+    let seconds = durations::seconds(text)?;
+    if !(1..=3_650 * DAY_S).contains(&seconds) {
+        return Err(format!("{text} is not between 1s and 3650d"));
+    }
+    Ok(Duration::from_secs(seconds))
 }
 
 #[cfg(test)]

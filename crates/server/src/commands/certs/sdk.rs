@@ -1,43 +1,43 @@
-//! What a client is told to connect with TLS, in the words of each SDK.
+//! Code snippets that connect each SDK to a server with TLS.
 
 use std::path::Path;
 
-/// How a client gets to the server.
+/// The settings with which a client connects.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Way<'a> {
+pub struct Connection<'a> {
     /// HOST:PORT of the gRPC API.
     pub address: &'a str,
     /// The CA file; without it the system's CAs are trusted.
     pub ca: Option<&'a Path>,
-    /// The client's certificate, and its key beside it.
+    /// The client's certificate. Its key has the same path with the extension `key`.
     pub certificate: Option<&'a Path>,
-    /// The API key, or what stands for it.
+    /// The API key, or a placeholder for it.
     pub key: Option<&'a str>,
 }
 
-/// The name of an SDK, and the lines to paste.
+/// The name of an SDK, and its snippet.
 pub type Lines = (&'static str, String);
 
 /// The namespace that every server has.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
-/// The lines of every SDK, and of the `temporal` command, for the default namespace.
-pub fn lines(way: &Way<'_>) -> [Lines; 5] {
-    lines_for(way, DEFAULT_NAMESPACE)
+/// The snippets for the default namespace.
+pub fn lines(connection: &Connection<'_>) -> [Lines; 5] {
+    lines_for(connection, DEFAULT_NAMESPACE)
 }
 
-/// The same for any namespace.
-pub fn lines_for(way: &Way<'_>, namespace: &str) -> [Lines; 5] {
+/// The snippets for the `temporal` command and for four SDKs.
+pub fn lines_for(connection: &Connection<'_>, namespace: &str) -> [Lines; 5] {
     [
-        ("temporal", command(way, namespace)),
-        ("python", python(way, namespace)),
-        ("go", go(way, namespace)),
-        ("typescript", typescript(way, namespace)),
-        ("java", java(way, namespace)),
+        ("temporal", command(connection, namespace)),
+        ("python", python(connection, namespace)),
+        ("go", go(connection, namespace)),
+        ("typescript", typescript(connection, namespace)),
+        ("java", java(connection, namespace)),
     ]
 }
 
-/// A text as one word of a shell.
+/// Quotes a text as one word for a shell, if it needs quotes.
 fn quoted(text: &str) -> String {
     let is_plain = !text.is_empty()
         && text
@@ -50,19 +50,31 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn files<'a>(way: &Way<'a>) -> (Option<String>, Option<(String, String)>) {
-    let text = |path: &Path| path.display().to_string();
-    let pair = way
-        .certificate
-        .map(|path| (text(path), text(&path.with_extension("key"))));
-    (way.ca.map(text), pair)
+/// The paths of a [`Connection`] as text.
+struct Paths {
+    ca: Option<String>,
+    /// The client's certificate and its key.
+    pair: Option<(String, String)>,
 }
 
-fn command(way: &Way<'_>, namespace: &str) -> String {
-    let (ca, pair) = files(way);
+impl Paths {
+    fn of(connection: &Connection<'_>) -> Self {
+        let text = |path: &Path| path.display().to_string();
+        Self {
+            ca: connection.ca.map(text),
+            pair: connection
+                .certificate
+                .map(|path| (text(path), text(&path.with_extension("key")))),
+        }
+    }
+}
+
+fn command(connection: &Connection<'_>, namespace: &str) -> String {
+    let Paths { ca, pair } = Paths::of(connection);
+
     let mut line = format!(
         "temporal workflow list --address {} --namespace {} --tls",
-        way.address,
+        connection.address,
         quoted(namespace)
     );
     if let Some(ca) = ca {
@@ -75,14 +87,15 @@ fn command(way: &Way<'_>, namespace: &str) -> String {
             quoted(&key)
         );
     }
-    if let Some(key) = way.key {
+    if let Some(key) = connection.key {
         line += &format!(" --api-key {key}");
     }
     line
 }
 
-fn python(way: &Way<'_>, namespace: &str) -> String {
-    let (ca, pair) = files(way);
+fn python(connection: &Connection<'_>, namespace: &str) -> String {
+    let Paths { ca, pair } = Paths::of(connection);
+
     let read = |path: &str| format!("Path({path:?}).read_bytes()");
     let mut tls: Vec<String> = ca
         .iter()
@@ -100,42 +113,47 @@ fn python(way: &Way<'_>, namespace: &str) -> String {
     } else {
         format!("TLSConfig({})", tls.join(", "))
     };
-    let key = way
+
+    let key = connection
         .key
         .map(|key| format!(", api_key={key:?}"))
         .unwrap_or_default();
     format!(
         "await Client.connect({:?}, namespace={namespace:?}, tls={tls}{key})",
-        way.address
+        connection.address
     )
 }
 
-fn go(way: &Way<'_>, namespace: &str) -> String {
-    let (ca, pair) = files(way);
-    let (mut before, mut config) = (String::new(), Vec::new());
+fn go(connection: &Connection<'_>, namespace: &str) -> String {
+    let Paths { ca, pair } = Paths::of(connection);
+
+    let mut setup = String::new();
+    let mut config = Vec::new();
     if let Some(ca) = ca {
-        before += &format!(
+        setup += &format!(
             "ca, _ := os.ReadFile({ca:?})\nroots := x509.NewCertPool()\nroots.AppendCertsFromPEM(ca)\n"
         );
         config.push("RootCAs: roots");
     }
     if let Some((certificate, key)) = pair {
-        before += &format!("own, _ := tls.LoadX509KeyPair({certificate:?}, {key:?})\n");
+        setup += &format!("own, _ := tls.LoadX509KeyPair({certificate:?}, {key:?})\n");
         config.push("Certificates: []tls.Certificate{own}");
     }
-    let key = way
+
+    let key = connection
         .key
         .map(|key| format!(",\n\tCredentials: client.NewAPIKeyStaticCredentials({key:?})"));
     format!(
-        "{before}client.Dial(client.Options{{HostPort: {:?}, Namespace: {namespace:?},\n\tConnectionOptions: client.ConnectionOptions{{TLS: &tls.Config{{{}}}}}{}}})",
-        way.address,
+        "{setup}client.Dial(client.Options{{HostPort: {:?}, Namespace: {namespace:?},\n\tConnectionOptions: client.ConnectionOptions{{TLS: &tls.Config{{{}}}}}{}}})",
+        connection.address,
         config.join(", "),
         key.unwrap_or_default()
     )
 }
 
-fn typescript(way: &Way<'_>, namespace: &str) -> String {
-    let (ca, pair) = files(way);
+fn typescript(connection: &Connection<'_>, namespace: &str) -> String {
+    let Paths { ca, pair } = Paths::of(connection);
+
     let mut tls: Vec<String> = ca
         .iter()
         .map(|ca| format!("serverRootCACertificate: readFileSync({ca:?})"))
@@ -150,18 +168,20 @@ fn typescript(way: &Way<'_>, namespace: &str) -> String {
     } else {
         format!("{{ {} }}", tls.join(", "))
     };
-    let key = way
+
+    let key = connection
         .key
         .map(|key| format!(", apiKey: {key:?}"))
         .unwrap_or_default();
     format!(
         "const connection = await Connection.connect({{ address: {:?}, tls: {tls}{key} }});\nnew Client({{ connection, namespace: {namespace:?} }})",
-        way.address
+        connection.address
     )
 }
 
-fn java(way: &Way<'_>, namespace: &str) -> String {
-    let (ca, pair) = files(way);
+fn java(connection: &Connection<'_>, namespace: &str) -> String {
+    let Paths { ca, pair } = Paths::of(connection);
+
     let mut context = "GrpcSslContexts.forClient()".to_owned();
     if let Some(ca) = ca {
         context += &format!(".trustManager(new File({ca:?}))");
@@ -169,12 +189,13 @@ fn java(way: &Way<'_>, namespace: &str) -> String {
     if let Some((certificate, key)) = pair {
         context += &format!(".keyManager(new File({certificate:?}), new File({key:?}))");
     }
-    let key = way
+
+    let key = connection
         .key
         .map(|key| format!(".addApiKey(() -> {key:?})"))
         .unwrap_or_default();
     format!(
         "WorkflowClient.newInstance(WorkflowServiceStubs.newServiceStubs(WorkflowServiceStubsOptions.newBuilder().setTarget({:?})\n    .setSslContext({context}.build()){key}.build()),\n    WorkflowClientOptions.newBuilder().setNamespace({namespace:?}).build())",
-        way.address
+        connection.address
     )
 }

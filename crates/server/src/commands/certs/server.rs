@@ -8,76 +8,82 @@ use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::expiry::Chain;
 use mainstay_tls::{
     CertificateInfo, Client, ClientOptions, HTTP_1, HTTP_2, Stream, Verify, is_without_tls,
-    rejection,
 };
 use tokio::net::TcpStream;
 
+use super::error::HandshakeError;
 use super::files::{self, CA, PEER_CA};
 use super::inspect::{Inspection, Kind};
-use crate::Failure;
 
-const WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to HOST:PORT twice: to read its certificate, then to verify it against the CAs of this directory, or those
 /// of the system if it has none.
-pub fn inspect(address: &str, directory: &Path, now: Duration) -> Result<Inspection, Failure> {
+pub fn inspect(
+    address: &str,
+    directory: &Path,
+    now: Duration,
+) -> Result<Inspection, HandshakeError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let authorities = [CA, PEER_CA].map(|name| files::certificate(directory, name));
     let authorities: Vec<PathBuf> = authorities
         .into_iter()
         .filter(|path| path.exists())
         .collect();
-    let (chain, trusted) = TokioRuntime::new(1).block_on(async {
-        let stream = handshake(
-            address,
-            host,
-            ClientOptions {
-                verify: Verify::Nothing,
-                ..ClientOptions::default()
-            },
-        )
-        .await?;
-        let chain = Chain::new(stream.peer_certificates());
-        let chain = chain.ok_or_else(|| format!("{address} presents no certificate"))?;
-        Ok::<_, Failure>((chain, trusted(address, host, &authorities).await))
+
+    let (chain, trust) = TokioRuntime::new(1).block_on(async {
+        let unverified = ClientOptions {
+            verify: Verify::Nothing,
+            ..ClientOptions::default()
+        };
+        let stream = handshake(address, host, unverified).await?;
+        let Some(chain) = Chain::new(stream.peer_certificates()) else {
+            return Err(HandshakeError::NoCertificate {
+                address: address.to_owned(),
+            });
+        };
+        Ok((chain, find_verifying_ca(address, host, &authorities).await))
     })?;
-    let kind = if is_peer(&chain.leaf, &trusted) {
+
+    let kind = if is_peer(&chain.leaf, &trust) {
         Kind::Peer
     } else {
         Kind::Node
     };
-    let at = address.to_owned();
     let mut inspection = Inspection {
-        at,
+        at: address.to_owned(),
         kind,
         chain,
         signed_by: None,
         problems: Vec::new(),
         remarks: Vec::new(),
     };
-    inspection.dates(now, directory);
-    match trusted {
+    inspection.check_validity(now, directory);
+
+    match trust {
         Ok(authority) => inspection.signed_by = authority,
-        // What is wrong with the dates is said already.
+        // A certificate that is not valid now fails the handshake too, and that problem is listed already.
         Err(_) if !inspection.problems.is_empty() => {}
-        Err(problem) => inspection.problems.push(problem),
+        Err(error) => inspection.problems.push(error.to_string()),
     }
     Ok(inspection)
 }
 
-fn is_peer(certificate: &CertificateInfo, trusted: &Result<Option<PathBuf>, Failure>) -> bool {
+/// Whether this is a node's peer certificate: the CA of nodes verifies it, and it names a node.
+fn is_peer(certificate: &CertificateInfo, trust: &Result<Option<PathBuf>, HandshakeError>) -> bool {
     let signed_by_peers =
-        matches!(trusted, Ok(Some(path)) if path.file_stem().is_some_and(|name| name == PEER_CA));
+        matches!(trust, Ok(Some(path)) if path.file_stem().is_some_and(|name| name == PEER_CA));
     signed_by_peers && certificate.subject.nodes().next().is_some()
 }
 
-/// The file of the CA that verifies the server; none if a system CA does.
-async fn trusted(
+/// Returns the first of the CA files that verifies the server, or the error of the first file if none does. Without
+/// files, returns `None` if a CA of the system verifies it.
+async fn find_verifying_ca(
     address: &str,
     host: &str,
     authorities: &[PathBuf],
-) -> Result<Option<PathBuf>, Failure> {
-    let mut refused = Vec::new();
+) -> Result<Option<PathBuf>, HandshakeError> {
+    let mut errors = Vec::new();
     for path in authorities {
         let options = ClientOptions {
             ca_file: Some(path.clone()),
@@ -85,52 +91,56 @@ async fn trusted(
         };
         match handshake(address, host, options).await {
             Ok(_) => return Ok(Some(path.clone())),
-            Err(reason) => refused.push(reason),
+            Err(error) => errors.push(error),
         }
     }
-    match refused.into_iter().next() {
-        Some(reason) => Err(reason),
+
+    match errors.into_iter().next() {
+        Some(error) => Err(error),
         None => handshake(address, host, ClientOptions::default())
             .await
             .map(|_| None),
     }
 }
 
+/// Connects to `address` and completes a TLS handshake with `host` as the server name.
 async fn handshake(
     address: &str,
     host: &str,
     mut options: ClientOptions,
-) -> Result<Stream<TcpStream>, Failure> {
+) -> Result<Stream<TcpStream>, HandshakeError> {
     options.protocols = vec![HTTP_2, HTTP_1];
-    let ca = options
-        .ca_file
-        .as_ref()
-        .map_or("the system's CAs".to_owned(), |path| {
-            format!("the CA in {}", path.display())
-        });
-    let client = Client::new(&options)?;
-    let connected = async {
-        let plain = TcpStream::connect(address).await;
-        let plain = plain.map_err(|error| format!("nothing answers at {address}: {error}"))?;
-        client
-            .connect(host, plain)
-            .await
-            .map_err(|error| match options.verify {
-                _ if is_without_tls(&error) => {
-                    format!("{address} responds, but does not use TLS: it has no certificate")
+    let client = Client::new(&options).map_err(|reason| HandshakeError::Client { reason })?;
+
+    let connecting = async {
+        let stream =
+            TcpStream::connect(address)
+                .await
+                .map_err(|source| HandshakeError::Connect {
+                    address: address.to_owned(),
+                    source,
+                })?;
+
+        client.connect(host, stream).await.map_err(|source| {
+            let address = address.to_owned();
+            if is_without_tls(&source) {
+                HandshakeError::WithoutTls { address }
+            } else if matches!(options.verify, Verify::Nothing) {
+                HandshakeError::UnusableCertificate { address, source }
+            } else {
+                HandshakeError::Untrusted {
+                    address,
+                    ca_file: options.ca_file.clone(),
+                    source,
                 }
-                Verify::Nothing => format!(
-                    "{address} presents no usable certificate: {}",
-                    rejection::of_handshake(&error)
-                ),
-                _ => format!(
-                    "a client that trusts {ca} rejects {address}: {}",
-                    rejection::of_handshake(&error)
-                ),
-            })
+            }
+        })
     };
-    let late = || format!("{address} does not answer within {} s", WITHIN.as_secs());
-    TokioRuntime::timeout(WITHIN, connected)
+
+    TokioRuntime::timeout(HANDSHAKE_TIMEOUT, connecting)
         .await
-        .map_err(|_| late())?
+        .map_err(|_| HandshakeError::Timeout {
+            address: address.to_owned(),
+            timeout: HANDSHAKE_TIMEOUT,
+        })?
 }

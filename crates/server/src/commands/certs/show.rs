@@ -1,4 +1,4 @@
-//! `certs show`: of a directory, a file or a running server.
+//! `certs show`: inspects the certificates of a directory, a file or a running server.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -9,30 +9,32 @@ use serde_json::{Value, json};
 
 use super::files::{self, CA};
 use super::inspect::{self, Inspection, Kind};
-use super::sdk::{self, Way};
-use super::{Show, issue, server};
-use crate::Failure;
+use super::sdk::{self, Connection};
+use super::{CertsError, Show, issue, server};
 use crate::client::profile;
 use crate::output::say;
 
-/// Where clients connect to if nothing says it.
-const PORT: u16 = 7233;
-/// Stands for a key in the lines of SDKs.
-const KEY: &str = "API_KEY";
+/// The gRPC port in the snippets, unless a running server is inspected.
+const DEFAULT_PORT: u16 = 7233;
+/// Stands for an API key in the snippets.
+const KEY_PLACEHOLDER: &str = "API_KEY";
 
-/// All that is shown.
+/// The result of `certs show`.
 struct Report {
     inspections: Vec<Inspection>,
-    /// What is wrong with files that could not be looked at.
+    /// The errors of the files that could not be inspected.
     unreadable: Vec<String>,
+    /// The CA file that the snippets trust.
     ca: Option<PathBuf>,
+    /// The address that the snippets connect to.
     address: String,
 }
 
-/// Prints it; fails if something is wrong.
-pub fn run(flags: &Show, is_json: bool) -> Result<(), Failure> {
+/// Prints the report. Fails if it has a problem.
+pub fn run(flags: &Show, is_json: bool) -> Result<(), CertsError> {
     let now = issue::now();
-    let shown = shown(flags, now)?;
+    let report = inspect_target(flags, now)?;
+
     let of_environment = || {
         std::env::var(profile::NAMESPACE)
             .ok()
@@ -40,81 +42,88 @@ pub fn run(flags: &Show, is_json: bool) -> Result<(), Failure> {
     };
     let namespace = flags.namespace.clone().or_else(of_environment);
     let namespace = namespace.as_deref().unwrap_or(sdk::DEFAULT_NAMESPACE);
+
     say(if is_json {
-        json(&shown, namespace, now).to_string()
+        json(&report, namespace, now).to_string()
     } else {
-        text(&shown, namespace, now)
+        text(&report, namespace, now)
     });
-    match shown
+
+    let problems: usize = report
         .inspections
         .iter()
         .map(|inspection| inspection.problems.len())
-        .sum::<usize>()
-        + shown.unreadable.len()
-    {
+        .sum();
+    match problems + report.unreadable.len() {
         0 => Ok(()),
-        1 => Err("one thing is wrong".into()),
-        count => Err(format!("{count} things are wrong")),
+        count => Err(CertsError::ProblemsFound { count }),
     }
 }
 
-fn shown(flags: &Show, now: Duration) -> Result<Report, Failure> {
+/// Inspects what the argument names: a directory, else a file, else a server.
+fn inspect_target(flags: &Show, now: Duration) -> Result<Report, CertsError> {
     let directory = &flags.directory.dir;
-    let what = flags.what.as_deref().map_or(directory.as_path(), Path::new);
-    if what.is_dir() {
-        return of_directory(what, now);
+    let path = flags.what.as_deref().map_or(directory.as_path(), Path::new);
+    if path.is_dir() {
+        return of_directory(path, now);
     }
-    if files::exists(what)? && what.is_file() {
-        let inspection = inspect::file(what, now)?;
-        let ca = Some(files::certificate(
-            what.parent().unwrap_or(Path::new("")),
-            CA,
-        ))
-        .filter(|ca| ca.exists());
-        return Ok(Report {
-            address: address_of(&[&inspection]),
-            inspections: vec![inspection],
-            unreadable: Vec::new(),
-            ca,
+    if files::exists(path)? && path.is_file() {
+        return of_file(path, now);
+    }
+
+    let Some(argument) = flags.what.as_deref() else {
+        return Err(CertsError::DirectoryMissing {
+            directory: directory.clone(),
+        });
+    };
+    let has_port = argument
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if !has_port {
+        return Err(CertsError::NothingToShow {
+            argument: argument.to_owned(),
         });
     }
-    let Some(text) = flags.what.as_deref() else {
-        let flag = files::flag(directory);
-        let directory = directory.display();
-        return Err(format!(
-            "there is no directory {directory}; `mainstay certs create-ca{flag}` makes it"
-        ));
-    };
-    let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
-    if !matches!(port, Some(Ok(_))) {
-        return Err(format!(
-            "there is no file or directory {text}; of a running server, say HOST:PORT"
-        ));
-    }
-    let inspection = server::inspect(text, directory, now)?;
+
+    let inspection = server::inspect(argument, directory, now)?;
     Ok(Report {
         ca: inspection.signed_by.clone(),
-        address: text.to_owned(),
+        address: argument.to_owned(),
         inspections: vec![inspection],
         unreadable: Vec::new(),
     })
 }
 
-fn of_directory(directory: &Path, now: Duration) -> Result<Report, Failure> {
+fn of_file(path: &Path, now: Duration) -> Result<Report, CertsError> {
+    let inspection = inspect::file(path, now)?;
+
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let ca = Some(files::certificate(directory, CA)).filter(|ca| ca.exists());
+    Ok(Report {
+        address: address_of(&[&inspection]),
+        inspections: vec![inspection],
+        unreadable: Vec::new(),
+        ca,
+    })
+}
+
+fn of_directory(directory: &Path, now: Duration) -> Result<Report, CertsError> {
     let paths = files::certificates(directory)?;
     if paths.is_empty() {
-        return Err(format!(
-            "{} has no certificate: no file there ends with .crt",
-            directory.display()
-        ));
+        return Err(CertsError::EmptyDirectory {
+            directory: directory.to_owned(),
+        });
     }
-    let (mut inspections, mut unreadable) = (Vec::new(), Vec::new());
+
+    let mut inspections = Vec::new();
+    let mut unreadable = Vec::new();
     for path in paths {
         match inspect::file(&path, now) {
             Ok(inspection) => inspections.push(inspection),
-            Err(problem) => unreadable.push(problem),
+            Err(error) => unreadable.push(error.to_string()),
         }
     }
+
     let ca = Some(files::certificate(directory, CA)).filter(|ca| ca.exists());
     let address = address_of(&inspections.iter().collect::<Vec<_>>());
     Ok(Report {
@@ -125,7 +134,8 @@ fn of_directory(directory: &Path, now: Duration) -> Result<Report, Failure> {
     })
 }
 
-/// Where clients find the node: the first name that other machines know, or localhost.
+/// The address at which clients reach the node: the first host in its certificate that is neither local nor a wildcard,
+/// or localhost.
 fn address_of(inspections: &[&Inspection]) -> String {
     let node = inspections
         .iter()
@@ -133,18 +143,19 @@ fn address_of(inspections: &[&Inspection]) -> String {
         .map(|inspection| &inspection.chain.leaf.subject);
     let hosts = node
         .into_iter()
-        .flat_map(|holder| holder.dns_names.iter().chain(&holder.addresses));
-    let mut known = hosts.filter(|host| {
+        .flat_map(|subject| subject.dns_names.iter().chain(&subject.addresses));
+
+    let mut remote_hosts = hosts.filter(|host| {
         !matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1") && !host.contains('*')
     });
     format!(
-        "{}:{PORT}",
-        known.next().map_or("localhost", String::as_str)
+        "{}:{DEFAULT_PORT}",
+        remote_hosts.next().map_or("localhost", String::as_str)
     )
 }
 
 impl Report {
-    /// The certificate of a client, if it is all that is shown.
+    /// The path of a client's certificate, if the report has no other certificate.
     fn client(&self) -> Option<&Path> {
         match &self.inspections[..] {
             [only] if only.kind == Kind::Client => Some(Path::new(&only.at)),
@@ -153,18 +164,18 @@ impl Report {
     }
 }
 
-/// The lines for SDKs, with an API key or a client's certificate.
-fn sdks(shown: &Report, namespace: &str) -> [sdk::Lines; 5] {
-    let certificate = shown.client();
+/// The snippets for SDKs. They authenticate with the client's certificate if that is inspected, else with an API key.
+fn snippets(report: &Report, namespace: &str) -> [sdk::Lines; 5] {
+    let certificate = report.client();
     let key = if certificate.is_none() {
-        Some(KEY)
+        Some(KEY_PLACEHOLDER)
     } else {
         None
     };
     sdk::lines_for(
-        &Way {
-            address: &shown.address,
-            ca: shown.ca.as_deref(),
+        &Connection {
+            address: &report.address,
+            ca: report.ca.as_deref(),
             certificate,
             key,
         },
@@ -172,14 +183,15 @@ fn sdks(shown: &Report, namespace: &str) -> [sdk::Lines; 5] {
     )
 }
 
-fn is_for_clients(shown: &Report) -> bool {
-    shown
+/// Whether the report has a certificate of a connection between a client and a server, so that snippets are useful.
+fn is_for_clients(report: &Report) -> bool {
+    report
         .inspections
         .iter()
         .any(|inspection| matches!(inspection.kind, Kind::Node | Kind::Client))
 }
 
-fn what(kind: Kind) -> &'static str {
+fn describe_kind(kind: Kind) -> &'static str {
     match kind {
         Kind::Authority => "CA",
         Kind::Node => "server certificate",
@@ -188,18 +200,19 @@ fn what(kind: Kind) -> &'static str {
     }
 }
 
-fn text(shown: &Report, namespace: &str, now: Duration) -> String {
+fn text(report: &Report, namespace: &str, now: Duration) -> String {
     let mut text = String::new();
-    for inspection in &shown.inspections {
+    for inspection in &report.inspections {
         let until = rfc3339(inspection.end());
         let _ = writeln!(
             text,
             "{}: {}, {}",
             inspection.at,
             inspection.name(),
-            what(inspection.kind)
+            describe_kind(inspection.kind)
         );
         let _ = writeln!(text, "  until      {until}, {}", inspection.time_left(now));
+
         if !inspection.names().is_empty() {
             let _ = writeln!(text, "  names      {}", inspection.names().join(", "));
         }
@@ -211,33 +224,32 @@ fn text(shown: &Report, namespace: &str, now: Duration) -> String {
                 .unwrap_or_default();
             let _ = writeln!(text, "  signed by  {}{by}", inspection.chain.leaf.issuer);
         }
-        inspection
-            .remarks
-            .iter()
-            .for_each(|remark| text += &format!("  note       {remark}\n"));
-        inspection
-            .problems
-            .iter()
-            .for_each(|problem| text += &format!("  wrong      {problem}\n"));
+
+        for remark in &inspection.remarks {
+            text += &format!("  note       {remark}\n");
+        }
+        for problem in &inspection.problems {
+            text += &format!("  wrong      {problem}\n");
+        }
     }
-    shown
-        .unreadable
-        .iter()
-        .for_each(|problem| text += &format!("wrong: {problem}\n"));
-    if is_for_clients(shown) {
-        for (name, lines) in sdks(shown, namespace) {
+    for problem in &report.unreadable {
+        text += &format!("wrong: {problem}\n");
+    }
+
+    if is_for_clients(report) {
+        for (name, lines) in snippets(report, namespace) {
             let _ = write!(text, "\n{name}:\n{lines}\n");
         }
-        if shown.client().is_none() {
+        if report.client().is_none() {
             text += "\nAPI_KEY is what `mainstay auth key create` prints.\n";
         }
     }
     text.trim_end().to_owned()
 }
 
-fn json(shown: &Report, namespace: &str, now: Duration) -> Value {
-    let certificates = shown.inspections.iter().map(|inspection| {
-        let holder = &inspection.chain.leaf.subject;
+fn json(report: &Report, namespace: &str, now: Duration) -> Value {
+    let certificates = report.inspections.iter().map(|inspection| {
+        let subject = &inspection.chain.leaf.subject;
         json!({
             "at": inspection.at,
             "kind": format!("{:?}", inspection.kind).to_lowercase(),
@@ -248,15 +260,16 @@ fn json(shown: &Report, namespace: &str, now: Duration) -> Value {
             "days_left": inspection.days_left(now),
             "issuer": inspection.chain.leaf.issuer,
             "signed_by": inspection.signed_by,
-            "public_key_sha256": holder.fingerprint.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
+            "public_key_sha256": subject.fingerprint.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
             "remarks": inspection.remarks,
             "problems": inspection.problems,
         })
     });
-    let lines = is_for_clients(shown).then(|| {
-        sdks(shown, namespace)
+
+    let lines = is_for_clients(report).then(|| {
+        snippets(report, namespace)
             .into_iter()
             .collect::<std::collections::BTreeMap<_, _>>()
     });
-    json!({ "certificates": certificates.collect::<Vec<_>>(), "problems": shown.unreadable, "connect": lines })
+    json!({ "certificates": certificates.collect::<Vec<_>>(), "problems": report.unreadable, "connect": lines })
 }

@@ -12,18 +12,19 @@ use super::*;
 use crate::cli::{Cli, Command};
 
 /// Types a command about the certificates of a directory.
-fn type_in(directory: &Path, words: &str) -> Result<Outcome, Failure> {
+fn type_in(directory: &Path, words: &str) -> Result<Outcome, String> {
     let line = format!("mainstay certs {words} --dir {}", directory.display());
     let cli = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
     let Command::Certs { command } = cli.command else {
         panic!("{line}")
     };
-    match command {
+    let outcome = match command {
         CertsCommand::CreateCa(flags) => ca::run(&flags),
         CertsCommand::CreateNode(flags) => make::node(&flags),
         CertsCommand::CreateClient(flags) => make::client(&flags),
         CertsCommand::Show(_) => panic!("{line} makes nothing"),
-    }
+    };
+    outcome.map_err(|error| error.to_string())
 }
 
 fn directory(commands: &[&str]) -> TempDir {

@@ -1,4 +1,4 @@
-//! `cluster check`: what is wrong with a cluster, and what to do about it.
+//! `cluster check`: prints the problems of a cluster, and what to do about them.
 
 use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, NodeStatus};
 use mainstay_base::Reason;
@@ -6,54 +6,72 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::ClusterError;
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::global_flags::Global;
 use crate::output::{printable, say, to_json};
 
-/// Prints what is wrong, and what may become so; fails if something is wrong.
-pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), Failure> {
-    let mut runtime = TokioRuntime::new(1);
-    let (problems, remarks) = runtime.block_on(async {
-        let target = Target::new(&flags.connect, None)?;
-        let mut admin = target.admin().await?;
-        let answer = admin
-            .check_cluster(CheckClusterRequest {})
-            .await
-            .map_err(|refusal| target.explain(&refusal))?;
-        let status = admin.get_cluster_status(GetClusterStatusRequest {}).await;
-        let nodes = status
-            .map_err(|refusal| target.explain(&refusal))?
-            .into_inner()
-            .nodes;
-        let even = even_count(&nodes);
-        let remarks = nodes.into_iter().flat_map(remarks).chain(even);
-        Ok::<_, Failure>((answer.into_inner().problems, remarks.collect::<Vec<_>>()))
-    })?;
+/// The findings of a check.
+struct Findings {
+    problems: Vec<String>,
+    /// What may become a problem.
+    remarks: Vec<String>,
+}
+
+/// Prints the problems and the remarks. Fails if there is a problem.
+pub fn run(global: &Global, flags: &ClientFlags) -> Result<(), ClusterError> {
+    let Findings { problems, remarks } = TokioRuntime::new(1).block_on(fetch_findings(flags))?;
+
     if global.ignored.output.as_deref() == Some("json") {
         say(json(&problems, &remarks));
     } else {
-        problems
-            .iter()
-            .for_each(|problem| say(format_args!("- {}", printable(problem))));
-        remarks
-            .iter()
-            .for_each(|remark| say(format_args!("  no problem yet: {}", printable(remark))));
-    }
-    match problems.len() {
-        0 => {
-            if global.ignored.output.as_deref() != Some("json") {
-                say("nothing is wrong");
-            }
-            Ok(())
+        for problem in &problems {
+            say(format_args!("- {}", printable(problem)));
         }
-        1 => Err("one thing is wrong".into()),
-        count => Err(format!("{count} things are wrong")),
+        for remark in &remarks {
+            say(format_args!("  no problem yet: {}", printable(remark)));
+        }
+        if problems.is_empty() {
+            say("nothing is wrong");
+        }
+    }
+
+    match problems.len() {
+        0 => Ok(()),
+        count => Err(ClusterError::ProblemsFound { count }),
     }
 }
 
-/// Two nodes are a problem, which the cluster reports itself.
-fn even_count(nodes: &[NodeStatus]) -> Option<String> {
+async fn fetch_findings(flags: &ClientFlags) -> Result<Findings, ClientError> {
+    let target = Target::new(&flags.connect, None)?;
+    let call_error = |status| target.call_error(&status);
+    let mut admin = target.admin().await?;
+
+    let check = admin.check_cluster(CheckClusterRequest {}).await;
+    let problems = check.map_err(call_error)?.into_inner().problems;
+
+    let status = admin.get_cluster_status(GetClusterStatusRequest {}).await;
+    let nodes = status.map_err(call_error)?.into_inner().nodes;
+    let even_count = remark_on_even_count(&nodes);
+    let remarks = nodes
+        .into_iter()
+        .flat_map(remarks)
+        .chain(even_count)
+        .collect();
+
+    Ok(Findings { problems, remarks })
+}
+
+/// The last line of a check that has found problems.
+pub fn count_problems(count: usize) -> String {
+    match count {
+        1 => "one thing is wrong".into(),
+        _ => format!("{count} things are wrong"),
+    }
+}
+
+/// A remark if the cluster has an even number of nodes above two. Two nodes are a problem, which the cluster reports itself.
+fn remark_on_even_count(nodes: &[NodeStatus]) -> Option<String> {
     let count = nodes
         .iter()
         .filter_map(|node| node.member.as_ref())
@@ -67,15 +85,17 @@ fn even_count(nodes: &[NodeStatus]) -> Option<String> {
     })
 }
 
-/// What is no problem of a node yet. A hold is among the problems.
+/// The remarks of a node, each after the node's name unless it is about the whole cluster. The hold of a restored cluster
+/// is left out, since it is listed as a problem.
 pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
     let name = node
         .member
         .map(|member| member.name)
         .filter(|name| !name.is_empty());
-    let begin = name
+    let prefix = name
         .map(|name| format!("node {name}: "))
         .unwrap_or_default();
+
     let remarks = node
         .remarks
         .into_iter()
@@ -84,7 +104,7 @@ pub fn remarks(node: NodeStatus) -> impl Iterator<Item = String> {
         if Reason::of(&remark) == Some(Reason::AboutCluster) {
             remark
         } else {
-            format!("{begin}{remark}")
+            format!("{prefix}{remark}")
         }
     })
 }

@@ -5,8 +5,7 @@ use mainstay_api::admin::ClearAlarmRequest;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::output::{printable, say};
 
 /// Flags of `cluster clear-alarm`.
@@ -19,7 +18,7 @@ pub struct ClearAlarm {
 }
 
 /// Clears the alarm. A checkpoint that it names stays on the disk.
-pub fn run(flags: &ClearAlarm) -> Result<(), Failure> {
+pub fn run(flags: &ClearAlarm) -> Result<(), ClientError> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(async {
         let target = Target::new(&flags.client.connect, None)?;
@@ -28,7 +27,7 @@ pub fn run(flags: &ClearAlarm) -> Result<(), Failure> {
         };
 
         let cleared = target.admin().await?.clear_alarm(request).await;
-        cleared.map_err(|refusal| target.explain(&refusal))?;
+        cleared.map_err(|status| target.call_error(&status))?;
         say(format_args!("alarm {} is cleared", printable(&flags.id)));
         Ok(())
     })

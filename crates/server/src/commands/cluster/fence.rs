@@ -9,18 +9,21 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::Code;
 
+use super::error::FenceError;
 use super::split_brain::SplitBrainFlags;
 use super::status;
 use crate::client::{ClientFlags, Target};
-use crate::commands::backup::archive::written;
+use crate::commands::backup::archive::reported_archive;
+use crate::durations;
 use crate::output::say;
-use crate::{Failure, durations};
 
-const ARCHIVED_WITHIN: Duration = Duration::from_secs(45);
-const REPORTED_WITHIN: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The server first takes a restore point, which may collide with one of its archiver.
-const TRIES: u32 = 10;
+/// How long a fenced cluster may take to complete its archive, after the drain.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long the archiver may take to report a usable archive.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The request to fence is retried: the server first takes a restore point, which may collide with one of its archiver.
+const ATTEMPTS_MAX: u32 = 10;
 
 /// Flags of `cluster fence`.
 #[derive(Debug, Args)]
@@ -33,26 +36,29 @@ pub struct Fence {
 }
 
 /// Fences the cluster, and waits until its archive has everything.
-pub fn run(flags: &Fence) -> Result<(), Failure> {
+pub fn run(flags: &Fence) -> Result<(), FenceError> {
     let target = Target::new(&flags.client.connect, None)?;
     let fence = TokioRuntime::new(1).block_on(async {
         await_archive(&target).await?;
+
         let request = FenceClusterRequest {
             drain_ms: flags.drain.saturating_mul(1_000),
         };
-        let mut tries = 1;
-        while let Err(refusal) = target.admin().await?.fence_cluster(request).await {
-            if refusal.code() != Code::Aborted || tries == TRIES {
-                return Err(target.explain(&refusal));
+        let mut attempts = 1;
+        while let Err(status) = target.admin().await?.fence_cluster(request).await {
+            if status.code() != Code::Aborted || attempts == ATTEMPTS_MAX {
+                return Err(target.call_error(&status).into());
             }
-            tries += 1;
-            TokioRuntime::sleep(LOOK_EVERY).await;
+            attempts += 1;
+            TokioRuntime::sleep(POLL_INTERVAL).await;
         }
+
         let advice = "run this again to keep waiting, or cancel with mainstay cluster release";
-        settled(&target, Duration::from_secs(flags.drain), advice).await
+        await_settled(&target, Duration::from_secs(flags.drain), advice).await
     })?;
+
     match fence.phase() {
-        Phase::Open => return Err("the fence was lifted meanwhile".into()),
+        Phase::Open => return Err(FenceError::LiftedMeanwhile),
         Phase::Superseded => say(mainstay_shard::describe_fence(&fence)),
         _ => say(
             "the cluster is fenced, and its archive has everything. Next: mainstay standby promote; to cancel: mainstay cluster release",
@@ -61,20 +67,22 @@ pub fn run(flags: &Fence) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A cluster must not stop if its archive cannot take its last changes. The archiver reports with a short delay.
-async fn await_archive(target: &Target) -> Result<(), Failure> {
+/// Waits until the archive is usable, since a cluster must not stop if its archive cannot take its last changes. The
+/// archiver reports with a short delay. A cluster that is fenced already passes at once.
+async fn await_archive(target: &Target) -> Result<(), FenceError> {
     let begun = Instant::now();
     loop {
         let status = status::of(target).await?;
         let Some(problem) = archive_problem(&status).filter(|_| active(&status).is_none()) else {
             return Ok(());
         };
-        if begun.elapsed() > REPORTED_WITHIN {
-            return Err(format!(
-                "the cluster was not fenced, since a standby would not get its last changes: {problem}"
-            ));
+
+        if begun.elapsed() > REPORT_TIMEOUT {
+            return Err(FenceError::ArchiveNotReady {
+                reason: problem.to_owned(),
+            });
         }
-        TokioRuntime::sleep(LOOK_EVERY).await;
+        TokioRuntime::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -86,34 +94,42 @@ pub fn active(status: &GetClusterStatusResponse) -> Option<&FenceRecord> {
         .filter(|fence| fence.phase() != Phase::Open)
 }
 
+/// Why the archive is not usable. `None` also if continuous backup is off.
 fn archive_problem(status: &GetClusterStatusResponse) -> Option<&str> {
     status.archive.as_ref()?;
-    match written(status) {
-        Some((_, note)) if !note.problem.is_empty() => Some(&note.problem),
-        Some((_, note)) if note.spans.is_empty() => Some("the archive has no full copy yet"),
+    match reported_archive(status) {
+        Some((_, report)) if !report.problem.is_empty() => Some(&report.problem),
+        Some((_, report)) if report.spans.is_empty() => Some("the archive has no full copy yet"),
         Some(_) => None,
         None => Some("the node that writes the archive has not reported yet"),
     }
 }
 
-/// Waits until the fence is in a phase that lasts, and the archive says the same.
-async fn settled(target: &Target, drain: Duration, advice: &str) -> Result<FenceRecord, Failure> {
+/// Waits until the fence is open or superseded, or the archiver reports that it has archived this fence. `advice` ends the
+/// message if that takes too long.
+async fn await_settled(
+    target: &Target,
+    drain: Duration,
+    advice: &'static str,
+) -> Result<FenceRecord, FenceError> {
     let begun = Instant::now();
     loop {
         let status = status::of(target).await?;
         let fence = status.fence.clone().unwrap_or_default();
         let is_archived =
-            written(&status).is_some_and(|(_, note)| note.fenced_epoch == fence.epoch);
+            reported_archive(&status).is_some_and(|(_, report)| report.fenced_epoch == fence.epoch);
         if is_archived || matches!(fence.phase(), Phase::Open | Phase::Superseded) {
             return Ok(fence);
         }
-        if begun.elapsed() > drain + ARCHIVED_WITHIN {
+
+        if begun.elapsed() > drain + ARCHIVE_TIMEOUT {
             let problem = archive_problem(&status).unwrap_or("see mainstay cluster check");
-            return Err(format!(
-                "the cluster is fenced, and cannot complete its archive ({problem}); {advice}"
-            ));
+            return Err(FenceError::ArchiveIncomplete {
+                reason: problem.to_owned(),
+                advice,
+            });
         }
-        TokioRuntime::sleep(LOOK_EVERY).await;
+        TokioRuntime::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -123,11 +139,12 @@ pub async fn lift(
     fence: &FenceRecord,
     flags: &SplitBrainFlags,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), FenceError> {
     let lifted = try_lift(target, fence, flags, dry_run).await;
     if lifted.is_ok() || fence.phase() == Phase::Superseded {
         return lifted;
     }
+
     // The cluster learns of a promotion from its archive, and may have done so since `fence` was read.
     match status::of(target)
         .await
@@ -141,26 +158,25 @@ pub async fn lift(
     }
 }
 
+/// One attempt of [`lift`], which assumes that `fence` is current.
 async fn try_lift(
     target: &Target,
     fence: &FenceRecord,
     flags: &SplitBrainFlags,
     dry_run: bool,
-) -> Result<(), Failure> {
-    let superseded = |FenceRecord { successor, .. }: &FenceRecord| {
-        format!(
-            "the standby was promoted to cluster {successor}, and two clusters do everything twice; if that one is gone for \
-             good, add --beside {successor}"
-        )
-    };
+) -> Result<(), FenceError> {
     let is_superseded = fence.phase() == Phase::Superseded;
     if is_superseded && !flags.beside.contains(&fence.successor) {
-        return Err(superseded(fence));
+        return Err(FenceError::Superseded {
+            successor: fence.successor.clone(),
+        });
     }
+
     if dry_run {
         say("the fence would be lifted; nothing was changed");
         return Ok(());
     }
+
     let request = ReleaseClusterRequest {
         force: is_superseded,
         without_archive: flags.without_archive,
@@ -171,16 +187,21 @@ async fn try_lift(
         .await?
         .release_cluster(request)
         .await
-        .map_err(|refusal| target.explain(&refusal))?;
+        .map_err(|status| target.call_error(&status))?;
+
     let advice = "it resumes as soon as it can. If you are sure that no standby is promoted, add --without-archive";
-    let fence = settled(target, Duration::ZERO, advice).await?;
+    let fence = await_settled(target, Duration::ZERO, advice).await?;
     match fence.phase() {
         Phase::Open if is_superseded => say(
             "the fence is lifted. Continuous backup and archival are off, and need new locations",
         ),
         Phase::Open => say("the fence is lifted, and the cluster works again"),
-        Phase::Superseded => return Err(superseded(&fence)),
-        _ => return Err("the cluster was fenced again meanwhile".into()),
+        Phase::Superseded => {
+            return Err(FenceError::Superseded {
+                successor: fence.successor,
+            });
+        }
+        _ => return Err(FenceError::FencedMeanwhile),
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What the `cluster` commands print with `-o json`. Fields stand in the order of their keys in the output.
+//! What the `cluster` commands print with `-o json`. The order of a struct's fields is the order of its keys in the output.
 
 use std::collections::BTreeSet;
 
@@ -77,10 +77,11 @@ struct Group<'a> {
     durable: u64,
     quiet: bool,
     voters: &'a [u64],
+    /// Why the replica is quarantined; empty if it is not.
     fenced: &'a str,
 }
 
-/// Of `cluster status`, `cluster nodes` and `cluster shards`.
+/// The output of `cluster status`, `cluster nodes` and `cluster shards`.
 pub fn status(status: &GetClusterStatusResponse) -> String {
     to_json(&Cluster {
         cluster_id: &status.cluster_id,
@@ -167,7 +168,6 @@ fn group(status: &GroupStatus) -> Group<'_> {
         quiet,
         ..
     } = *status;
-    let (voters, fenced) = (&status.voters, &status.fenced);
     Group {
         group,
         term,
@@ -179,7 +179,7 @@ fn group(status: &GroupStatus) -> Group<'_> {
         applied,
         durable,
         quiet,
-        voters,
-        fenced,
+        voters: &status.voters,
+        fenced: &status.fenced,
     }
 }

@@ -1,11 +1,12 @@
-//! `mainstay cluster …`: runs a cluster on this machine, shows one, and changes its members and shards.
+//! `mainstay cluster …`: runs a cluster on this machine, shows a cluster's status, and changes its members and shards.
 //!
-//! But for `cluster dev` and `cluster recover`, each command is a client of a running node: it asks, prints, and may be
-//! interrupted without harm.
+//! Except for `cluster dev` and `cluster recover`, each command is a client of a running node, and can be interrupted
+//! without harm.
 
 pub mod check;
 mod clear_alarm;
 mod dev;
+mod error;
 mod fence;
 pub mod flags;
 pub mod json;
@@ -20,14 +21,14 @@ mod upgrade;
 
 use mainstay_api::admin::MemberChange;
 
-use crate::Failure;
+pub use self::error::ClusterError;
 use crate::global_flags::Global;
 use flags::ClusterCommand;
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
+/// Runs a `cluster` command.
+pub fn run(global: &Global, command: ClusterCommand) -> Result<(), ClusterError> {
     match command {
-        ClusterCommand::Dev(flags) => dev::run(global, &flags),
+        ClusterCommand::Dev(flags) => Ok(dev::run(global, &flags)?),
         ClusterCommand::Status(flags) => status::run(global, &flags, false, status::nodes),
         ClusterCommand::Nodes(flags) => {
             status::run(global, &flags.client, flags.watch, status::nodes)
@@ -36,22 +37,22 @@ pub fn run(global: &Global, command: ClusterCommand) -> Result<(), Failure> {
             status::run(global, &flags.client, flags.watch, status::shards)
         }
         ClusterCommand::Check(flags) => check::run(global, &flags),
-        ClusterCommand::ClearAlarm(flags) => clear_alarm::run(&flags),
+        ClusterCommand::ClearAlarm(flags) => Ok(clear_alarm::run(&flags)?),
         ClusterCommand::Add(flags) => members::run(MemberChange::Add, &flags, None, None),
         ClusterCommand::Promote(flags) => members::run(MemberChange::Promote, &flags, None, None),
         ClusterCommand::Remove(flags) => {
-            let force = flags.cluster.as_deref().filter(|_| flags.force_quorum_loss);
-            members::run(MemberChange::Remove, &flags.member, None, force)
+            let forced_cluster = flags.cluster.as_deref().filter(|_| flags.force_quorum_loss);
+            members::run(MemberChange::Remove, &flags.member, None, forced_cluster)
         }
         ClusterCommand::Replace(flags) => {
             members::run(MemberChange::Replace, &flags.member, Some(&flags.by), None)
         }
         ClusterCommand::Drain(flags) => members::run(MemberChange::Drain, &flags, None, None),
         ClusterCommand::Resume(flags) => members::run(MemberChange::Resume, &flags, None, None),
-        ClusterCommand::Upgrade(flags) => upgrade::run(global, &flags),
-        ClusterCommand::Fence(flags) => fence::run(&flags),
+        ClusterCommand::Upgrade(flags) => Ok(upgrade::run(global, &flags)?),
+        ClusterCommand::Fence(flags) => Ok(fence::run(&flags)?),
         ClusterCommand::Release(flags) => release::run(&flags),
-        ClusterCommand::Recover(flags) => recover::run(&flags),
+        ClusterCommand::Recover(flags) => Ok(recover::run(&flags)?),
         ClusterCommand::SplitShard(flags) => split_shard::run(&flags),
         ClusterCommand::AbortSplit(flags) => split_shard::abort(&flags),
         ClusterCommand::MoveShard(flags) => move_shard::run(&flags),

@@ -1,23 +1,23 @@
 //! `cluster move-shard SHARD --from NODE --to NODE`: moves a replica of a shard, and shows the progress.
 //!
-//! The cluster does it by itself, also if this command is interrupted.
+//! The cluster completes the move by itself, even if this command is interrupted.
 
 use mainstay_api::admin::{GetClusterStatusResponse, MoveShardRequest};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::ClusterError;
 use super::flags::MoveShard;
-use super::status;
-use crate::Failure;
+use super::status::{self, Progress};
 use crate::client::Target;
 
-/// Asks for the move, and waits until it is done or the time is up.
-pub fn run(flags: &MoveShard) -> Result<(), Failure> {
+/// Requests the move, and waits until it is done or `--wait-s` has passed.
+pub fn run(flags: &MoveShard) -> Result<(), ClusterError> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(move_replica(flags))
 }
 
-async fn move_replica(flags: &MoveShard) -> Result<(), Failure> {
+async fn move_replica(flags: &MoveShard) -> Result<(), ClusterError> {
     let MoveShard {
         shard,
         from,
@@ -30,30 +30,32 @@ async fn move_replica(flags: &MoveShard) -> Result<(), Failure> {
         from: from.clone(),
         to: to.clone(),
     };
+
     let target = Target::new(&client.connect, None)?;
-    let decided = target.admin().await?.move_shard(request).await;
-    let decided = decided
-        .map_err(|refusal| target.explain(&refusal))?
-        .into_inner()
-        .replicas
-        .unwrap_or_default();
+    let response = target.admin().await?.move_shard(request).await;
+    let response = response.map_err(|status| target.call_error(&status))?;
+    let requested = response.into_inner().replicas.unwrap_or_default();
+
     let progress = |status: &GetClusterStatusResponse| {
-        let known = status
+        // A newer version means that the cluster has gone on to another placement.
+        let current = status
             .replicas
             .iter()
-            .find(|known| known.group == decided.group)
-            .unwrap_or(&decided);
-        let is_done = known.version > decided.version || known.placed;
-        let line = if is_done {
-            format!("{to} has the replica of shard {shard} that {from} had")
-        } else {
-            let behind = status::behind_of(status, to, *shard);
-            let behind = behind.map_or("nothing of it yet".to_owned(), |behind| {
-                format!("it, {behind} entries behind")
-            });
-            format!("the replica of shard {shard} moves from {from} to {to}, which has {behind}")
+            .find(|replicas| replicas.group == requested.group)
+            .unwrap_or(&requested);
+        if current.version > requested.version || current.placed {
+            return Progress::done(format!(
+                "{to} has the replica of shard {shard} that {from} had"
+            ));
+        }
+
+        let copied = match status::behind_of(status, to, *shard) {
+            Some(behind) => format!("it, {behind} entries behind"),
+            None => "nothing of it yet".to_owned(),
         };
-        (is_done, line)
+        Progress::pending(format!(
+            "the replica of shard {shard} moves from {from} to {to}, which has {copied}"
+        ))
     };
     status::follow(&target, *wait_s, "mainstay cluster shards", progress).await
 }

@@ -1,8 +1,8 @@
 //! `cluster recover`: recovery from quorum loss. Writes the surviving replicas as a backup, from which a new cluster is
 //! restored.
 //!
-//! The surviving nodes must be stopped; this command locks their directories. Before it writes anything it fences each
-//! of them off from the old cluster: a lost node that returns must not form a quorum with them.
+//! The surviving nodes must be stopped; this command locks their directories. Before it writes the backup it retires each
+//! of them from the old cluster: a lost node that returns must not form a quorum with them.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use mainstay_api::admin::{BackupGroup, BackupPart, BackupPoint};
-use mainstay_backup::{Manifest, Writer};
+use mainstay_backup::{Key, Manifest, Writer};
 use mainstay_base::time::NANOS_PER_SECOND;
 use mainstay_base::{EntityKind, Timestamp};
 use mainstay_calendar::rfc3339;
@@ -21,16 +21,17 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_shard::{METADATA_GROUP, NexusFinding, NexusVerdict, Reconciliation};
 
-use crate::Failure;
-use crate::commands::backup::{describe, key_of};
+use super::error::RecoverError;
+use crate::commands::backup::{describe, read_key};
 use crate::data_dir::offline::OfflineDirectory;
 use crate::data_dir::{give_up, take_back};
 use crate::output::{print, printable, say};
 
-/// A majority that is gone for less than this may come back by itself.
-const GONE_FOR: i64 = 60 * NANOS_PER_SECOND;
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// Workflows that are named; the others are counted.
+/// A majority that has been gone for less than this may come back by itself.
+const OUTAGE_MIN_NS: i64 = 60 * NANOS_PER_SECOND;
+/// How long a lost node has to accept a connection, which shows that it is not lost.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many workflows a line of the report names; the others are only counted.
 const NAMED_MAX: usize = 20;
 
 /// Flags of `cluster recover`.
@@ -64,54 +65,68 @@ struct LostNode {
     address: String,
 }
 
-/// Says what is left, and writes it if that is wanted.
-pub fn run(flags: &Recover) -> Result<(), Failure> {
-    let held = take(&flags.data_dir)?;
+/// Reports what is left of the cluster and, if the flags ask for it, writes that as a backup.
+pub fn run(flags: &Recover) -> Result<(), RecoverError> {
+    let directories = lock_directories(&flags.data_dir)?;
     if flags.undo {
-        return undo(&held);
+        return undo(&directories);
     }
-    let key = key_of(flags.key_file.as_deref())?;
+
+    // The key and the destination are checked before the long work.
+    let key = read_key(flags.key_file.as_deref())?;
     if let Some(backup) = flags.accept_loss.as_ref().or(flags.diverged.as_ref()) {
-        Writer::examine(backup).map_err(|problem| problem.to_string())?;
+        Writer::examine(backup)?;
     }
-    let survivors = held.iter().map(survivor).collect::<Result<Vec<_>, _>>()?;
-    let shards = held.first().map_or(0, |held| held.identity.shards);
-    let mut remains =
-        SurvivingReplicas::of(&survivors, shards).map_err(|reason| reason.to_string())?;
-    let end_ns = remains
-        .replicas
+
+    let survivors = directories
         .iter()
-        .map(|replica| replica.end_ns)
-        .max()
-        .unwrap_or_default();
-    if let Some(backup) = &flags.diverged {
-        let reconciled = remains.reconcile().map_err(|error| error.to_string())?;
-        let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
-        say(format_args!(
-            "{} has {}",
-            backup.display(),
-            describe(&manifest)
-        ));
-        print(describe_losses(&remains, &held));
-        print(describe_reconciliation(&reconciled));
-        print(format_args!(
-            "Leave the other nodes running, and do not start a cluster from this backup. To bring back the workflows that they lack:\n\
-             \x20 mainstay backup restore {} --data-dir NEW\n\
-             \x20 mainstay namespace import NEW --namespace NAMESPACE\n",
-            backup.display()
-        ));
-        return Ok(());
+        .map(open_survivor)
+        .collect::<Result<Vec<_>, _>>()?;
+    let shards = directories
+        .first()
+        .map_or(0, |directory| directory.identity.shards);
+    let mut remains = SurvivingReplicas::of(&survivors, shards)?;
+
+    match &flags.diverged {
+        Some(backup) => save_diverged(&mut remains, &directories, backup, key.as_ref()),
+        None => recover(flags, &mut remains, &directories, key.as_ref()),
     }
-    let lost = lost(&remains, &held)?;
-    check(&remains, &held, &lost)?;
-    let names = |lost: &[LostNode]| {
-        lost.iter()
-            .map(|lost| lost.name.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    let lost = names(&lost);
-    print(describe_losses(&remains, &held));
+}
+
+/// `--diverged`: writes the replicas of a node that has diverged from its running cluster as a backup. The node is not
+/// retired.
+fn save_diverged(
+    remains: &mut SurvivingReplicas,
+    directories: &[OfflineDirectory],
+    backup: &Path,
+    key: Option<&Key>,
+) -> Result<(), RecoverError> {
+    let reconciliation = write_and_announce(remains, directories, backup, key)?;
+
+    print(describe_losses(remains, directories));
+    print(describe_reconciliation(&reconciliation));
+    print(format_args!(
+        "Leave the other nodes running, and do not start a cluster from this backup. To bring back the workflows that they lack:\n\
+         \x20 mainstay backup restore {} --data-dir NEW\n\
+         \x20 mainstay namespace import NEW --namespace NAMESPACE\n",
+        backup.display()
+    ));
+    Ok(())
+}
+
+/// Recovers from the loss of a quorum. Without `--accept-loss` it only reports what is left.
+fn recover(
+    flags: &Recover,
+    remains: &mut SurvivingReplicas,
+    directories: &[OfflineDirectory],
+    key: Option<&Key>,
+) -> Result<(), RecoverError> {
+    let lost = lost_nodes(remains, directories)?;
+    check_quorum_is_lost(remains, directories, &lost)?;
+    let lost: Vec<&str> = lost.iter().map(|node| node.name.as_str()).collect();
+    let lost = lost.join(", ");
+
+    print(describe_losses(remains, directories));
     let Some(backup) = &flags.accept_loss else {
         print(format_args!(
             "{} of cluster {}: left are {}, lost are {lost}\n\
@@ -121,156 +136,185 @@ pub fn run(flags: &Recover) -> Result<(), Failure> {
              \x20 restore a backup, if it is recent enough: it is consistent across shards\n\
              nothing was changed; to go on without them, add --accept-loss BACKUP (a new directory)\n",
             count(remains.groups.len(), "group"),
-            cluster_of(&held),
-            title(&held),
-            rfc3339(Timestamp::from_nanos(end_ns)),
+            cluster_of(directories),
+            node_names(directories),
+            rfc3339(Timestamp::from_nanos(last_change_ns(remains))),
         ));
         return Ok(());
     };
     if !remains.left_out.is_empty() && !flags.accept_shorter_log {
-        return Err(
-            "the backup would lack changes that a survivor has, and nothing was changed: add the directory of a node that is \
-             further on, or go on without them with --accept-shorter-log"
-                .into(),
-        );
+        return Err(RecoverError::LongerLogLeftOut);
     }
-    for held in &held {
-        give_up(&held.path, backup)?;
+
+    // The survivors are retired first, so that there is never a backup while they can still run in the old cluster.
+    for directory in directories {
+        give_up(&directory.path, backup)?;
     }
-    let written = remains
-        .reconcile()
-        .map_err(|error| error.to_string())
-        .and_then(|reconciled| {
-            let manifest = write(&remains, &held, end_ns, backup, key.as_ref())?;
-            Ok((reconciled, manifest))
-        });
-    let (reconciled, manifest) = written.map_err(|reason| {
-        format!(
-            "{reason}. There is no backup yet: run this command again, or let the nodes go on as before with --undo"
-        )
-    })?;
-    say(format_args!(
-        "{} has {}",
-        backup.display(),
-        describe(&manifest)
-    ));
-    print(describe_reconciliation(&reconciled));
+    let reconciliation = write_and_announce(remains, directories, backup, key)
+        .map_err(|error| RecoverError::BackupNotWritten(Box::new(error)))?;
+
+    print(describe_reconciliation(&reconciliation));
     print(format_args!(
         "{} will not run in the old cluster any more. See that {lost} never run again: two clusters would do everything twice\n\
          It becomes a new cluster, as every backup does:\n\
          \x20 mainstay backup restore {} --data-dir NEW\n",
-        title(&held),
+        node_names(directories),
         backup.display()
     ));
     Ok(())
 }
 
-fn title(held: &[OfflineDirectory]) -> String {
-    held.iter()
-        .map(|held| held.identity.name.as_str())
-        .collect::<Vec<_>>()
-        .join(", ")
+/// Reconciles the shards, writes them as a backup, and prints where that is.
+fn write_and_announce(
+    remains: &mut SurvivingReplicas,
+    directories: &[OfflineDirectory],
+    backup: &Path,
+    key: Option<&Key>,
+) -> Result<Reconciliation, RecoverError> {
+    let taken_ns = last_change_ns(remains);
+    let reconciliation = remains.reconcile()?;
+    let manifest = write_backup(remains, directories, taken_ns, backup, key)?;
+
+    say(format_args!(
+        "{} has {}",
+        backup.display(),
+        describe(&manifest)
+    ));
+    Ok(reconciliation)
 }
 
-fn cluster_of(held: &[OfflineDirectory]) -> &str {
-    held.first()
-        .map_or("", |held| held.identity.cluster_id.as_str())
+/// The time of the last change that a surviving replica has.
+fn last_change_ns(remains: &SurvivingReplicas) -> i64 {
+    remains
+        .replicas
+        .iter()
+        .map(|replica| replica.end_ns)
+        .max()
+        .unwrap_or_default()
 }
 
-fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+/// The names of the nodes that own these directories, separated by commas.
+fn node_names(directories: &[OfflineDirectory]) -> String {
+    let names: Vec<&str> = directories
+        .iter()
+        .map(|directory| directory.identity.name.as_str())
+        .collect();
+    names.join(", ")
 }
 
-/// Takes the directories, which must be of different nodes of one cluster.
-fn take(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, Failure> {
-    let mut all: Vec<OfflineDirectory> = Vec::new();
+/// The id of the cluster that the directories belong to.
+fn cluster_of(directories: &[OfflineDirectory]) -> &str {
+    directories
+        .first()
+        .map_or("", |directory| directory.identity.cluster_id.as_str())
+}
+
+/// A number with a noun in the singular or the plural.
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Locks the directories, which must be those of different nodes of one cluster.
+fn lock_directories(paths: &[PathBuf]) -> Result<Vec<OfflineDirectory>, RecoverError> {
+    let mut locked: Vec<OfflineDirectory> = Vec::new();
     for path in paths {
-        if all
+        // This is checked before the lock is taken, which would fail as if a server ran there.
+        let is_duplicate = locked
             .iter()
-            .any(|other| other.path.canonicalize().ok() == path.canonicalize().ok())
-        {
-            return Err(format!(
-                "{} is named twice; name each node once",
-                path.display()
-            ));
+            .any(|other| other.path.canonicalize().ok() == path.canonicalize().ok());
+        if is_duplicate {
+            return Err(RecoverError::DuplicateDirectory { path: path.clone() });
         }
-        let held = OfflineDirectory::take(path, true)?;
-        let (path, name) = (path.display(), &held.identity.name);
-        if held.is_single() {
-            return Err(format!(
-                "{path} is the data of a single node, which has no majority to lose; what is wrong with it: mainstay data check {path}"
-            ));
-        }
-        if held.identity.cluster_id.is_empty() {
-            return Err(format!(
-                "{path} is the data of {name}, which has no cluster yet: there is nothing to recover"
-            ));
-        }
-        if let Some(first) = all
-            .first()
-            .filter(|first| first.identity.cluster_id != held.identity.cluster_id)
-        {
-            return Err(format!(
-                "{path} is of cluster {}, and {} of cluster {}: name directories of one cluster",
-                held.identity.cluster_id,
-                first.path.display(),
-                first.identity.cluster_id
-            ));
-        }
-        if all
-            .iter()
-            .any(|other| other.identity.node_id == held.identity.node_id)
-        {
-            return Err(format!(
-                "{path} is the data of {name} once more; name each node once"
-            ));
-        }
-        all.push(held);
+
+        let directory = OfflineDirectory::take(path, true)?;
+        check_survivor(path, &directory, &locked)?;
+        locked.push(directory);
     }
-    Ok(all)
+    Ok(locked)
 }
 
-fn undo(held: &[OfflineDirectory]) -> Result<(), Failure> {
-    let mut undone = false;
-    for held in held {
-        undone |= take_back(&held.path)?;
+/// Checks that the directory at `path` is that of a further node of the same cluster as the `others`.
+fn check_survivor(
+    path: &Path,
+    directory: &OfflineDirectory,
+    others: &[OfflineDirectory],
+) -> Result<(), RecoverError> {
+    let path = path.to_owned();
+    let identity = &directory.identity;
+    if directory.is_single() {
+        return Err(RecoverError::SingleNode { path });
     }
-    if !undone {
-        return Err(format!(
-            "{} may run in the old cluster as it is: there is nothing to undo",
-            title(held)
-        ));
+    if identity.cluster_id.is_empty() {
+        return Err(RecoverError::NoCluster {
+            path,
+            node: identity.name.clone(),
+        });
     }
+
+    if let Some(first) = others.first()
+        && first.identity.cluster_id != identity.cluster_id
+    {
+        return Err(RecoverError::DifferentClusters {
+            path,
+            cluster: identity.cluster_id.clone(),
+            first_path: first.path.clone(),
+            first_cluster: first.identity.cluster_id.clone(),
+        });
+    }
+    if others
+        .iter()
+        .any(|other| other.identity.node_id == identity.node_id)
+    {
+        return Err(RecoverError::DuplicateNode {
+            path,
+            node: identity.name.clone(),
+        });
+    }
+    Ok(())
+}
+
+/// `--undo`: lets retired nodes run in the old cluster again. Fails if none was retired.
+fn undo(directories: &[OfflineDirectory]) -> Result<(), RecoverError> {
+    let mut was_retired = false;
+    for directory in directories {
+        was_retired |= take_back(&directory.path)?;
+    }
+    if !was_retired {
+        return Err(RecoverError::NothingToUndo {
+            survivors: node_names(directories),
+        });
+    }
+
     print(format_args!(
         "{} may run in the old cluster again. Nobody can know whether a cluster works that was recovered from it: if one was released, \
          do not start them\n",
-        title(held)
+        node_names(directories)
     ));
     Ok(())
 }
 
-fn survivor(held: &OfflineDirectory) -> Result<Survivor, Failure> {
-    let failed = |error: mainstay_storage::StorageError| {
-        let path = held.path.display();
-        format!(
-            "the data in {path} cannot be used as they are: {error}; see mainstay data check {path}"
-        )
+/// Opens a survivor's log, and a scratch layer over its rows, so that the recovery does not change its data.
+fn open_survivor(directory: &OfflineDirectory) -> Result<Survivor, RecoverError> {
+    let unusable = |source| RecoverError::UnusableData {
+        path: directory.path.clone(),
+        source,
     };
-    held.check_pair().map_err(failed)?;
-    let (log, rows) = (held.log().map_err(failed)?, held.scratch().map_err(failed)?);
+
+    directory.check_pair().map_err(unusable)?;
+    let log = directory.log().map_err(unusable)?;
+    let state = directory.scratch().map_err(unusable)?;
     Ok(Survivor {
-        node: held.identity.node_id,
+        node: directory.identity.node_id,
         log: Arc::new(log),
-        state: rows,
+        state,
     })
 }
 
-/// The voters that are not among the survivors.
-fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<LostNode>, Failure> {
-    let members = remains
-        .members()
-        .map_err(|error| error.to_string())?
-        .members;
+/// The voters that are not among the survivors, sorted by name.
+fn lost_nodes(
+    remains: &SurvivingReplicas,
+    directories: &[OfflineDirectory],
+) -> Result<Vec<LostNode>, RecoverError> {
     let mut voters: Vec<(u64, String)> = remains
         .replicas
         .iter()
@@ -278,7 +322,14 @@ fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<Lo
         .collect();
     voters.sort();
     voters.dedup_by_key(|(id, _)| *id);
-    voters.retain(|(id, _)| held.iter().all(|held| held.identity.node_id != *id));
+    voters.retain(|(id, _)| {
+        directories
+            .iter()
+            .all(|directory| directory.identity.node_id != *id)
+    });
+
+    // The surviving metadata may not know a voter. Then only its group has an address for it.
+    let members = remains.members()?.members;
     let named = voters.into_iter().map(|(id, address)| {
         match members.iter().find(|member| member.node_id == id) {
             Some(member) => LostNode {
@@ -296,68 +347,67 @@ fn lost(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> Result<Vec<Lo
     Ok(named)
 }
 
-/// Refuses if nothing is lost, or may come back.
-fn check(
+/// Refuses a recovery if the survivors have a quorum, or the other nodes may come back.
+fn check_quorum_is_lost(
     remains: &SurvivingReplicas,
-    held: &[OfflineDirectory],
+    directories: &[OfflineDirectory],
     lost: &[LostNode],
-) -> Result<(), Failure> {
-    let ids: Vec<u64> = held.iter().map(|held| held.identity.node_id).collect();
-    if remains.alive(&ids) == remains.replicas.len() {
-        return Err(format!(
-            "{} are a majority: start them, and the cluster goes on without a loss",
-            title(held)
-        ));
-    }
-    if let Some(LostNode { name, address }) = lost.iter().find(|lost| answers(&lost.address)) {
-        return Err(format!(
-            "{name} is not lost: something is listening at {address}. Start {} again, and the cluster may have its majority; if that is another \
-             server, stop it for as long as this command runs. If this node exited with \"acknowledged writes were lost\", use \
-             --diverged BACKUP",
-            title(held)
-        ));
-    }
-    let end_ns = remains
-        .replicas
+) -> Result<(), RecoverError> {
+    let ids: Vec<u64> = directories
         .iter()
-        .map(|replica| replica.end_ns)
-        .max()
-        .unwrap_or_default();
-    let gone_for = TokioRuntime::wall_clock().as_nanos().saturating_sub(end_ns);
-    if gone_for < GONE_FOR {
-        return Err(format!(
-            "the cluster worked {} seconds ago, and the lost nodes may come back: look after them, and try again in {} seconds",
-            gone_for / NANOS_PER_SECOND,
-            (GONE_FOR - gone_for) / NANOS_PER_SECOND + 1
-        ));
+        .map(|directory| directory.identity.node_id)
+        .collect();
+    if remains.alive(&ids) == remains.replicas.len() {
+        return Err(RecoverError::MajoritySurvives {
+            survivors: node_names(directories),
+        });
+    }
+
+    if let Some(node) = lost.iter().find(|node| is_listening(&node.address)) {
+        return Err(RecoverError::NodeNotLost {
+            node: node.name.clone(),
+            address: node.address.clone(),
+            survivors: node_names(directories),
+        });
+    }
+
+    let outage_ns = TokioRuntime::wall_clock()
+        .as_nanos()
+        .saturating_sub(last_change_ns(remains));
+    if outage_ns < OUTAGE_MIN_NS {
+        return Err(RecoverError::OutageTooShort {
+            outage_s: outage_ns / NANOS_PER_SECOND,
+            retry_in_s: (OUTAGE_MIN_NS - outage_ns) / NANOS_PER_SECOND + 1,
+        });
     }
     Ok(())
 }
 
-/// Whether somebody listens where a node was reached.
-fn answers(address: &str) -> bool {
+/// Whether a process accepts connections at a node's peer address.
+fn is_listening(address: &str) -> bool {
     let Ok(addresses) = address.to_socket_addrs() else {
         return false;
     };
     addresses
         .into_iter()
-        .any(|address| TcpStream::connect_timeout(&address, ANSWERS_WITHIN).is_ok())
+        .any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
-fn write(
+/// Writes the rows of all recovered groups as a backup into the directory `backup`.
+fn write_backup(
     remains: &SurvivingReplicas,
-    held: &[OfflineDirectory],
+    directories: &[OfflineDirectory],
     taken_ns: i64,
     backup: &Path,
-    key: Option<&mainstay_backup::Key>,
-) -> Result<Manifest, Failure> {
-    let identity = held
+    key: Option<&Key>,
+) -> Result<Manifest, RecoverError> {
+    let identity = directories
         .first()
-        .map(|held| held.identity.clone())
+        .map(|directory| directory.identity.clone())
         .unwrap_or_default();
-    let group = |(group, ended): (u32, &mainstay_shard::RecoveredShard)| BackupGroup {
+    let group = |(group, recovered): (u32, &mainstay_shard::RecoveredShard)| BackupGroup {
         group,
-        applied: ended.applied,
+        applied: recovered.applied,
     };
     let point = BackupPoint {
         fence: None,
@@ -369,34 +419,37 @@ fn write(
         replicas: identity.replicas,
         groups: (0..).zip(&remains.groups).map(group).collect(),
     };
-    let sentence = |problem: mainstay_backup::Problem| problem.to_string();
-    let mut writer = Writer::new(backup, &point, key).map_err(sentence)?;
-    for (group, ended) in (0..).zip(&remains.groups) {
-        let (rows, mut from, to, _) = ended.shard.range();
-        while let Some((rows, next)) =
-            read_part(&*rows, &from, &to).map_err(|error| error.to_string())?
-        {
-            writer
-                .take(BackupPart {
-                    point: None,
-                    group,
-                    rows,
-                })
-                .map_err(sentence)?;
+
+    let mut writer = Writer::new(backup, &point, key)?;
+    for (group, recovered) in (0..).zip(&remains.groups) {
+        let (snapshot, mut from, to, _) = recovered.shard.range();
+        while let Some((rows, next)) = read_part(&*snapshot, &from, &to)? {
+            writer.take(BackupPart {
+                point: None,
+                group,
+                rows,
+            })?;
             from = next;
         }
     }
-    writer.take(BackupPart::default()).map_err(sentence)?;
-    writer.finish().map_err(sentence)
+
+    // An empty part marks the end of a backup.
+    writer.take(BackupPart::default())?;
+    Ok(writer.finish()?)
 }
 
 /// Describes what is lost beyond the last moments of each shard, if anything.
-fn describe_losses(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> String {
+fn describe_losses(remains: &SurvivingReplicas, directories: &[OfflineDirectory]) -> String {
     let mut text = String::new();
 
     for log in &remains.left_out {
-        let owner = held.iter().find(|held| held.identity.node_id == log.node);
-        text += &describe_left_out(log, owner.map_or("a survivor", |held| &held.identity.name));
+        let owner = directories
+            .iter()
+            .find(|directory| directory.identity.node_id == log.node);
+        text += &describe_left_out(
+            log,
+            owner.map_or("a survivor", |directory| &directory.identity.name),
+        );
     }
     for split in &remains.copied_again {
         text += &format!(
@@ -408,6 +461,7 @@ fn describe_losses(remains: &SurvivingReplicas, held: &[OfflineDirectory]) -> St
     text
 }
 
+/// Explains why the best log of a group, which the node `owner` has, cannot be used.
 fn describe_left_out(log: &LeftOutLog, owner: &str) -> String {
     let group = match log.group {
         METADATA_GROUP => "the metadata group".to_owned(),
@@ -435,32 +489,16 @@ fn describe_reconciliation(reconciled: &Reconciliation) -> String {
         messages,
         operations,
     } = reconciled;
-    let mut text = String::new();
-    let mut list = |ids: &[String], what: &str| {
-        if !ids.is_empty() {
-            let named: Vec<&str> = ids.iter().take(NAMED_MAX).map(String::as_str).collect();
-            let more = ids.len().saturating_sub(NAMED_MAX);
-            let more = if more > 0 {
-                format!(" and {more} more")
-            } else {
-                String::new()
-            };
-            text += &format!(
-                "  {} {what}: {}{more}\n",
-                count(ids.len(), "workflow"),
-                printable(&named.join(", "))
-            );
-        }
-    };
-    list(
+
+    let mut text = describe_workflows(
         started_again,
         "had been started by others and were lost; they begin again",
     );
-    list(
+    text += &describe_workflows(
         orphans,
         "are children that their parents have forgotten; who starts them again finds them",
     );
-    list(
+    text += &describe_workflows(
         missing,
         "are gone, and others wait for them; end or reset those",
     );
@@ -471,10 +509,29 @@ fn describe_reconciliation(reconciled: &Reconciliation) -> String {
         );
     }
     text += &describe_operations(operations);
+
     if text.is_empty() {
         return text;
     }
     format!("the shards ended at different times, and were reconciled:\n{text}")
+}
+
+/// A line that counts workflows with the same `fate`, and names the first of them. Empty if there are none.
+fn describe_workflows(ids: &[String], fate: &str) -> String {
+    if ids.is_empty() {
+        return String::new();
+    }
+
+    let named: Vec<&str> = ids.iter().take(NAMED_MAX).map(String::as_str).collect();
+    let more = match ids.len().saturating_sub(NAMED_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!(
+        "  {} {fate}: {}{more}\n",
+        count(ids.len(), "workflow"),
+        printable(&named.join(", "))
+    )
 }
 
 /// Names each Nexus operation on a line of its own. None is left out, since no other command can list them later.

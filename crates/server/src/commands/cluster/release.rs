@@ -1,4 +1,4 @@
-//! `cluster release`: ends the hold on a restored cluster, and shows what will happen then.
+//! `cluster release`: ends the hold on a restored cluster or lifts a fence, and shows what happens then.
 
 use clap::{Args, ValueEnum};
 use mainstay_api::admin::{
@@ -10,12 +10,11 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
 use super::split_brain::SplitBrainFlags;
-use super::{fence, status};
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::{ClusterError, fence, status};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::output::{print, say};
 
-/// What a restore undoes that nobody wanted undone.
+/// The warning that a restore also undoes the revocation of API keys.
 pub const REVOKED_KEYS: &str = "API keys that were revoked after the restore point are valid again; see mainstay auth key list, and revoke them";
 
 /// Flags of `cluster release`.
@@ -41,76 +40,89 @@ pub enum MissedPolicy {
     Skip,
 }
 
-/// Asks for the release, or what it would do.
-pub fn run(flags: &Release) -> Result<(), Failure> {
-    let missed = match flags.missed {
+/// Releases the cluster or, with `--dry-run`, prints what a release would do.
+pub fn run(flags: &Release) -> Result<(), ClusterError> {
+    let target = Target::new(&flags.client.connect, None)?;
+    TokioRuntime::new(1).block_on(release(flags, &target))
+}
+
+async fn release(flags: &Release, target: &Target) -> Result<(), ClusterError> {
+    let preview = request_release(target, flags.missed, true).await?;
+    let status = status::of(target).await?;
+    if let Some(active) = fence::active(&status) {
+        return Ok(fence::lift(target, active, &flags.split_brain, flags.dry_run).await?);
+    }
+
+    // Only a cluster that is held reports due work.
+    if preview.due.is_some() && has_single_replica(&status) {
+        say(
+            "some data has only one replica, until other nodes have joined and copied it: mainstay cluster shards",
+        );
+    }
+
+    let mut split_brain_check = Ok(());
+    if let (Some(restored), Some(due)) = (&preview.restored, preview.due) {
+        // The server refuses a release without `--missed` if schedules have missed actions. The archive must not record that.
+        let will_release = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
+        split_brain_check = flags
+            .split_brain
+            .check(&status.cluster_id, restored, will_release)
+            .await;
+    }
+
+    let print_outcome = |response| {
+        let now_ns = TokioRuntime::wall_clock().as_nanos();
+        print(describe(&response, flags.dry_run, now_ns));
+    };
+    if flags.dry_run {
+        print_outcome(preview);
+        if let Err(error) = split_brain_check {
+            say(format_args!("that will be refused: {error}"));
+        }
+        return Ok(());
+    }
+
+    split_brain_check?;
+    print_outcome(request_release(target, flags.missed, false).await?);
+    Ok(())
+}
+
+async fn request_release(
+    target: &Target,
+    missed: Option<MissedPolicy>,
+    dry_run: bool,
+) -> Result<ReleaseClusterResponse, ClientError> {
+    let missed = match missed {
         None => MissedActions::Unspecified,
         Some(MissedPolicy::Run) => MissedActions::Run,
         Some(MissedPolicy::Skip) => MissedActions::Skip,
     };
-    let target = Target::new(&flags.client.connect, None)?;
-    let ask = async |dry_run| {
-        let answer = target
-            .admin()
-            .await?
-            .release_cluster(ReleaseClusterRequest {
-                dry_run,
-                missed: missed as i32,
-                ..Default::default()
-            })
-            .await;
-        Ok::<_, Failure>(
-            answer
-                .map_err(|refusal| target.explain(&refusal))?
-                .into_inner(),
-        )
+    let request = ReleaseClusterRequest {
+        dry_run,
+        missed: missed as i32,
+        ..Default::default()
     };
-    let tell = |answer| {
-        print(describe(
-            &answer,
-            flags.dry_run,
-            TokioRuntime::wall_clock().as_nanos(),
-        ))
-    };
-    TokioRuntime::new(1).block_on(async {
-        let foreseen = ask(true).await?;
-        let status = status::of(&target).await?;
-        if let Some(active) = fence::active(&status) {
-            return fence::lift(&target, active, &flags.split_brain, flags.dry_run).await;
-        }
-        if foreseen.due.is_some() && has_single_replica(&status) {
-            say("some data has only one replica, until other nodes have joined and copied it: mainstay cluster shards");
-        }
-        let mut is_alone = Ok(());
-        if let (Some(restored), Some(due)) = (&foreseen.restored, foreseen.due) {
-            // The archive is not told of a release that the server will refuse.
-            let is_meant = !flags.dry_run && (due.schedules == 0 || flags.missed.is_some());
-            is_alone = flags.split_brain.check(&status.cluster_id, restored, is_meant).await;
-        }
-        if flags.dry_run {
-            tell(foreseen);
-            if let Err(reason) = is_alone {
-                say(format_args!("that will be refused: {reason}"));
-            }
-            return Ok(());
-        }
-        is_alone?;
-        ask(false).await.map(tell)
-    })
+
+    let response = target.admin().await?.release_cluster(request).await;
+    let response = response.map_err(|status| target.call_error(&status))?;
+    Ok(response.into_inner())
 }
 
+/// Whether a group has only one voter. A single-node server, whose node has no name, does not count.
 fn has_single_replica(status: &GetClusterStatusResponse) -> bool {
-    let members = status
-        .nodes
-        .iter()
-        .filter(|node| node.member.as_ref().is_some_and(|it| !it.name.is_empty()));
-    members
+    let named_nodes = status.nodes.iter().filter(|node| {
+        node.member
+            .as_ref()
+            .is_some_and(|member| !member.name.is_empty())
+    });
+    named_nodes
         .flat_map(|node| &node.groups)
         .any(|group| group.voters.len() == 1)
 }
 
-fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {
-    let Some(restored) = &answer.restored else {
+/// Describes what a release does, or with `dry_run` would do.
+fn describe(response: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> String {
+    let Some(restored) = &response.restored else {
         return "this cluster works, and is not fenced\n".into();
     };
     let time = |nanos| rfc3339(Timestamp::from_nanos(nanos));
@@ -118,10 +130,11 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
         timers,
         schedules,
         closed,
-    }) = answer.due
+    }) = response.due
     else {
         return format!("this cluster works since {}\n", time(restored.released_ns));
     };
+
     let minutes = now_ns.saturating_sub(restored.taken_ns).max(0) / 60_000_000_000;
     let mut text = format!(
         "restored to {}; since then {} h {} min have passed\n  {timers} timers and time-outs of workflows are due\n",
@@ -138,6 +151,7 @@ fn describe(answer: &ReleaseClusterResponse, dry_run: bool, now_ns: i64) -> Stri
     if !restored.archive.is_empty() {
         text += "  archiving is off; to turn it on after the release: mainstay backup start\n";
     }
+
     if dry_run {
         text += &format!(
             "  cluster {} must not run any more: two clusters that serve the same workflows do everything twice\n\

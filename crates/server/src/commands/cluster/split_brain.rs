@@ -1,15 +1,13 @@
 //! Split-brain check: before a restored cluster is released, its archive shows whether another cluster may serve the
 //! same workflows.
 //!
-//! The command checks, not the server: whoever restores has the archive's credentials, and the new servers need none.
+//! The command checks, and not the server: the operator who restores has the archive's credentials, and the new servers
+//! need none.
 
 use clap::Args;
 use mainstay_api::record::RestoredRecord;
-use mainstay_backup::archive::ConflictingCluster;
-use mainstay_base::Timestamp;
-use mainstay_calendar::rfc3339;
 
-use crate::Failure;
+use super::error::SplitBrainError;
 use crate::commands::backup::archive::find;
 
 /// The flags that override the check.
@@ -25,71 +23,41 @@ pub struct SplitBrainFlags {
 }
 
 impl SplitBrainFlags {
-    /// Fails if there is a conflicting cluster that was not named. Otherwise records the release of the cluster `own`,
-    /// if it `is_meant`.
+    /// Fails if the archive shows a conflicting cluster that `--beside` does not name. Otherwise, if `records_release` is
+    /// set, records in the archive that the cluster `cluster_id` is released.
     pub async fn check(
         &self,
-        own: &str,
+        cluster_id: &str,
         restored: &RestoredRecord,
-        is_meant: bool,
-    ) -> Result<(), Failure> {
+        records_release: bool,
+    ) -> Result<(), SplitBrainError> {
         if self.without_archive || restored.archive.is_empty() {
             return Ok(());
         }
-        let archive = find(&restored.archive, Some(&restored.cluster_id), None)
-            .await
-            .map_err(unusable)?;
+        let archive = find(&restored.archive, Some(&restored.cluster_id), None).await?;
+
         loop {
-            let conflicts = archive
-                .check_split_brain(own, restored.archive_end)
-                .await
-                .map_err(unusable)?;
-            let unnamed: Vec<&ConflictingCluster> = conflicts
+            let check = archive
+                .check_split_brain(cluster_id, restored.archive_end)
+                .await?;
+            let conflicts: Vec<_> = check
                 .known
                 .iter()
                 .filter(|conflict| !self.beside.contains(&conflict.cluster))
+                .cloned()
                 .collect();
-            if !unnamed.is_empty() {
-                return Err(refusal(&unnamed));
+            if !conflicts.is_empty() {
+                return Err(SplitBrainError::Conflicts { conflicts });
             }
-            if !is_meant
-                || archive
-                    .note_release(own, &conflicts)
-                    .await
-                    .map_err(unusable)?
-            {
+            if !records_release {
+                return Ok(());
+            }
+
+            // The record is not written if another release has come in between. Then the check is repeated.
+            let is_recorded = archive.note_release(cluster_id, &check).await?;
+            if is_recorded {
                 return Ok(());
             }
         }
     }
-}
-
-fn unusable(reason: impl std::fmt::Display) -> Failure {
-    format!(
-        "the archive tells whether another cluster serves these workflows, and cannot be used here ({reason}); run this where you \
-         restored, or make sure yourself and add --without-archive"
-    )
-}
-
-fn refusal(conflicts: &[&ConflictingCluster]) -> Failure {
-    let describe = |ConflictingCluster { cluster, worked_ns }: &&ConflictingCluster| match worked_ns
-    {
-        Some(nanos) => {
-            let until = rfc3339(Timestamp::from_nanos(*nanos));
-            format!(
-                "cluster {cluster} has worked on after this one was restored from it, until {until} at least"
-            )
-        }
-        None => format!("cluster {cluster} was restored from the same archive and released"),
-    };
-    let who: Vec<String> = conflicts.iter().map(describe).collect();
-    let flags: Vec<String> = conflicts
-        .iter()
-        .map(|conflict| format!("--beside {}", conflict.cluster))
-        .collect();
-    format!(
-        "{}, and two clusters do everything twice; see that workers reach only this one, and add {}",
-        who.join(", and "),
-        flags.join(" ")
-    )
 }

@@ -1,82 +1,79 @@
 //! `cluster split-shard SHARD`: moves half of a shard's slots to a new shard, and shows the progress.
-//! `cluster abort-split SHARD` gives that up.
+//! `cluster abort-split SHARD` aborts such a split.
 //!
-//! The cluster does it by itself, also if this command is interrupted.
-
-use std::cell::RefCell;
+//! The cluster completes either by itself, even if the command is interrupted.
 
 use mainstay_api::admin::{AbortSplitRequest, GetClusterStatusResponse, SplitShardRequest};
 use mainstay_api::record::{SplitRecord, split_record::Phase};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::ClusterError;
 use super::flags::SplitShard;
-use super::status;
-use crate::Failure;
+use super::status::{self, Progress};
 use crate::client::Target;
 
-/// Asks for the split, and waits until it is done or the time is up.
-pub fn run(flags: &SplitShard) -> Result<(), Failure> {
+/// Requests the split, and waits until it is done or `--wait-s` has passed.
+pub fn run(flags: &SplitShard) -> Result<(), ClusterError> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(split(flags))
 }
 
-/// Asks for the abort, and waits until it is done or the time is up.
-pub fn abort(flags: &SplitShard) -> Result<(), Failure> {
+/// Requests the abort, and waits until it is done or `--wait-s` has passed.
+pub fn abort(flags: &SplitShard) -> Result<(), ClusterError> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(abort_split(flags))
 }
 
-async fn split(flags: &SplitShard) -> Result<(), Failure> {
+async fn split(flags: &SplitShard) -> Result<(), ClusterError> {
     let target = Target::new(&flags.client.connect, None)?;
-    let decided = target
-        .admin()
-        .await?
-        .split_shard(SplitShardRequest { shard: flags.shard })
-        .await;
-    let split = decided
-        .map_err(|refusal| target.explain(&refusal))?
-        .into_inner()
-        .split
-        .unwrap_or_default();
+    let request = SplitShardRequest { shard: flags.shard };
+    let response = target.admin().await?.split_shard(request).await;
+    let response = response.map_err(|status| target.call_error(&status))?;
 
+    let split = response.into_inner().split.unwrap_or_default();
     let ended = follow(&target, split, flags.wait_s).await?;
     if ended.is_aborted() {
-        return Err(format!(
-            "the split of shard {} was aborted; run this command again for another attempt",
-            ended.source
-        ));
+        return Err(ClusterError::SplitAborted {
+            shard: ended.source,
+        });
     }
     Ok(())
 }
 
-async fn abort_split(flags: &SplitShard) -> Result<(), Failure> {
+async fn abort_split(flags: &SplitShard) -> Result<(), ClusterError> {
     let target = Target::new(&flags.client.connect, None)?;
     let request = AbortSplitRequest { shard: flags.shard };
-    let decided = target.admin().await?.abort_split(request).await;
-    let response = decided.map_err(|refusal| target.explain(&refusal))?;
+    let response = target.admin().await?.abort_split(request).await;
+    let response = response.map_err(|status| target.call_error(&status))?;
 
     let split = response.into_inner().split.unwrap_or_default();
     follow(&target, split, flags.wait_s).await.map(drop)
 }
 
 /// Shows the progress of a split until it is over, and returns its record as it is then.
-async fn follow(target: &Target, split: SplitRecord, wait_s: u64) -> Result<SplitRecord, Failure> {
+async fn follow(
+    target: &Target,
+    split: SplitRecord,
+    wait_s: u64,
+) -> Result<SplitRecord, ClusterError> {
     let new_shard = split.target;
-    let latest = RefCell::new(split);
+    let mut latest = split;
 
     let progress = |status: &GetClusterStatusResponse| {
-        let mut latest = latest.borrow_mut();
-        if let Some(known) = status.splits.iter().find(|known| known.target == new_shard) {
-            latest.clone_from(known);
+        if let Some(split) = status.splits.iter().find(|split| split.target == new_shard) {
+            latest.clone_from(split);
         }
-        (latest.is_over(), progress(&latest))
+        Progress {
+            is_done: latest.is_over(),
+            line: progress(&latest),
+        }
     };
     status::follow(target, wait_s, "mainstay cluster shards", progress).await?;
-    Ok(latest.into_inner())
+    Ok(latest)
 }
 
-/// How far a split is, in a line.
+/// Describes the progress of a split in one line.
 pub fn progress(split: &SplitRecord) -> String {
     let SplitRecord {
         source,
@@ -85,6 +82,7 @@ pub fn progress(split: &SplitRecord) -> String {
         ..
     } = split;
     let last = split.to.saturating_sub(1);
+
     match split.phase() {
         Phase::Copying | Phase::Unspecified => {
             format!("slots {from} to {last} are copied from shard {source} to shard {target}")
@@ -104,7 +102,7 @@ pub fn progress(split: &SplitRecord) -> String {
     }
 }
 
-/// What ends a line about a split that was aborted. Empty for any other.
+/// The suffix for a line about an aborted split, with the reason. Empty for any other split.
 pub fn abort_note(split: &SplitRecord) -> String {
     match &split.abort {
         Some(abort) => format!(" (aborted: {})", abort.reason),

@@ -1,5 +1,5 @@
-//! `cluster upgrade`: which releases the nodes run, and when the feature level of the cluster rises; `--finalize` has
-//! it now.
+//! `cluster upgrade`: shows which releases the nodes run and when the cluster's feature level rises, and lets the operator
+//! raise or hold that level.
 
 use mainstay_api::admin::{
     GetClusterStatusResponse, NodeStatus, UpgradeAction, UpgradeClusterRequest,
@@ -12,13 +12,12 @@ use serde::Serialize;
 
 use super::flags::Upgrade;
 use super::status;
-use crate::Failure;
-use crate::client::Target;
+use crate::client::{ClientError, Target};
 use crate::global_flags::Global;
 use crate::output::{print, say, to_json};
 
-/// Shows how far the upgrade of a cluster is, or has its level raised, held or released.
-pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
+/// Applies `--finalize`, `--hold` or `--resume` if one is given, and prints the progress of the upgrade.
+pub fn run(global: &Global, flags: &Upgrade) -> Result<(), ClientError> {
     let mut runtime = TokioRuntime::new(1);
     let action = match (flags.finalize, flags.hold, flags.resume) {
         (true, ..) => Some(UpgradeAction::Finalize),
@@ -26,20 +25,19 @@ pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
         (.., true) => Some(UpgradeAction::Resume),
         _ => None,
     };
+
     let status = runtime.block_on(async {
         let target = Target::new(&flags.client.connect, None)?;
         if let Some(action) = action {
-            let asked = target
-                .admin()
-                .await?
-                .upgrade_cluster(UpgradeClusterRequest {
-                    action: action as i32,
-                })
-                .await;
-            asked.map_err(|refusal| target.explain(&refusal))?;
+            let request = UpgradeClusterRequest {
+                action: action as i32,
+            };
+            let response = target.admin().await?.upgrade_cluster(request).await;
+            response.map_err(|status| target.call_error(&status))?;
         }
         status::of(&target).await
     })?;
+
     if global.ignored.output.as_deref() == Some("json") {
         say(json(&status));
     } else {
@@ -48,7 +46,8 @@ pub fn run(global: &Global, flags: &Upgrade) -> Result<(), Failure> {
     Ok(())
 }
 
-fn knows(node: &NodeStatus) -> u32 {
+/// The highest feature level that a node's release supports.
+fn supported_level(node: &NodeStatus) -> u32 {
     node.knows_level.max(features::FIRST)
 }
 
@@ -58,6 +57,7 @@ fn name_and_release(node: &NodeStatus) -> (&str, &str) {
     })
 }
 
+/// Formats a duration in whole hours, or in minutes below one hour.
 fn hours(seconds: u64) -> String {
     match seconds / 3_600 {
         0 => format!("{} minutes", seconds / 60),
@@ -66,11 +66,23 @@ fn hours(seconds: u64) -> String {
     }
 }
 
-/// The status in sentences for people.
+/// The text output: the level in force, a line for each node, and what the operator can do next.
 fn describe(status: &GetClusterStatusResponse) -> String {
     let level = status.level.max(features::FIRST);
-    let next = status.nodes.iter().map(knows).min().unwrap_or(level);
-    let newest = status.nodes.iter().map(knows).max().unwrap_or(level);
+    // The level can rise only to the lowest one that the nodes support.
+    let next = status
+        .nodes
+        .iter()
+        .map(supported_level)
+        .min()
+        .unwrap_or(level);
+    let newest = status
+        .nodes
+        .iter()
+        .map(supported_level)
+        .max()
+        .unwrap_or(level);
+
     let mut text = match next {
         next if next > level => {
             format!("feature level {level} is in force; every node knows level {next}\n")
@@ -80,18 +92,24 @@ fn describe(status: &GetClusterStatusResponse) -> String {
         }
         _ => format!("feature level {level} is in force, the newest that the nodes know\n"),
     };
+
     for node in &status.nodes {
         let (name, release) = name_and_release(node);
-        let known = match node {
+        let support = match node {
             node if !node.answers => "does not answer".into(),
-            node if knows(node) > level => {
-                format!("knows {}, for {}", knows(node), hours(node.release_ran_s))
+            node if supported_level(node) > level => {
+                format!(
+                    "knows {}, for {}",
+                    supported_level(node),
+                    hours(node.release_ran_s)
+                )
             }
-            node => format!("knows {}", knows(node)),
+            node => format!("knows {}", supported_level(node)),
         };
         let name = if name.is_empty() { "this node" } else { name };
-        text += &format!("  {name:<12} {release:<8} {known}\n");
+        text += &format!("  {name:<12} {release:<8} {support}\n");
     }
+
     if newest <= level {
         return text;
     }
@@ -101,14 +119,15 @@ fn describe(status: &GetClusterStatusResponse) -> String {
                 "restart the nodes that do not know level {newest} with the new release, one after the other\n"
             );
     }
-    let before = features::first_release_with(level).unwrap_or_default();
+
+    let downgrade_release = features::first_release_with(level).unwrap_or_default();
     if status.nodes.iter().any(|node| node.holds_level) {
         text += &format!(
-            "level {next} is held back, and each node can go back to release {before}\n  let it rise: mainstay cluster upgrade --resume\n"
+            "level {next} is held back, and each node can go back to release {downgrade_release}\n  let it rise: mainstay cluster upgrade --resume\n"
         );
     } else {
         text += &format!(
-            "level {next} starts when every node has run its release for {}. Until then each node can go back to release {before}.\n  \
+            "level {next} starts when every node has run its release for {}. Until then each node can go back to release {downgrade_release}.\n  \
              start it now: mainstay cluster upgrade --finalize      keep a downgrade possible: mainstay cluster upgrade --hold\n",
             hours(LEVEL_RISES_AFTER.as_secs())
         );
@@ -136,14 +155,13 @@ struct NodeReport<'a> {
 fn json(status: &GetClusterStatusResponse) -> String {
     let nodes = status.nodes.iter().map(|node| {
         let (name, release) = name_and_release(node);
-        let (answers, ran_s, held) = (node.answers, node.release_ran_s, node.holds_level);
         NodeReport {
             name,
             release,
-            answers,
-            knows: knows(node),
-            ran_s,
-            held,
+            answers: node.answers,
+            knows: supported_level(node),
+            ran_s: node.release_ran_s,
+            held: node.holds_level,
         }
     });
     to_json(&Report {

@@ -47,7 +47,7 @@ pub fn check(flags: &TlsFlags, found: &mut Findings) {
     }
     for look in looks {
         match look {
-            Err(wrong) => found.remark(ABOUT, wrong),
+            Err(wrong) => found.remark(ABOUT, wrong.to_string()),
             Ok(look) => {
                 let now = issue::now();
                 let left = match look.days_left(now) {

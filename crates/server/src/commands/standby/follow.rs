@@ -19,19 +19,22 @@ use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 use metrics::gauge;
 
+use super::StandbyCommandError;
 use super::directory::{self, SOURCE, Source, StandbyDirectory};
 use super::status::{Report, STATUS};
-use crate::Failure;
-use crate::commands::backup::archive::{absolute, whole_address};
-use crate::commands::backup::key_of;
+use crate::commands::backup::archive::{absolute, absolute_address};
+use crate::commands::backup::read_key;
 use crate::global_flags::Global;
 use crate::output::is_unprintable;
 use crate::serve::signals::{stop_requested, stop_signal};
 use crate::serve::{not_bound, ops};
 use crate::telemetry::{self, LogLevel};
 
-const REPORT_EVERY: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the status file is written.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How often an empty location is searched for an archive.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The limit of connections to the port of metrics.
 const CONNECTIONS_MAX: usize = 64;
 
 /// Flags of `standby follow`.
@@ -54,119 +57,148 @@ pub struct Follow {
     pub metrics_address: Option<SocketAddr>,
 }
 
-/// Follows until SIGINT or SIGTERM.
-pub fn run(global: &Global, flags: &Follow) -> Result<(), Failure> {
+/// Follows the archive until SIGINT or SIGTERM, or until the standby fails.
+pub fn run(global: &Global, flags: &Follow) -> Result<(), StandbyCommandError> {
     telemetry::start(&global.log.settings(LogLevel::Info)?, None);
+
     TokioRuntime::new(2).block_on(async {
-        let address = whole_address(&flags.place)?;
-        let store = mainstay_backup_store::open(&address, &|name| std::env::var(name).ok());
-        let store = store.map_err(|problem| problem.to_string())?;
+        let address = absolute_address(&flags.place)?;
+        let store = mainstay_backup_store::open(&address, &|name| std::env::var(name).ok())?;
         let cluster = cluster_to_follow(flags, &store).await?;
         let source = Source {
             address,
             cluster,
             key_file: flags.key_file.as_deref().map(absolute).transpose()?,
         };
+
         directory::create(&flags.data_dir)?;
         let directory = StandbyDirectory::lock(&flags.data_dir)?;
         let mut standby = directory.open(&source, store).await?;
         directory.write(SOURCE, &source)?;
+
         let probes = Arc::new(Probes {
             status: standby.status(),
             begun_ns: TokioRuntime::wall_clock().as_nanos(),
         });
-        if let Some(listen) = flags.metrics_address {
-            let socket = Socket::bind(listen, Port::Plain)
-                .await
-                .map_err(|error| not_bound(listen, &error))?;
-            let serving = ops::run(
-                socket,
-                CONNECTIONS_MAX,
-                mainstay_ops::install(is_unprintable)?,
-                probes.clone(),
-            );
-            TokioRuntime::spawn_supervised("ops listener", serving);
+        if let Some(address) = flags.metrics_address {
+            serve_probes(address, &probes).await?;
         }
-        let stop =
-            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+
+        let stop = stop_signal(false).map_err(StandbyCommandError::Signals)?;
         tracing::info!(
             component = "standby",
             archive = source.address,
             cluster = source.cluster,
             "following"
         );
+
         let reporting = async {
             loop {
-                // A full disk must not end the metrics, and `status` notices an old report.
+                // A failed write is ignored: a full disk must not end the metrics, and `status` notices a stale report.
                 let _written = directory.write(STATUS, &probes.report(true));
-                TokioRuntime::sleep(REPORT_EVERY).await;
+                TokioRuntime::sleep(REPORT_INTERVAL).await;
             }
         };
         let ended = tokio::select! {
             biased;
             () = stop_requested(stop) => Ok(()),
-            error = standby.follow::<TokioRuntime>() => Err(error.to_string()),
+            error = standby.follow::<TokioRuntime>() => Err(error),
             never = reporting => never,
         };
-        // So that a promotion has less to apply again.
-        let flushed = standby
-            .flush::<TokioRuntime>()
-            .await
-            .map_err(|error| error.to_string());
-        ended
-            .and(flushed)
-            .and(directory.write(STATUS, &probes.report(false)))
+
+        // Both steps are taken even after a failure. The flush leaves less for a promotion to apply again.
+        let flushed = standby.flush::<TokioRuntime>().await;
+        let reported = directory.write(STATUS, &probes.report(false));
+        ended.and(flushed)?;
+        Ok(reported?)
     })
 }
 
-/// The one that the directory has begun with. For a new directory the archive and its key are checked first.
-async fn cluster_to_follow(flags: &Follow, store: &Arc<dyn Store>) -> Result<String, Failure> {
+/// Serves `/metrics`, `/livez` and `/readyz` at an address, in a task of its own.
+async fn serve_probes(
+    address: SocketAddr,
+    probes: &Arc<Probes>,
+) -> Result<(), StandbyCommandError> {
+    let socket =
+        Socket::bind(address, Port::Plain)
+            .await
+            .map_err(|error| StandbyCommandError::Bind {
+                reason: not_bound(address, &error),
+            })?;
+    let recorder = mainstay_ops::install(is_unprintable)
+        .map_err(|reason| StandbyCommandError::Metrics { reason })?;
+
+    let serving = ops::run(socket, CONNECTIONS_MAX, recorder, probes.clone());
+    TokioRuntime::spawn_supervised("ops listener", serving);
+    Ok(())
+}
+
+/// The id of the cluster whose archive is followed. A directory keeps the cluster that it began with. For a new directory,
+/// the archive and its key are checked first.
+async fn cluster_to_follow(
+    flags: &Follow,
+    store: &Arc<dyn Store>,
+) -> Result<String, StandbyCommandError> {
     if let Some(Source { cluster, .. }) = directory::read(&flags.data_dir, SOURCE)? {
         return match &flags.cluster {
-            Some(other) if *other != cluster => Err(format!(
-                "{} follows cluster {cluster}; choose a new directory for cluster {other}",
-                flags.data_dir.display()
-            )),
+            Some(requested) if *requested != cluster => {
+                Err(StandbyCommandError::FollowsOtherCluster {
+                    path: flags.data_dir.clone(),
+                    followed: cluster,
+                    requested: requested.clone(),
+                })
+            }
             _ => Ok(cluster),
         };
     }
-    let (key, text) = (key_of(flags.key_file.as_deref())?, |problem: Problem| {
-        problem.to_string()
-    });
-    let (mut open, mut was_told) = (Vec::from_iter(flags.cluster.clone()), false);
-    while open.is_empty() {
-        open = Archive::open_clusters(Arc::clone(store))
-            .await
-            .map_err(text)?;
-        if open.is_empty() {
-            if !std::mem::replace(&mut was_told, true) {
-                tracing::warn!(
-                    component = "standby",
-                    "no cluster writes there yet; waiting for mainstay backup start"
-                );
-            }
-            TokioRuntime::sleep(LOOK_EVERY).await;
-        }
-    }
-    let cluster = open.first().filter(|_| open.len() == 1).map(String::as_str);
-    let archive = Archive::find(Arc::clone(store), cluster, key)
-        .await
-        .map_err(text)?;
-    archive.end().await.map_err(text)?;
+
+    let key = read_key(flags.key_file.as_deref())?;
+    let candidates = match &flags.cluster {
+        Some(cluster) => vec![cluster.clone()],
+        None => await_open_archives(store).await?,
+    };
+
+    // With several candidates, `find` fails and asks the operator to choose.
+    let cluster = match &candidates[..] {
+        [only] => Some(only.as_str()),
+        _ => None,
+    };
+    let archive = Archive::find(Arc::clone(store), cluster, key).await?;
+    archive.end().await?;
     Ok(archive.cluster().to_owned())
 }
 
+/// Waits until the store has an archive that no promotion has closed. Returns the cluster ids of all such archives.
+async fn await_open_archives(store: &Arc<dyn Store>) -> Result<Vec<String>, Problem> {
+    let mut has_warned = false;
+    loop {
+        let clusters = Archive::open_clusters(Arc::clone(store)).await?;
+        if !clusters.is_empty() {
+            return Ok(clusters);
+        }
+
+        if !has_warned {
+            has_warned = true;
+            tracing::warn!(
+                component = "standby",
+                "no cluster writes there yet; waiting for mainstay backup start"
+            );
+        }
+        TokioRuntime::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The source of the status file, the metrics and the readiness probe.
 struct Probes {
     status: Arc<Mutex<StandbyStatus>>,
+    /// When this process began to follow.
     begun_ns: i64,
 }
 
 impl Probes {
     fn report(&self, is_running: bool) -> Report {
-        let (status, written_ns) = (
-            lock(&self.status).clone(),
-            TokioRuntime::wall_clock().as_nanos(),
-        );
+        let status = lock(&self.status).clone();
+        let written_ns = TokioRuntime::wall_clock().as_nanos();
         Report {
             status,
             begun_ns: self.begun_ns,
@@ -190,9 +222,10 @@ impl Host for Probes {
             restore_point_ns,
             ..
         } = lock(&self.status).clone();
-        // Probes are for everybody, and a problem names the bucket.
-        let problem = (problem.is_some() || restore_point_ns.is_none())
-            .then(|| "see mainstay standby status".into());
+
+        // The probe needs no credentials, so it must not show the problem itself, which may name the bucket.
+        let is_ready = problem.is_none() && restore_point_ns.is_some();
+        let problem = (!is_ready).then(|| "see mainstay standby status".into());
         Box::pin(async {
             Readiness {
                 checks: vec![Check {

@@ -1,6 +1,7 @@
 //! `mainstay standby …`: keeps a data directory current from an archive, and promotes it to a new cluster.
 
 mod directory;
+mod error;
 mod follow;
 mod promote;
 pub mod status;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::Failure;
+pub use self::error::StandbyCommandError;
 use crate::global_flags::Global;
 
 #[derive(Debug, Subcommand)]
@@ -26,8 +27,8 @@ pub enum StandbyCommand {
     Promote(promote::Promote),
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &StandbyCommand) -> Result<(), Failure> {
+/// Runs a `standby` command.
+pub fn run(global: &Global, command: &StandbyCommand) -> Result<(), StandbyCommandError> {
     match command {
         StandbyCommand::Follow(flags) => follow::run(global, flags),
         StandbyCommand::Status { data_dir } => status::run(global, data_dir),

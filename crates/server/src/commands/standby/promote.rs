@@ -1,4 +1,5 @@
-//! `standby promote`: makes a standby's directory that of a new cluster's first node. It can be repeated after any failure.
+//! `standby promote`: turns a standby's directory into that of a new cluster's first node. It can be repeated after any
+//! failure.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,14 +12,12 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_storage_rocksdb::RocksLog;
 
+use super::StandbyCommandError;
 use super::directory::{self, SOURCE, Source, StandbyDirectory};
-use crate::Failure;
 use crate::commands::backup::archive::{absolute, open_store};
 use crate::data_dir::create::{self, ClusterShape};
 use crate::data_dir::{self, Identity, STANDBY};
 use crate::output::{printable, say, tell};
-
-const OFFLINE: &str = "if the archive is lost or out of reach, add --accept-loss --without-archive";
 
 /// Flags of `standby promote`.
 #[derive(Debug, Args)]
@@ -43,17 +42,16 @@ pub struct Promote {
     pub key_file: Option<PathBuf>,
 }
 
-pub fn run(flags: &Promote) -> Result<(), Failure> {
+/// Promotes the standby, and prints what is lost and what to do next.
+pub fn run(flags: &Promote) -> Result<(), StandbyCommandError> {
     let path = &flags.data_dir;
     let directory = StandbyDirectory::lock(path)?;
-    let mut source: Source =
-        directory::read(path, SOURCE)?.ok_or_else(|| StandbyError::NotLoaded.to_string())?;
-    source.key_file = flags
-        .key_file
-        .as_deref()
-        .map(absolute)
-        .transpose()?
-        .or(source.key_file);
+    let mut source: Source = directory::read(path, SOURCE)?.ok_or(StandbyError::NotLoaded)?;
+    if let Some(key_file) = &flags.key_file {
+        source.key_file = Some(absolute(key_file)?);
+    }
+
+    // A single-node server has no name, and always the id 1.
     let name = flags.node_name.clone().unwrap_or_default();
     let node = if name.is_empty() {
         1
@@ -65,83 +63,58 @@ pub fn run(flags: &Promote) -> Result<(), Failure> {
         (true, _) => PromotionMode::AcceptLoss,
         _ => PromotionMode::Planned,
     };
+
     let promotion = TokioRuntime::new(2).block_on(async {
         let store = match mode {
             PromotionMode::WithoutArchive => mainstay_backup_store::empty(&source.address),
-            _ => open_store(&source.address).map_err(|failure| format!("{failure}; {OFFLINE}"))?,
+            _ => open_store(&source.address).map_err(StandbyCommandError::PromotionStore)?,
         };
         let standby = directory.open(&source, store).await?;
+
         if let Some(lease) = standby.lease().filter(|_| flags.accept_loss) {
             tell(format_args!(
                 "the primary has a lease of {} s; unless it is fenced, the promotion waits for its end",
                 lease.as_secs()
             ));
         }
-        // Only an interrupted promotion has left one.
+
+        // A standby has no log of its own, unless an interrupted promotion has left one.
         let _absent = fs::remove_dir_all(path.join("log"));
-        let log = RocksLog::open(&path.join("log")).map_err(|error| error.to_string())?;
+        let log = RocksLog::open(&path.join("log"))?;
         standby
             .allow_replica(flags.allow_replica)
             .promote::<TokioRuntime>(mode, node, &log)
             .await
-            .map_err(explain)
+            .map_err(StandbyCommandError::Promotion)
     })?;
-    let Promotion {
-        level,
-        shards,
-        replicas,
-        ..
-    } = promotion;
-    let identity = create::identity(
-        ClusterShape {
-            name,
-            level,
-            shards,
-            replicas,
-        },
-        node,
-    );
-    data_dir::write_identity(
-        path,
-        &Identity {
-            cluster_id: promotion.cluster_id.clone(),
-            ..identity
-        },
-    )
-    .map_err(|error| data_dir::cannot("write to", path, error))?;
-    // It means nothing beside an identity, so it may stay.
+
+    // With an identity the directory is no standby any more, and a server can start on it.
+    let shape = ClusterShape {
+        name,
+        level: promotion.level,
+        shards: promotion.shards,
+        replicas: promotion.replicas,
+    };
+    let identity = Identity {
+        cluster_id: promotion.cluster_id.clone(),
+        ..create::identity(shape, node)
+    };
+    data_dir::write_identity(path, &identity)
+        .map_err(|error| data_dir::cannot("write to", path, error))?;
+
+    // Beside an identity the standby's files mean nothing, so a failure to remove them is harmless.
     let _removed = fs::remove_dir_all(path.join(STANDBY));
+
     report(flags, &source, &promotion);
     Ok(())
 }
 
-fn explain(error: StandbyError) -> Failure {
-    use mainstay_backup::Problem::{Cold, Damaged, Denied, NoArchive, Unreachable};
-    match error {
-        StandbyError::Closed(cluster) => format!(
-            "another standby was promoted first, to cluster {cluster}; if that one is gone for good, add --accept-loss --without-archive"
-        ),
-        StandbyError::Archive(
-            Unreachable { .. } | Denied { .. } | NoArchive(_) | Cold(_) | Damaged { .. },
-        ) => {
-            format!("{error}; {OFFLINE}")
-        }
-        StandbyError::Replica(_) => format!(
-            "{error}. If you have stopped the primary yourself, or this is its storage under another name, add --allow-replica"
-        ),
-        StandbyError::Gap(_) | StandbyError::Stalled(..) => {
-            format!("{error}. To promote it as it is, add --accept-loss")
-        }
-        error => error.to_string(),
-    }
-}
-
-/// What is lost, and whether the old primary may still work.
+/// Describes what is lost, and whether the old primary may still work.
 fn fate_of_primary(promotion: &Promotion) -> String {
     const LOST: &str = "what the old primary acknowledged after that is lost";
 
-    let is_told = promotion.is_closed && !promotion.is_replica;
-    match (promotion.is_lossless, is_told, promotion.awaited_lease_s) {
+    let is_primary_notified = promotion.is_closed && !promotion.is_replica;
+    match (promotion.is_lossless, is_primary_notified, promotion.awaited_lease_s) {
         (true, true, _) => "nothing is lost, and the old primary stays fenced".into(),
         (true, false, _) => "nothing is lost unless the old primary was released meanwhile. It does not learn of a promotion through a \
                              replica, so never release it"
@@ -160,25 +133,25 @@ fn fate_of_primary(promotion: &Promotion) -> String {
     }
 }
 
+/// Prints the result of the promotion, and the next commands.
 fn report(flags: &Promote, source: &Source, promotion: &Promotion) {
-    let (path, time) = (
-        flags.data_dir.display(),
-        rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns)),
-    );
+    let path = flags.data_dir.display();
+    let time = rfc3339_nanos(Timestamp::from_nanos(promotion.point.taken_ns));
     say(format_args!(
         "{path} is now cluster {}, with cluster {} as of {time}",
         promotion.cluster_id, source.cluster
     ));
     say(fate_of_primary(promotion));
-    promotion
-        .warnings
-        .iter()
-        .for_each(|warning| say(format_args!("warning: {}", printable(warning))));
+
+    for warning in &promotion.warnings {
+        say(format_args!("warning: {}", printable(warning)));
+    }
     for workflow in &promotion.incomplete_workflows {
         say(format_args!(
             "warning: workflow {workflow:?} may lack work that the primary acknowledged"
         ));
     }
+
     let name = flags
         .node_name
         .as_ref()
