@@ -49,7 +49,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "sim/harness",
-        order: "runner → play scale_out → scenario → world → shape → workload → worker → oracle → client
+        order: "runner → play scale_out → scenario → world → shape → workload → scripts → models → worker → oracle → client
             → mutants engine_panic → fault journal ledger observations usage → conventions coverage descriptors violation",
         more: &[],
         circles: &[],

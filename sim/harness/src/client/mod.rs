@@ -5,6 +5,8 @@ pub(crate) mod balancer;
 mod channel;
 pub(crate) mod credentials;
 mod errors;
+pub(crate) mod migrate;
+pub(crate) mod namespace;
 pub(crate) mod tally;
 
 use std::future::Future;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::fault::{Fault, Kind};
 use crate::oracle::repairs;
-use crate::workload::tenants::calls::machines::{self, Order, RowChange};
+use crate::scripts::machines::{self, Order, RowChange};
 use crate::world::World;
 
 thread_local! {

@@ -32,11 +32,12 @@ use mainstay_sim_runtime::{
 
 use crate::fault::timeline::Timeline;
 use crate::ledger::Ledger;
+use crate::models::configuration;
 use crate::mutants::Mutant;
 use crate::oracle::{slots, state_follows_history};
+use crate::scripts;
 use crate::shape::{Extent, Shape};
-use crate::workload::tenants::models::configuration;
-use crate::workload::tenants::{Tenant, calls};
+use crate::workload::tenants::Tenant;
 use crate::{mutants, worker};
 use bucket::Bucket;
 
@@ -144,7 +145,7 @@ impl World {
             level,
             forgets_locks,
             preparation: shape.script.map(|_| {
-                calls::preparation(
+                scripts::preparation(
                     shape
                         .tenants
                         .iter()

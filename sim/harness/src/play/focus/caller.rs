@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use super::driving::on_clients;
-use crate::workload::tenants::models::episode::{Episode, merged, unique};
-use crate::workload::tenants::namespace::{Namespace, back_off};
+use crate::client::namespace::{Namespace, back_off};
+use crate::models::episode::{Episode, merged, unique};
 use crate::world::World;
 
 /// Makes the calls of an [`Episode`], each on the clients' machine. Requests that name no namespace get the caller's.

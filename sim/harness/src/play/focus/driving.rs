@@ -17,10 +17,10 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
 
 use crate::client::WORKFLOW_TYPE;
+use crate::client::namespace::{Namespace, back_off, named_queue, once};
 use crate::oracle::{Run, contracts};
 use crate::violation::{Invariant, ensure, violated};
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{Namespace, back_off, named_queue, once};
 use crate::world::World;
 
 /// A task that a fault has swallowed is soon tried again.

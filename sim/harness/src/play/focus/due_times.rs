@@ -1,13 +1,13 @@
-//! Changes that move a due time, whose effect is then awaited. The cases are in `workload/tenants/models/cases`.
+//! Changes that move a due time, whose effect is then awaited. The cases are in `models/cases`.
 
 use futures_util::future::{join, join_all};
 use mainstay_deployments::Settings;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 
+use crate::models::cases::{CALM_AFTER, DRAINAGE_GRACE, Topic};
 use crate::play::{Report, boot};
 use crate::shape::Shape;
-use crate::workload::tenants::models::cases::{CALM_AFTER, DRAINAGE_GRACE, Topic};
 use crate::world::World;
 
 pub(super) async fn alone(shape: &Shape) -> Report {

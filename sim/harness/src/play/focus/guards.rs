@@ -1,9 +1,9 @@
-//! Refusals with their accepted twins, and booleans of requests sent both ways. The cases are in `workload/tenants/models/cases`.
+//! Refusals with their accepted twins, and booleans of requests sent both ways. The cases are in `models/cases`.
 
 use super::due_times::play_cases;
+use crate::models::cases::{Topic, check_every_boolean_has_a_case};
 use crate::play::{Report, boot};
 use crate::shape::Shape;
-use crate::workload::tenants::models::cases::{Topic, check_every_boolean_has_a_case};
 
 pub(super) async fn alone(shape: &Shape) -> Report {
     check_every_boolean_has_a_case();

@@ -28,10 +28,10 @@ use self::lockstep::{Call, Command, Driver};
 use crate::client::{Client, NAMESPACE};
 use crate::fault::recent;
 use crate::ledger::Ledger;
+use crate::models::configuration;
 use crate::oracle::{balance, log_replay, memory, metrics, replicas_agree, slots};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::configuration;
 use crate::world::{World, engine_bug, membership};
 
 /// So many consecutive seeds play each recorded scenario once.

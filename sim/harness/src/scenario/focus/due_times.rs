@@ -5,10 +5,10 @@ use std::time::Duration;
 use mainstay_base::{Prng, features};
 
 use crate::fault::{Fault, Kind};
+use crate::models::Model;
+use crate::models::cases::{CALM_AFTER, Topic};
 use crate::shape::{Focus, PRODUCTION_VALUE, Shape};
 use crate::worker::Habits;
-use crate::workload::tenants::models::Model;
-use crate::workload::tenants::models::cases::{CALM_AFTER, Topic};
 use crate::workload::tenants::{self, Tenant};
 
 /// One in so many runs of `swarm` has the cases of a topic, unless they are kept apart from one of its features.

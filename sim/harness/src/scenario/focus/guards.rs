@@ -5,8 +5,8 @@ use std::time::Duration;
 use mainstay_base::Prng;
 
 use super::due_times::{add_cases, idle_cluster};
+use crate::models::cases::Topic;
 use crate::shape::{Focus, Shape};
-use crate::workload::tenants::models::cases::Topic;
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     Shape {

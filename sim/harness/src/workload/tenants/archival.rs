@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
-use super::namespace::{Namespace, json, nanos, retry, succeed};
+use crate::client::namespace::{Namespace, json, nanos, retry, succeed};
 use crate::conventions::key_file;
 use crate::violation::{Invariant, ensure};
 

@@ -11,8 +11,8 @@ use mainstay_api::temporal::taskqueue::v1::TaskQueueMetadata;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use tonic::Code;
 
-use super::namespace::{Namespace, back_off, named_queue, once, retry, succeed};
 use crate::client::TASK_QUEUE;
+use crate::client::namespace::{Namespace, back_off, named_queue, once, retry, succeed};
 use crate::conventions::workflow_id;
 use crate::coverage;
 use crate::violation::{Invariant, ensure};

@@ -15,8 +15,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 use tonic::{Code, Status};
 
-use super::namespace::{Namespace, retry, succeed};
 use crate::client::TASK_QUEUE;
+use crate::client::namespace::{Namespace, retry, succeed};
 use crate::conventions::workflow_id;
 use crate::coverage;
 use crate::violation::{Invariant, ensure, violated};

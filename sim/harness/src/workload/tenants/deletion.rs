@@ -8,7 +8,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
 use super::life_cycle::describe;
-use super::namespace::{Namespace, succeed};
+use crate::client::namespace::{Namespace, succeed};
 use crate::client::{CALL_TIMEOUT, insist};
 use crate::violation::{Invariant, ensure};
 

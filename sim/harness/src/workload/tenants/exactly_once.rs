@@ -8,7 +8,7 @@
 //!
 //! The senders' histories grow all the time, so they also show a stale read from a deposed leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -18,8 +18,6 @@ use mainstay_api::temporal::command::v1::command::Attributes;
 use mainstay_api::temporal::command::v1::{Command, StartChildWorkflowExecutionCommandAttributes};
 use mainstay_api::temporal::common::v1::{WorkflowExecution, WorkflowType};
 use mainstay_api::temporal::enums::v1::{CommandType, WorkflowIdReusePolicy};
-use mainstay_api::temporal::history::v1::HistoryEvent;
-use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 use mainstay_base::sync::lock;
@@ -27,12 +25,12 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::Code;
 
-use super::namespace::{Namespace, named_queue, once};
 use crate::client::WORKFLOW_TYPE;
+use crate::client::namespace::{Namespace, named_queue, once};
 use crate::conventions::workflow_id;
-use crate::coverage;
-use crate::violation::{Invariant, ensure, violated};
+use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
+use crate::{coverage, oracle};
 
 /// Each sender has a round so often, on average.
 const ROUND_EVERY: Duration = Duration::from_millis(700);
@@ -109,7 +107,7 @@ impl ExactlyOnce {
         let runs = [stream.senders.clone(), receivers].concat();
         join_all(runs.iter().map(|run| namespace.terminate(run))).await;
         let histories = join_all(runs.iter().map(|run| namespace.history(run))).await;
-        check(&acknowledged.concat(), &lock(&stream.refused), &histories);
+        oracle::exactly_once::check(&acknowledged.concat(), &lock(&stream.refused), &histories);
     }
 }
 
@@ -244,65 +242,4 @@ fn duplicate_child(existing: &WorkflowExecution) -> Command {
     };
     let attributes = Attributes::StartChildWorkflowExecutionCommandAttributes(attributes);
     commands::command(CommandType::StartChildWorkflowExecution, attributes)
-}
-
-/// Each signal is there at most once: once if its sender was told so, and never if it was told of a failure.
-fn check(acknowledged: &[String], refused: &[String], histories: &[Vec<HistoryEvent>]) {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut arrived: Vec<&str> = acknowledged.iter().map(String::as_str).collect();
-    let mut failed: Vec<&str> = Vec::new();
-    for history in histories {
-        let mut sent: BTreeMap<i64, &str> = BTreeMap::new();
-        for event in history {
-            match &event.attributes {
-                Some(Event::WorkflowExecutionSignaledEventAttributes(it)) => {
-                    *counts.entry(&it.signal_name).or_default() += 1;
-                }
-                Some(Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it)) => {
-                    ensure(
-                        !refused.contains(&it.signal_name),
-                        Invariant::Linearizable,
-                        || {
-                            format!(
-                                "the completion that sent {} was answered with NOT_FOUND",
-                                it.signal_name
-                            )
-                        },
-                    );
-                    sent.insert(event.event_id, &it.signal_name);
-                }
-                Some(Event::ExternalWorkflowExecutionSignaledEventAttributes(it)) => {
-                    arrived.extend(sent.get(&it.initiated_event_id));
-                }
-                Some(Event::SignalExternalWorkflowExecutionFailedEventAttributes(it)) => {
-                    failed.extend(sent.get(&it.initiated_event_id).copied());
-                }
-                Some(Event::ChildWorkflowExecutionStartedEventAttributes(it)) => {
-                    let detail = format!(
-                        "{:?} started as a child, and its id was taken",
-                        it.workflow_execution
-                    );
-                    violated(Invariant::ChildrenFollowParents, detail)
-                }
-                _ => {}
-            }
-        }
-    }
-    arrived.retain(|name| !counts.contains_key(name));
-    let repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
-    ensure(
-        arrived.is_empty() && repeated.is_empty(),
-        Invariant::AcknowledgedEffects,
-        || {
-            format!(
-                "of the signals, {arrived:?} are lost, and {repeated:?} are there more than once"
-            )
-        },
-    );
-    failed.retain(|name| counts.contains_key(name));
-    ensure(
-        failed.is_empty(),
-        Invariant::ExternalRequestsArriveOnce,
-        || format!("{failed:?} are told to have failed, and arrived"),
-    );
 }

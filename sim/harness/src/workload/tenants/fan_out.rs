@@ -32,8 +32,8 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tonic::Code;
 
-use super::namespace::{Namespace, back_off, named_queue, retry, succeed};
 use crate::client::WORKFLOW_TYPE;
+use crate::client::namespace::{Namespace, back_off, named_queue, retry, succeed};
 use crate::conventions::workflow_id;
 use crate::fault::outbox_mistakes;
 use crate::oracle::{self, Run};

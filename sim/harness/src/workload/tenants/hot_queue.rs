@@ -17,8 +17,8 @@ use mainstay_runtime::{AsyncRuntime, select2};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use tonic::Code;
 
-use super::namespace::{Namespace, nanos, retry, succeed};
 use super::topology::Topology;
+use crate::client::namespace::{Namespace, nanos, retry, succeed};
 use crate::client::{TASK_QUEUE, is_calm_since};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};

@@ -12,7 +12,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 use tonic::{Code, Status};
 
-use super::namespace::{Namespace, retry, succeed};
+use crate::client::namespace::{Namespace, retry, succeed};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 

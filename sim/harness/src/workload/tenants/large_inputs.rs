@@ -12,8 +12,8 @@ use mainstay_api::temporal::schedule::v1::{
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Prng;
 
-use super::namespace::{Namespace, back_off, named_queue, retry, sorted_ids, succeed};
 use super::schedule_changes::{ScheduleChanges, create, describe};
+use crate::client::namespace::{Namespace, back_off, named_queue, retry, sorted_ids, succeed};
 use crate::violation::{Invariant, ensure};
 
 const ID: &str = "large";

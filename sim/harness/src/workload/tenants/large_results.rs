@@ -13,8 +13,8 @@ use prost::Message;
 use tonic::Code;
 
 use super::large_inputs::input;
-use super::namespace::{Namespace, named_queue, retry, succeed};
 use super::overload::with_header;
+use crate::client::namespace::{Namespace, named_queue, retry, succeed};
 use crate::client::{CALL_TIMEOUT, call, is_calm_since};
 use crate::violation::{Invariant, ensure};
 

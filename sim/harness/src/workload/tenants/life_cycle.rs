@@ -19,7 +19,7 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 use tonic::Code;
 
-use super::namespace::{Namespace, back_off, once, succeed};
+use crate::client::namespace::{Namespace, back_off, once, succeed};
 use crate::client::{CALL_TIMEOUT, TASK_QUEUE, WORKFLOW_TYPE, insist, task_queue};
 use crate::conventions::workflow_id;
 use crate::coverage;

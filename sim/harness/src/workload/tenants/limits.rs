@@ -11,7 +11,7 @@ use mainstay_base::Prng;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::namespace::{Namespace, json, named_queue, retry, sorted_ids, succeed};
+use crate::client::namespace::{Namespace, json, named_queue, retry, sorted_ids, succeed};
 use crate::coverage;
 use crate::violation::{Invariant, ensure, violated};
 

@@ -1,4 +1,5 @@
-//! Tenants: workloads in namespaces of their own, each with its own clients, workers and checks.
+//! Tenants: workloads in namespaces of their own, each with its own clients and workers. A reference model or a
+//! script runs as a tenant, too.
 //!
 //! They work while faults strike, so any call may fail, or take effect late and without an answer. Hence their requests
 //! are idempotent, and their workflows have no time-out that a wrong clock could bring forward. A tenant ends by itself
@@ -7,8 +8,6 @@
 mod activities;
 mod archival;
 mod backlog;
-pub(crate) mod calls;
-mod chain_model;
 mod closing;
 mod deletion;
 mod exactly_once;
@@ -20,11 +19,8 @@ mod large_inputs;
 mod large_results;
 mod life_cycle;
 mod limits;
-mod list_filters;
 mod migration;
-pub(crate) mod models;
 pub(super) mod moving_slots;
-pub(crate) mod namespace;
 pub(crate) mod nexus;
 mod overload;
 mod priorities;
@@ -34,7 +30,6 @@ mod search_attributes;
 mod signal_order;
 pub(crate) mod split_work;
 mod teams;
-
 mod time_skipping;
 mod topology;
 mod waiters;
@@ -46,10 +41,16 @@ use mainstay_base::{Prng, features};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
+use crate::client::migrate;
+use crate::client::namespace::{self, Namespace};
+use crate::conventions::nexus::CALLERS;
+use crate::conventions::{ACTIVITIES_NAMESPACE, small_limits};
 use crate::fault::outbox_mistakes;
+use crate::models::Model;
+use crate::models::chain::ChainModel;
+use crate::scripts;
 use crate::violation::{Invariant, ensure};
 use activities::Activities;
-use chain_model::ChainModel;
 use closing::Closing;
 use exactly_once::ExactlyOnce;
 use fan_out::FanOut;
@@ -58,8 +59,6 @@ use invalid_operations::InvalidOperations;
 use large_inputs::LargeInputs;
 use life_cycle::LifeCycle;
 use limits::Limits;
-use models::Model;
-use namespace::Namespace;
 use nexus::Nexus;
 use overload::Overload;
 use priorities::Priorities;
@@ -68,7 +67,6 @@ use schedule_changes::ScheduleChanges;
 use search_attributes::SearchAttributes;
 use signal_order::SignalOrder;
 use teams::Teams;
-
 use time_skipping::TimeSkipping;
 use waiters::Waiters;
 
@@ -167,8 +165,8 @@ impl Kind {
             Self::ScheduleChanges(_) => "schedule-changes",
             Self::ExactlyOnce(_) => "exactly-once",
             Self::Closing(_) => "closing",
-            Self::Nexus(_) => nexus::CALLERS,
-            Self::Activities(_) => activities::NAMESPACE,
+            Self::Nexus(_) => CALLERS,
+            Self::Activities(_) => ACTIVITIES_NAMESPACE,
 
             Self::TimeSkipping(_) => "time-skipping",
             Self::LargeInputs(_) => "large-inputs",
@@ -440,7 +438,7 @@ impl Tenant {
                 .await
             }
             Kind::Migration => {
-                for name in [self.kind.name(), migration::TARGET] {
+                for name in [self.kind.name(), migrate::TARGET] {
                     deletion::delete_namespace(&Namespace::new(name, addresses.clone()), false)
                         .await;
                 }
@@ -464,7 +462,7 @@ impl Tenant {
     #[must_use]
     pub fn own_limits(&self) -> Option<(String, mainstay_base::Limits)> {
         if matches!(&self.kind, Kind::Generated(it) if it.has_small_limits) {
-            return Some((self.kind.name().into(), generated::small_limits()));
+            return Some((self.kind.name().into(), small_limits()));
         }
         let Kind::Limits(limits) = &self.kind else {
             return None;
@@ -539,7 +537,7 @@ impl Tenant {
             Kind::Archival => return archival::work(&namespace).await,
             Kind::Generated(it) => return it.work(&namespace).await,
             Kind::Model(it) => return it.work(&namespace).await,
-            Kind::Calls(script) => return calls::work(&namespace, &script).await,
+            Kind::Calls(script) => return scripts::play(&namespace, &script).await,
         }
         let running = namespace.list("ExecutionStatus = 'Running'", 100).await;
         ensure(running.is_empty(), Invariant::AcknowledgedEffects, || {

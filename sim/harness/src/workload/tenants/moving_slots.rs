@@ -13,7 +13,7 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_base::Slot;
 use mainstay_sim_runtime::{draw, marks};
 
-use super::namespace::{Namespace, succeed};
+use crate::client::namespace::{Namespace, succeed};
 use crate::violation::{Invariant, ensure};
 
 /// A writer stops after so many signals, since faults may delay a split for long.

@@ -11,8 +11,8 @@ use mainstay_sim_runtime::draw;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
-use super::namespace::{Namespace, ids, once, sorted_ids};
 use crate::client::call;
+use crate::client::namespace::{Namespace, ids, once, sorted_ids};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 

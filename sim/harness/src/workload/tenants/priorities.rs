@@ -11,8 +11,8 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
 use super::backlog::Backlog;
-use super::namespace::Namespace;
 use super::topology::Topology;
+use crate::client::namespace::Namespace;
 use crate::coverage;
 use crate::fault::recent;
 use crate::violation::{Invariant, ensure};

@@ -13,8 +13,8 @@ use mainstay_base::Prng;
 use mainstay_sim_runtime::trace;
 
 use super::backlog::Backlog;
-use super::namespace::{Namespace, back_off, succeed};
 use super::topology::Topology;
+use crate::client::namespace::{Namespace, back_off, succeed};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 

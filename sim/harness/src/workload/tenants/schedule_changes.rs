@@ -18,7 +18,7 @@ use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 
-use super::namespace::{Namespace, back_off, nanos, succeed};
+use crate::client::namespace::{Namespace, back_off, nanos, succeed};
 use crate::client::task_queue;
 use crate::coverage;
 use crate::violation::{Invariant, ensure};

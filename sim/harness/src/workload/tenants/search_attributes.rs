@@ -15,10 +15,10 @@ use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_base::Prng;
 use mainstay_sim_runtime::draw;
 
-use super::list_filters::{Cells, Filter, Value};
-use super::namespace::{Namespace, ids, json, named_queue, nanos, pick, sorted_ids};
+use crate::client::namespace::{Namespace, ids, json, named_queue, nanos, pick, sorted_ids};
 use crate::client::{TASK_QUEUE, WORKFLOW_TYPE};
 use crate::coverage;
+use crate::models::list_filters::{Cells, Filter, Value};
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands::complete;
 

@@ -27,7 +27,7 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
-use super::namespace::{Namespace, once, retry, succeed};
+use crate::client::namespace::{Namespace, once, retry, succeed};
 use crate::client::{TASK_QUEUE, decode};
 use crate::conventions::{payloads, text};
 use crate::coverage;

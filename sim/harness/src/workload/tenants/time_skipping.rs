@@ -23,7 +23,7 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::namespace::{Namespace, nanos, retry, succeed};
+use crate::client::namespace::{Namespace, nanos, retry, succeed};
 use crate::client::{TASK_QUEUE, task_queue};
 use crate::conventions::{payloads, text};
 use crate::coverage;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use mainstay_api::admin::{GetClusterStatusRequest, NodeStatus};
 
-use super::namespace::{Namespace, succeed};
+use crate::client::namespace::{Namespace, succeed};
 
 /// The members and leaders of a cluster at rest. If two are equal, neither changed in between: terms and the epoch only
 /// grow, and each process has its own incarnation.

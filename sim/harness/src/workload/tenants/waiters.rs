@@ -12,7 +12,7 @@ use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
-use super::namespace::{Namespace, back_off, once, succeed};
+use crate::client::namespace::{Namespace, back_off, once, succeed};
 use crate::client::{POLL_TIMEOUT, decode};
 use crate::coverage;
 use crate::violation::{Invariant, ensure};

@@ -5,9 +5,9 @@ use mainstay_base::limits::LIST_PAGE_SIZE_MAX;
 use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 
+use crate::models::episode::{items, merged};
 use crate::play::focus::caller::{Caller, data_of};
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::episode::{items, merged};
 
 /// The names of all items begin with it. A list may have others, which do not count.
 const PREFIX: &str = "listed-";

@@ -14,12 +14,12 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw};
 use serde_json::json;
 
 use super::caller::{Caller, within};
+use crate::client::namespace::pick;
 use crate::fault::recent;
 use crate::oracle::replicas_agree;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
 use crate::violation::{Invariant, violated};
-use crate::workload::tenants::namespace::pick;
 use crate::world::{World, membership};
 use lists::Lists;
 use workflows::Workflow;

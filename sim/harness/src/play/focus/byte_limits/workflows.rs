@@ -6,9 +6,9 @@ use futures_util::future::join_all;
 use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 
+use crate::models::episode::{command, items, unique};
 use crate::play::focus::caller::{Caller, data_of};
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::episode::{command, items, unique};
 
 /// A workflow that has completed.
 pub(super) struct Workflow {

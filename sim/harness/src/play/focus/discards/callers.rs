@@ -18,13 +18,13 @@ use mainstay_base::sync::lock;
 use mainstay_sim_runtime::{draw, trace};
 use tonic::{Code, Status};
 
+use crate::client::namespace::{Namespace, back_off, once, retry, succeed};
 use crate::conventions::workflow_id;
 use crate::engine_panic;
 use crate::oracle;
 use crate::play::focus::driving;
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{Namespace, back_off, once, retry, succeed};
 
 /// The numbers of the workflows. The usual workload has lower ones. The neighbour comes first, since the first
 /// entity of an entry is blamed when no culprit is found.

@@ -15,13 +15,13 @@ use super::callers::{Callers, Target, Told, VICTIM};
 use super::plan::{Absence, Fix, Intervention, Moment, Plan};
 use super::{replays, replicas};
 use crate::client::Client;
+use crate::client::namespace::pick;
 use crate::conventions::workflow_id;
 use crate::fault::timeline::Scope;
 use crate::fault::{Kind, recent};
 use crate::play::focus::driving::{await_no_lack, elections, next_reach, on_clients, within};
 use crate::scenario::backup;
 use crate::violation::{Invariant, ensure, violated};
-use crate::workload::tenants::namespace::pick;
 use crate::world::{World, engine_bug, membership};
 
 /// Long enough for an election.

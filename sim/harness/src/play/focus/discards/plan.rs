@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use mainstay_sim_runtime::{Crash, draw};
 
+use crate::client::namespace::pick;
 use crate::fault::Kind;
-use crate::workload::tenants::namespace::pick;
 
 /// A removal gives up a silent voter after about this time.
 const REMOVAL_WAITS: Duration = Duration::from_secs(300);

@@ -14,11 +14,11 @@ use mainstay_sim_runtime::{Crash, SimRuntime, draw, marks, trace};
 
 use super::callers::Target;
 use super::{AGREED_WITHIN, Stage, inject, replicas};
+use crate::client::namespace::pick;
 use crate::fault::timeline::Scope;
 use crate::fault::{Kind, TARGETS, recent};
 use crate::play::focus::driving::{await_no_lack, next_reach, reporter};
 use crate::violation::Invariant;
-use crate::workload::tenants::namespace::pick;
 use crate::world::World;
 
 /// The next change of a move begins within this time.

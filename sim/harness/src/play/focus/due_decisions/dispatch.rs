@@ -9,9 +9,9 @@ use mainstay_sim_runtime::{SimRuntime, marks};
 use serde_json::{Value, json};
 
 use super::{CalmCluster, NAMESPACE, demand};
+use crate::models::episode::{command, items, merged, unique};
 use crate::play::focus::caller::Caller;
 use crate::violation::{Invariant, ensure, violated};
-use crate::workload::tenants::models::episode::{command, items, merged, unique};
 
 /// A worker counts as gone so long after its last poll, with a margin.
 const GONE_AFTER: Duration = Duration::from_secs(11);

@@ -29,11 +29,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, trace};
 
 use super::caller::Caller;
+use crate::models::episode::unique;
 use crate::oracle::slots;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
 use crate::violation::{Invariant, violated};
-use crate::workload::tenants::models::episode::unique;
 use crate::world::{World, membership};
 
 const NAMESPACE: &str = "due-decisions";

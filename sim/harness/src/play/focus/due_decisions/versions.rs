@@ -8,8 +8,8 @@ use mainstay_sim_runtime::SimRuntime;
 use serde_json::{Value, json};
 
 use super::{CalmCluster, demand};
+use crate::models::episode::unique;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::episode::unique;
 
 const DEPLOYMENT: &str = "draining";
 const GRACE: Duration = Duration::from_secs(1);

@@ -17,9 +17,9 @@ use super::driving::{await_no_lack, elections, limit_entries, next_reach, on_cli
 use crate::fault::{Fault, Kind, TARGETS, recent};
 use crate::play::{Report, boot, patiently};
 
+use crate::client::namespace::{pick, retry};
 use crate::shape::Shape;
 use crate::violation::Invariant;
-use crate::workload::tenants::namespace::{pick, retry};
 use crate::world::{World, engine_bug};
 use contract::Contract;
 use traffic::Traffic;

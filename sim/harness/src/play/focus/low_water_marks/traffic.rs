@@ -17,13 +17,13 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 use mainstay_sim_runtime::draw;
 
+use crate::client::namespace::{Namespace, pick};
 use crate::conventions::{payloads, workflow_id};
 use crate::fault::outbox_mistakes;
 use crate::oracle::{self, Run};
 use crate::play::focus::driving;
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{Namespace, pick};
 
 pub(super) const NAMESPACE: &str = "low-water-marks";
 /// Workflows are numbered: first the receivers that are there from the beginning, then the late ones, then the senders.

@@ -9,12 +9,12 @@ use mainstay_sim_runtime::net::{self, Effect, Rule, RuleId};
 use mainstay_sim_runtime::{Crash, SimRuntime, draw, trace};
 use serde_json::json;
 
+use crate::client::namespace::pick;
 use crate::fault::recent::{self, Disturbance};
 use crate::fault::timeline::{Impairment, Scope};
+use crate::models::episode::unique;
 use crate::play::focus::caller::Caller;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::episode::unique;
-use crate::workload::tenants::namespace::pick;
 use crate::world::World;
 
 /// Entries that may be on their way to a node when it leaves, and that it gets when it returns.

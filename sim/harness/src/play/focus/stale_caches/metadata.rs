@@ -8,10 +8,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use serde_json::{Value, json};
 
+use crate::client::namespace::pick;
+use crate::models::episode::{items, merged, unique};
 use crate::play::focus::caller::Caller;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::models::episode::{items, merged, unique};
-use crate::workload::tenants::namespace::pick;
 
 const NAMESPACES: [&str; 2] = ["cached-a", "cached-b"];
 const ENDPOINTS: [&str; 2] = ["cached-a", "cached-b"];

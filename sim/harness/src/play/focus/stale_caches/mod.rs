@@ -28,12 +28,12 @@ use serde_json::{Value, json};
 
 use super::caller::{Caller, within};
 use crate::client::NAMESPACE;
+use crate::client::namespace::pick;
 use crate::fault::recent;
 use crate::oracle::memory;
 use crate::play::{Report, boot};
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure, violated};
-use crate::workload::tenants::namespace::pick;
 use crate::world::{World, membership};
 use absence::Absence;
 use cluster_changes::ClusterChanges;

@@ -4,8 +4,8 @@ use mainstay_api::temporal::common::v1::ActivityType;
 use mainstay_api::temporal::workflowservice::v1 as api;
 
 use super::{NAMESPACE, START_TO_CLOSE};
+use crate::client::namespace::{Namespace, named_queue, succeed};
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::namespace::{Namespace, named_queue, succeed};
 
 const ID: &str = "reused";
 

@@ -10,8 +10,8 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::SimRuntime;
 
-use super::super::namespace::{Namespace, named_queue, retry, succeed};
 use super::{Fate, Job, NAMESPACE, change, outcome, start};
+use crate::client::namespace::{Namespace, named_queue, retry, succeed};
 use crate::coverage;
 
 const QUEUE: &str = "watched";

@@ -1,7 +1,6 @@
 //! Standalone activities and those of workflows share a task queue with concurrency limits, while attempts end in every way there is.
 
 mod late_retry;
-mod ledger;
 mod lost_worker;
 mod workers;
 
@@ -24,13 +23,13 @@ use mainstay_base::{Prng, features};
 use mainstay_runtime::{AsyncRuntime, Instant};
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
-use super::namespace::{Namespace, json, named_queue, retry, succeed};
 use super::topology::Topology;
+use crate::client::namespace::{Namespace, json, named_queue, retry, succeed};
+use crate::conventions::ACTIVITIES_NAMESPACE as NAMESPACE;
 use crate::coverage;
+use crate::oracle::attempts::Ledger;
 use crate::violation::{Invariant, ensure};
-use ledger::Ledger;
 
-pub(super) const NAMESPACE: &str = "activities";
 const QUEUE: &str = "limited";
 const START_TO_CLOSE: Duration = Duration::from_secs(6);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -159,7 +158,11 @@ impl Activities {
             ..change()
         };
         succeed!(namespace, admin.set_task_queue_limits, limits);
-        let ledger = Ledger::new(self.max_running, self.max_running_per_key);
+        let ledger = Ledger::new(
+            self.max_running,
+            self.max_running_per_key,
+            Fate::Ruled.name(),
+        );
         let clients = async {
             let standalone = join_all(
                 self.standalone

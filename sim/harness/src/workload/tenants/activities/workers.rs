@@ -13,11 +13,11 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
-use super::super::namespace::{Namespace, json, named_queue, once, retry, succeed};
-use super::ledger::Ledger;
 use super::{Fate, Job, NAMESPACE, QUEUE, START_TO_CLOSE, retry_policy};
 use crate::client::TASK_QUEUE;
+use crate::client::namespace::{Namespace, json, named_queue, once, retry, succeed};
 use crate::coverage;
+use crate::oracle::attempts::Ledger;
 use crate::violation::{Invariant, ensure};
 
 /// Never returns.

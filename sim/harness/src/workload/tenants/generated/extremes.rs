@@ -3,7 +3,7 @@
 use prost::encoding::{double, float, message, uint64};
 use prost_reflect::{FieldDescriptor, Kind};
 
-use crate::workload::tenants::namespace::pick;
+use crate::client::namespace::pick;
 
 /// The most whose nanoseconds fit 64 bits, the last of the year 9999, and the longest valid duration.
 const LARGE_SECONDS: [i64; 4] = [

@@ -13,9 +13,9 @@ use tonic::Code;
 use super::messages::{Generator, Memory};
 use super::vocabulary::{NEVER, has};
 use super::{DEADLINE, Generated};
+use crate::client::namespace::Namespace;
 use crate::client::passing;
 use crate::descriptors::METHODS;
-use crate::workload::tenants::namespace::Namespace;
 
 const REFUSED: &str = include_str!("../../../../refused-fields.txt");
 /// Before a case that is refused or not, depending on the other fields.

@@ -16,8 +16,9 @@ use prost_reflect::{
 };
 
 use super::vocabulary::{self, NEVER, REQUIRED, VARIED, has};
-use super::{Generated, extremes, small_limits, texts};
-use crate::workload::tenants::namespace::{json, pick};
+use super::{Generated, extremes, texts};
+use crate::client::namespace::{json, pick};
+use crate::conventions::small_limits;
 
 const DEPTH_MAX: u32 = 7;
 const REMEMBERED: [&str; 5] = [

@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select};
 use mainstay_api::temporal::workflowservice::v1 as api;
+use mainstay_base::Prng;
 use mainstay_base::sync::lock;
-use mainstay_base::{Limits, Prng};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw, trace};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use tonic::Code;
 
-use super::namespace::{Namespace, pick, retry, succeed};
+use crate::client::namespace::{Namespace, pick, retry, succeed};
 use crate::client::{decode, passing};
 use crate::descriptors::METHODS;
 use crate::oracle::event_grammar;
@@ -105,23 +105,6 @@ pub(super) const TOPICS: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-
-/// Limits that generated requests exceed now and then.
-pub(super) fn small_limits() -> Limits {
-    Limits {
-        blob_size: 300,
-        history_size: 20_000,
-        history_count_suggest: 10,
-        attribute_count: 2,
-        attribute_size: 100,
-        attributes_size: 150,
-        summary_size: 100,
-        details_size: 200,
-        batch_jobs: 2,
-        signal_backlinks_size: 30,
-        ..Limits::default()
-    }
-}
 
 /// These change the whole cluster or end the namespace. Scenarios with oracles for them call them. A repair of a message
 /// that was not lost would deliver it twice.

@@ -3,7 +3,7 @@
 use mainstay_api::temporal::enums::v1::IndexedValueType as Type;
 use mainstay_sim_runtime::draw;
 
-use crate::workload::tenants::namespace::pick;
+use crate::client::namespace::pick;
 
 /// Alternatives, each between two `¦`.
 type Choices = &'static str;

@@ -7,7 +7,7 @@ use mainstay_sim_runtime::draw;
 use prost_reflect::FieldDescriptor;
 
 use super::NAMESPACE;
-use crate::workload::tenants::namespace::{RETENTION, pick};
+use crate::client::namespace::{RETENTION, pick};
 
 /// Each is `field`, or `Message.field`.
 type Fields = LazyLock<BTreeSet<&'static str>>;

@@ -1,6 +1,5 @@
 //! A namespace with workflows and a schedule moves to another namespace, or the move is aborted. Either way all its work is done once.
 
-pub(super) mod command;
 mod settings;
 mod workers;
 
@@ -23,15 +22,14 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::Code;
 
-use super::models::episode::Episode;
-use super::namespace::{Namespace, named_queue, once, pick, retry, sorted_ids, succeed};
+use crate::client::migrate::{Step, TARGET, migrate};
+use crate::client::namespace::{Namespace, named_queue, once, pick, retry, sorted_ids, succeed};
 use crate::client::task_queue;
 use crate::conventions::payloads;
+use crate::models::episode::Episode;
 use crate::violation::{Invariant, ensure};
-use command::{Step, migrate};
 use workers::{Ledger, Workers, signals};
 
-pub(super) const TARGET: &str = "migrated";
 const ACTIONS: usize = 8;
 const SCHEDULED: &str = "WorkflowType = 'scheduled'";
 

@@ -4,9 +4,7 @@ use mainstay_sim_runtime::draw;
 use serde_json::{Value, json};
 
 use super::check;
-use crate::workload::tenants::models::episode::{
-    Episode, NEVER, expect, merged, one_in, payloads, unique,
-};
+use crate::models::episode::{Episode, NEVER, expect, merged, one_in, payloads, unique};
 
 /// Reads, each with the pattern of its answer.
 pub(super) type Expectations = Vec<(&'static str, Value, Value)>;

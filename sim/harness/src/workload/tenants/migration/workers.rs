@@ -35,11 +35,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::{Code, Status};
 
+use crate::client::namespace::{Namespace, named_queue, retry, succeed};
 use crate::client::{TASK_QUEUE, WORKFLOW_TYPE, task_queue};
 use crate::conventions::{payloads, text};
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{Namespace, named_queue, retry, succeed};
 
 pub(super) const OUTSIDE_TIMEOUT: Duration = Duration::from_secs(25);
 

@@ -4,7 +4,6 @@
 //! Workers decide by histories alone and the oracle reads nothing else, so both also work on a cluster that was restored from a backup.
 
 mod operation_kinds;
-mod oracle;
 pub(crate) mod quorum_loss;
 mod workers;
 
@@ -22,68 +21,15 @@ use mainstay_base::Prng;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
-use super::namespace::{Namespace, json, succeed};
+use crate::client::namespace::{Namespace, json, succeed};
 use crate::client::{CALL_TIMEOUT, TASK_QUEUE, insist};
 use crate::conventions::PARTNER;
-use crate::coverage;
-pub(super) use oracle::{Outcome, ended, text};
+use crate::conventions::nexus::{Behaviour, CALLER, CALLERS, HANDLERS};
+use crate::{coverage, oracle};
 
-/// The namespace of the callers, and that of the handlers. Both clusters have both.
-pub(super) const CALLERS: &str = "nexus";
-pub(super) const HANDLERS: &str = "nexus-handlers";
 /// The endpoints of the handlers in the caller's cluster, and in the other one.
 const LOCAL: &str = "local";
 const REMOTE: &str = "remote";
-
-/// What a handler does. It is the operation's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum Behaviour {
-    Answers,
-    Fails,
-    /// With a workflow, as the next three.
-    Completes,
-    ContinuesAsNew,
-    FailsLater,
-    /// The caller cancels it.
-    AwaitsCancellation,
-    /// All such operations of a caller attach their callbacks to one workflow.
-    Shares,
-    /// It starts and is never heard of again, so it times out. It may start a workflow that has no callback.
-    Vanishes,
-    /// The system endpoint signals a workflow.
-    Signals,
-    /// With an update of a workflow.
-    Updates,
-    /// With a standalone activity.
-    RunsActivity,
-}
-
-impl Behaviour {
-    const ALL: [Self; 11] = [
-        Self::Answers,
-        Self::Fails,
-        Self::Completes,
-        Self::ContinuesAsNew,
-        Self::FailsLater,
-        Self::AwaitsCancellation,
-        Self::Shares,
-        Self::Vanishes,
-        Self::Signals,
-        Self::Updates,
-        Self::RunsActivity,
-    ];
-
-    fn name(self) -> String {
-        format!("{self:?}")
-    }
-
-    fn named(name: &str) -> Self {
-        Self::ALL
-            .into_iter()
-            .find(|it| it.name() == name)
-            .unwrap_or(Self::Signals)
-    }
-}
 
 /// One operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -120,6 +66,13 @@ pub struct Nexus {
 struct Side {
     callers: Namespace,
     handlers: Namespace,
+}
+
+/// Waits until the workflows and operations of these clusters have ended, and hands them to the oracle.
+async fn await_and_check(sides: &[&Side]) {
+    let callers: Vec<_> = sides.iter().map(|side| &side.callers).collect();
+    let handlers: Vec<_> = sides.iter().map(|side| &side.handlers).collect();
+    oracle::nexus::await_and_check(&callers, &handlers).await;
 }
 
 impl Nexus {
@@ -200,7 +153,7 @@ impl Nexus {
                     .map(|(number, caller)| side_of(caller).call(number, caller)),
             )
             .await;
-            oracle::await_and_check(&sides).await;
+            await_and_check(&sides).await;
         };
         select(
             pin!(calling),
@@ -240,11 +193,7 @@ impl Nexus {
         {
             mainstay_base::sometimes!("nexus: callers go on in a restored cluster");
         }
-        select(
-            pin!(oracle::await_and_check(&[&side])),
-            pin!(workers::run(&side)),
-        )
-        .await;
+        select(pin!(await_and_check(&[&side])), pin!(workers::run(&side))).await;
     }
 }
 
@@ -276,7 +225,7 @@ impl Side {
         let plan = json(serde_json::to_string(&caller.calls).expect("a plan is JSON"));
         let request = api::StartWorkflowExecutionRequest {
             workflow_type: Some(WorkflowType {
-                name: workers::CALLER.into(),
+                name: CALLER.into(),
             }),
             input: Some(Payloads {
                 payloads: vec![plan],

@@ -8,8 +8,8 @@ use mainstay_api::temporal::update::v1::{Input, Meta, Request, WaitPolicy};
 use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_sim_runtime::draw;
 
-use super::super::namespace::{Namespace, json, once, succeed};
 use super::Behaviour;
+use crate::client::namespace::{Namespace, json, once, succeed};
 use crate::client::task_queue;
 use crate::conventions::payloads;
 use crate::coverage;

@@ -18,9 +18,11 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_sim_runtime::{SimRuntime, draw};
 
-use super::super::namespace::{Namespace, ids, succeed};
-use super::{Behaviour, CALLERS, Call, Caller, HANDLERS, LOCAL, REMOTE, Side, oracle, workers};
+use super::{
+    Behaviour, CALLERS, Call, Caller, HANDLERS, LOCAL, REMOTE, Side, await_and_check, workers,
+};
 use crate::client::TASK_QUEUE;
+use crate::client::namespace::{Namespace, ids, succeed};
 
 /// The callers of one round.
 const CALLER_COUNT: usize = 5;
@@ -163,7 +165,7 @@ impl Users {
             for workflow_id in ids(&handlers.list(query, 100).await) {
                 terminate(handlers, workflow_id).await;
             }
-            oracle::await_and_check(&[&self.0]).await;
+            await_and_check(&[&self.0]).await;
         };
         select(pin!(finishing), pin!(workers::run(&self.0))).await;
     }

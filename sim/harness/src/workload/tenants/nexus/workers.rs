@@ -27,16 +27,14 @@ use mainstay_nexus::{header, link, system};
 use mainstay_sim_runtime::draw;
 use tonic::Code;
 
-use super::super::namespace::{Namespace, json, once, retry, succeed};
-use super::oracle::{ended, result_of, text};
 use super::{Behaviour, CALLERS, Call, Side};
+use crate::client::namespace::{Namespace, json, once, retry, succeed};
 use crate::client::{TASK_QUEUE, decode, task_queue};
+use crate::conventions::nexus::{CALLER, ended, result_of, text};
 use crate::coverage;
 use crate::worker::progress::Progress;
 use crate::worker::updates::Answers;
 
-/// The type of callers. That of any other workflow is the [`Behaviour`] of its operation.
-pub(super) const CALLER: &str = "caller";
 pub(super) const SERVICE: &str = "service";
 const POLLERS: usize = 2;
 

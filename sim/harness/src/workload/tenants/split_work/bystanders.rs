@@ -14,9 +14,9 @@ use mainstay_sim_runtime::draw;
 use tonic::Code;
 
 use super::Site;
+use crate::client::namespace::{pick, retry, sorted_ids, succeed};
 use crate::client::{WORKFLOW_TYPE, task_queue};
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::namespace::{pick, retry, sorted_ids, succeed};
 use crate::workload::tenants::schedule_changes;
 
 /// So many workflows move, and as many stay.

@@ -18,7 +18,7 @@ use mainstay_sim_runtime::draw;
 use tokio::sync::Semaphore;
 
 use super::deletion;
-use super::namespace::{Namespace, succeed};
+use crate::client::namespace::{Namespace, succeed};
 use crate::conventions::workflow_id;
 use crate::oracle;
 use bystanders::Bystanders;

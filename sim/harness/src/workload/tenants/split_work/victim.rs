@@ -9,9 +9,9 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::workflowservice::v1 as api;
 
 use super::Site;
+use crate::client::namespace::{back_off, once};
 use crate::conventions::workflow_id;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::namespace::{back_off, once};
 
 /// The bug goes by the workflow id alone, and writers have lower numbers.
 const FIRST_NUMBER: u64 = 1_000_000;

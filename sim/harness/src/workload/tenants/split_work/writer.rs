@@ -16,11 +16,11 @@ use prost::Message;
 use tonic::Code;
 
 use super::Site;
+use crate::client::namespace::{back_off, named_queue, once, pick, retry, succeed};
 use crate::conventions::workflow_id;
 use crate::oracle::Run;
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{back_off, named_queue, once, pick, retry, succeed};
 
 /// A task that a fault has swallowed is soon tried again.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
 //! What one team tries, with its own keys, to change the other's workflows. What must be refused at once is judged here, and what
-//! the server would do later by `oracle`.
+//! the server would do later by `oracle::teams`.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,13 @@ use mainstay_sim_runtime::draw;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::super::namespace::{Namespace, json, retry, succeed};
-use super::oracle::must;
-use super::team::{self, Caller, PRIVATE, Team, current, pause};
+use super::team::{self, Team, current};
 use super::workers::{self, CANCEL_SIGNAL, COMPLETES, completion_callback};
+use crate::client::namespace::{Namespace, json, retry, succeed};
 use crate::client::{Bearer, TASK_QUEUE};
+use crate::conventions::teams::{Caller, PRIVATE, pause};
 use crate::coverage;
+use crate::oracle::teams::must;
 
 /// How many direct calls a team tries.
 const DIRECT_CALLS: usize = 12;

@@ -2,7 +2,6 @@
 //! do so only through the Nexus endpoint that it is allowed to call.
 
 mod intrusions;
-mod oracle;
 mod reused_name;
 mod team;
 mod workers;
@@ -12,7 +11,8 @@ use std::pin::pin;
 use futures_util::future::{join, join_all, select};
 use mainstay_base::Prng;
 
-use super::namespace::Namespace;
+use crate::client::namespace::Namespace;
+use crate::oracle;
 use intrusions::Intrusion;
 use team::Team;
 
@@ -65,7 +65,11 @@ impl Teams {
             join(join_all(intruding), reusing).await;
 
             join(a.end_work(), b.end_work()).await;
-            join(oracle::check(&a), oracle::check(&b)).await;
+            join(
+                oracle::teams::check(&a.reader, OTHER_NAMESPACE),
+                oracle::teams::check(&b.reader, NAMESPACE),
+            )
+            .await;
         };
         select(pin!(story), pin!(join(workers::run(&a), workers::run(&b)))).await;
     }

@@ -12,12 +12,13 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::Code;
 
 use super::super::life_cycle;
-use super::super::namespace::{Namespace, once, retry, succeed};
-use super::oracle::must;
-use super::team::{PRIVATE, current, pause};
+use super::team::current;
 use super::workers::find;
+use crate::client::namespace::{Namespace, once, retry, succeed};
 use crate::client::{Bearer, credentials, passing};
+use crate::conventions::teams::{PRIVATE, pause};
 use crate::coverage;
+use crate::oracle::teams::must;
 
 const REUSED: &str = "team-reused";
 const OWNER_GRANTS: [&str; 2] = ["team-reused:admin", "team-a:read"];

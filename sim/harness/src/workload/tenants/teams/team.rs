@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstay_api::admin::SetNexusCallersRequest;
@@ -11,51 +10,12 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::nexus::v1::endpoint_target::{External, Variant, Worker};
 use mainstay_api::temporal::workflowservice::v1 as api;
-use mainstay_runtime::AsyncRuntime;
-use mainstay_sim_runtime::{SimRuntime, draw};
 use tonic::Code;
 
-use super::super::namespace::{Namespace, json, retry, succeed};
 use super::workers::{CALLS, CANCEL_SIGNAL, END_SIGNAL, WAITS};
+use crate::client::namespace::{Namespace, json, retry, succeed};
 use crate::client::{Bearer, TASK_QUEUE, credentials};
-
-/// The workflow that has nothing to do with Nexus.
-pub(super) const PRIVATE: &str = "private";
-
-/// A workflow that calls one Nexus operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
-    /// Calls its own team's endpoint, and awaits the result.
-    Internal,
-    /// Calls the other team's endpoint, and awaits the result.
-    Awaiting,
-    /// Calls the other team's endpoint, and cancels the operation. That is the change that a team may cause in the other one.
-    Canceling,
-    /// Calls the other team's endpoint. A forged copy of its history may replace it.
-    Replaceable,
-}
-
-impl Caller {
-    pub(super) const ALL: [Self; 4] = [
-        Self::Internal,
-        Self::Awaiting,
-        Self::Canceling,
-        Self::Replaceable,
-    ];
-
-    pub(super) fn workflow_id(self) -> String {
-        format!("{self:?}")
-    }
-
-    /// The id of the workflow that the handler starts for this caller of a team. It is also the operation's token and its result.
-    pub(super) fn handler_id(self, team: &str) -> String {
-        handler_id(team, &self.workflow_id())
-    }
-}
-
-pub(super) fn handler_id(team: &str, caller_id: &str) -> String {
-    format!("handler/{team}/{caller_id}")
-}
+use crate::conventions::teams::{Caller, PRIVATE, pause};
 
 /// The endpoint of a team that the other one may call.
 pub(super) fn shared_endpoint(team: &str) -> String {
@@ -220,9 +180,4 @@ pub(super) fn current(workflow_id: &str) -> WorkflowExecution {
         workflow_id: workflow_id.into(),
         run_id: String::new(),
     }
-}
-
-/// Waits between two looks or tries.
-pub(super) async fn pause() {
-    SimRuntime::sleep(Duration::from_millis(draw(100..1_500))).await;
 }

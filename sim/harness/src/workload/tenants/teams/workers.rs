@@ -14,10 +14,11 @@ use mainstay_base::sync::lock;
 use mainstay_nexus::header;
 use tonic::Code;
 
-use super::super::namespace::{json, once, retry, succeed};
-use super::super::nexus::{ended, text};
-use super::team::{Team, current, handler_id};
+use super::team::{Team, current};
+use crate::client::namespace::{json, once, retry, succeed};
 use crate::client::{TASK_QUEUE, decode, task_queue};
+use crate::conventions::nexus::{ended, text};
+use crate::conventions::teams::handler_id;
 
 /// A workflow type: it waits for [`END_SIGNAL`] and completes with its input, or obeys a request to cancel.
 pub(super) const WAITS: &str = "waits";

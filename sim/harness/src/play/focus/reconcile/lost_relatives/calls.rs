@@ -15,9 +15,9 @@ use mainstay_api::temporal::workflowservice::v1 as api;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_sim_runtime::SimRuntime;
 
+use crate::client::namespace::{Namespace, named_queue, succeed};
 use crate::play::focus::driving;
 use crate::worker::commands;
-use crate::workload::tenants::namespace::{Namespace, named_queue, succeed};
 
 /// The event that completes a run's first workflow task. A reset to it keeps nothing that the run has done.
 pub(super) const FIRST_TASK_COMPLETED: i64 = 4;

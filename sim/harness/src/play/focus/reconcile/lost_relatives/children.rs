@@ -14,9 +14,9 @@ use mainstay_sim_runtime::{SimRuntime, draw};
 use super::calls::{FIRST_TASK_COMPLETED, current_run, settle, start_child};
 use super::stage::{ELDERS, Moment, Stage, Story};
 use crate::client::POLL_TIMEOUT;
+use crate::client::namespace::{pick, retry, succeed};
 use crate::violation::{Invariant, ensure};
 use crate::worker::commands::complete;
-use crate::workload::tenants::namespace::{pick, retry, succeed};
 
 pub(super) fn all(stage: &Stage) -> Vec<Story> {
     let stage = || stage.clone();

@@ -8,7 +8,7 @@ use mainstay_api::temporal::enums::v1::ParentClosePolicy as Policy;
 use prost::Message;
 
 use super::stage::{JUNIORS, Moment, Stage, Story, id_of, numbered};
-use crate::workload::tenants::namespace::succeed;
+use crate::client::namespace::succeed;
 
 const TARGET: &str = "held";
 const PASS: u64 = 1;

@@ -18,7 +18,7 @@ use prost_types::Timestamp;
 use super::calls::{settle, unique_request_id};
 use super::stage::{ELDERS, JUNIORS, Moment, Stage, Story};
 use crate::client::WORKFLOW_TYPE;
-use crate::workload::tenants::namespace::{named_queue, pick, succeed};
+use crate::client::namespace::{named_queue, pick, succeed};
 
 /// The actions stand for seconds from this one on, which is long past.
 const FIRST_SECOND: i64 = 1_500_000_000;

@@ -16,6 +16,7 @@ use mainstay_sim_runtime::{SimRuntime, draw, trace};
 
 use super::calls::{Calls, start_child};
 use crate::client::NAMESPACE;
+use crate::client::namespace::Namespace;
 use crate::ledger::Ledger;
 use crate::oracle::reconciled::table_of;
 use crate::oracle::reconciled::workflows::{RunRows, Workflows};
@@ -25,7 +26,6 @@ use crate::scenario::backup::{self, Source};
 use crate::scenario::lost_majority;
 use crate::shape::Shape;
 use crate::violation::{Invariant, ensure};
-use crate::workload::tenants::namespace::Namespace;
 use crate::world::World;
 
 /// By then the messages of the recovery have arrived.

@@ -15,11 +15,11 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 
 use super::calls::{self, Calls};
 use crate::client::NAMESPACE;
+use crate::client::namespace::{Namespace, succeed};
 use crate::oracle::slots;
 use crate::play::focus::driving::on_clients;
 use crate::play::focus::reconcile::families::Meddling;
 use crate::play::focus::reconcile::past::DOWNTIME;
-use crate::workload::tenants::namespace::{Namespace, succeed};
 use crate::world::World;
 
 /// The shard of parents and schedules. They are all in the half that a split moves.
