@@ -24,23 +24,25 @@ use mainstay_sim_runtime::{SimRuntime, draw, script, trace};
 use crate::cluster::Cluster;
 use crate::store_link::StoreLink;
 
-/// A deliberate bug of whoever archives.
+/// A deliberate bug in an archiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArchivistBug {
     /// Now and then an entry is left out.
     SkipsEntries,
-    /// The log is let go before it is in the archive.
+    /// The log may be purged before it is in the archive.
     PurgesEarly,
 }
 
 /// The archivers of all nodes of a cluster: what their nodes told them, and the faults that delay them or cut them off.
 #[derive(Default)]
 pub struct Archivers {
+    /// The restore points that nodes have confirmed.
     points: Mutex<Vec<BackupPoint>>,
     /// The group and index of each command that was read.
     commands: Mutex<BTreeSet<(u32, u64)>>,
     /// For the group and index of each discarded entry, the index of its first verdict.
     verdicts: Mutex<BTreeMap<(u32, u64), u64>>,
+    /// The end of the latest [stall](Self::stall).
     stalled_until: Mutex<Duration>,
     /// The numbers of the machines that cannot reach the object store.
     cut_off: Mutex<BTreeSet<u8>>,
@@ -68,7 +70,7 @@ impl Archivers {
             .range((group, *indexes.start())..)
             .next()
             .copied();
-        next.filter(|(of, index)| *of == group && indexes.contains(index))
+        next.filter(|(next_group, index)| *next_group == group && indexes.contains(index))
             .map(|(_, index)| index)
     }
 
@@ -80,7 +82,7 @@ impl Archivers {
             .any(|(_, verdict)| *verdict > index)
     }
 
-    /// From now on the machines with these numbers, and no others, cannot reach the object store.
+    /// Cuts the machines with these numbers off from the object store, and reconnects all others.
     pub fn cut_off(&self, machines: impl IntoIterator<Item = u8>) {
         *lock(&self.cut_off) = machines.into_iter().collect();
     }
@@ -96,8 +98,8 @@ impl Archivers {
     }
 }
 
-/// Looks whether a standby was promoted. The future that it returns archives to this store, whatever address the operator
-/// gave, until it is dropped.
+/// Checks whether a standby was promoted, and returns the archiver's future. That archives to `store`, whatever address
+/// the operator gave, until it is dropped.
 pub(crate) async fn start(
     node: Node<SimRuntime>,
     store: Arc<dyn Store>,
@@ -110,6 +112,7 @@ pub(crate) async fn start(
         archivers: Arc::clone(&archivers),
         machine,
     });
+
     let node = Arc::new(ObservedSource {
         node: Arc::new(node),
         archivers,
@@ -127,7 +130,7 @@ pub(crate) async fn start(
     Box::pin(archiver.run::<SimRuntime>())
 }
 
-/// An upload takes about 100 ms, so at the shortest intervals restore points queue up.
+/// Draws the archiver's intervals. An upload takes about 100 ms, so at the shortest ones restore points queue up.
 fn draw_schedule() -> Schedule {
     Schedule {
         restore_point_every: Duration::from_millis(script::setting(50..2_000)),
@@ -139,7 +142,7 @@ fn draw_schedule() -> Schedule {
     }
 }
 
-/// Stands between a node and its archiver.
+/// Stands between a node and its archiver: it records what passes for the oracles, and adds stalls and the bug.
 struct ObservedSource {
     node: Arc<dyn ArchiveSource>,
     archivers: Arc<Archivers>,
@@ -161,10 +164,12 @@ impl ArchiveSource for ObservedSource {
                 after
             }
         });
+
         Box::pin(async move {
             let Some(part) = self.node.log_part(group, after, upto).await? else {
                 return Ok(None);
             };
+
             let commands = rows(part.commands.clone()).expect("a log part can be read");
             let index = |key: Vec<u8>| {
                 u64::from_be_bytes(key.try_into().expect("an index has eight bytes"))
@@ -176,6 +181,7 @@ impl ArchiveSource for ObservedSource {
                         .or_insert(index(key.clone()));
                 }
             }
+
             lock(&self.archivers.commands)
                 .extend(commands.into_iter().map(|(key, _)| (group, index(key))));
             Ok(Some(part))
@@ -226,6 +232,8 @@ impl ArchiveSource for ObservedSource {
     fn archive_restore_point(&self) -> BoxFuture<'_, Result<BackupPoint, Error>> {
         Box::pin(async move {
             let mut taking = self.node.archive_restore_point();
+
+            // The stall begins after the first poll, so that it strikes in the middle of taking the point.
             let stall = lock(&self.archivers.stalled_until).saturating_sub(trace::now());
             let point = match (&mut taking).now_or_never() {
                 Some(ended) => ended?,
@@ -236,6 +244,7 @@ impl ArchiveSource for ObservedSource {
                     taking.await?
                 }
             };
+
             lock(&self.archivers.points).push(point.clone());
             Ok(point)
         })

@@ -14,28 +14,28 @@ use crate::archiver::{Archivers, ArchivistBug};
 
 /// Where frontends listen.
 pub(crate) const PORT: u16 = 7233;
-/// Where nodes listen for each other: at the first, until their address changes.
+/// The ports on which nodes listen for each other. A node uses the first until its address changes.
 pub(crate) const PEER_PORTS: [u16; 2] = [7234, 7235];
 
-/// What stands between a node and its stores: a deliberate bug.
+/// Wraps the stores of a node, to plant a deliberate bug in them.
 pub trait Around: Send + Sync {
-    /// The log with the bug.
+    /// Returns the log with the bug.
     fn log(&self, log: Arc<dyn LogStore>) -> Arc<dyn LogStore>;
-    /// The state with the bug, as a release opens it that knows feature levels up to `newest`.
+    /// Returns the state with the bug, for a release that knows feature levels up to `newest`.
     fn state(&self, state: Arc<dyn StateStore>, newest: u32) -> Arc<dyn StateStore>;
 }
 
-/// Is given each process that has started, and may change the settings of its frontend.
+/// A hook that gets each node that has started, and may change the settings of its frontend.
 pub type Preparation = Arc<dyn Fn(&Node<SimRuntime>, &mut mainstay_frontend::Config) + Send + Sync>;
 
 /// What all nodes of a cluster have in common.
 #[derive(Clone)]
 pub struct Cluster {
-    /// How many found it (`--bootstrap-expect`); one is alone for ever.
+    /// The number of founders (`--bootstrap-expect`). A single founder never gets peers.
     pub size: u8,
     /// How many machines `--join` names: the founders, and those that join later.
     pub machines: u8,
-    /// How each is set up. Only a single node has this cluster id; a founder draws one.
+    /// The template of each node's configuration. Only a single node uses its cluster id; founders draw one.
     pub config: Config,
     /// The newest feature level that the first nodes know: the cluster is founded at it.
     pub level: u32,
@@ -43,19 +43,20 @@ pub struct Cluster {
     pub forgets_locks: bool,
     /// The dynamic configuration of single namespaces.
     pub overrides: mainstay_frontend::NamespaceOverrides,
-    /// What a run needs beyond the usual settings.
+    /// A hook for what a run needs beyond the usual settings.
     pub preparation: Option<Preparation>,
-    /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`, and who sees its calls.
+    /// The seed of the faults that the nodes inject into workflows, as under `mainstay test`, and an interceptor that
+    /// observes the calls.
     pub chaos: Option<(u64, Arc<dyn Interceptor>)>,
-    /// What stands between them and their stores, if anything does.
+    /// A deliberate bug in the stores of all nodes.
     pub around: Option<Arc<dyn Around>>,
-    /// Where the cluster can archive itself.
+    /// The object store of the archive, which is the continuous backup.
     pub archive: Option<Arc<dyn Store>>,
-    /// What is deliberately wrong with that.
+    /// A deliberate bug in the archivers.
     pub archivist_bug: Option<ArchivistBug>,
     /// What the archivers of all nodes share.
     pub archivers: Arc<Archivers>,
-    /// Where it can archive histories. Then its namespaces may have a retention of seconds.
+    /// The object store for the archival of histories. With one, namespaces may have a retention of seconds.
     pub archival: Option<Arc<dyn Store>>,
 }
 
@@ -69,15 +70,16 @@ impl Cluster {
             ..Default::default()
         };
         config.nexus.settings.set(Arc::new(nexus));
-        let (machines, level) = (size, features::NEWEST);
+
         let mut overrides = mainstay_frontend::NamespaceOverrides::default();
         overrides.limits = config.namespace_limits.clone();
+
         Self {
             overrides,
             size,
-            machines,
+            machines: size,
             config,
-            level,
+            level: features::NEWEST,
             forgets_locks: false,
             preparation: None,
             chaos: None,
@@ -98,7 +100,7 @@ impl Cluster {
     }
 }
 
-/// A port of the machine with this number.
+/// Returns the address of a port on the machine with this number.
 pub(crate) fn address(number: u8, port: u16) -> SocketAddr {
     SocketAddr::new(IpAddr::from([10, 0, 0, number]), port)
 }

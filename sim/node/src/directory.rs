@@ -52,7 +52,7 @@ impl Directory {
         lock(&self.identity).clone()
     }
 
-    /// Stores as much of a cluster as the real file does.
+    /// Persists the cluster that the node has agreed to. Of its founders it stores only the fields that the real file has.
     pub(crate) fn keep(&self, founding: &Founding) {
         let founder = |member: &MemberRecord| MemberRecord {
             node_id: member.node_id,
@@ -61,6 +61,7 @@ impl Directory {
             ..MemberRecord::default()
         };
         let members = founding.members.iter().map(founder).collect();
+
         lock(&self.identity).cluster = Some(Founding {
             members,
             ..founding.clone()
@@ -68,7 +69,7 @@ impl Directory {
         self.release.begin_with(founding.level);
     }
 
-    /// Replaces it with an empty one, in which the next process is this node.
+    /// Replaces the directory by an empty one, in which the next process has this node id.
     pub(crate) fn replace(&self, node_id: u64) {
         self.restore(&SavedDirectory {
             identity: Identity {
@@ -88,6 +89,7 @@ impl Directory {
         }
     }
 
+    /// Puts a copy back. It has no alarms or checkpoints.
     pub(crate) fn restore(&self, saved: &SavedDirectory) {
         lock(&self.identity).clone_from(&saved.identity);
         self.release.restore(saved.release);

@@ -10,13 +10,14 @@ use mainstay_node::{Checkpoint, EvidenceStore};
 use mainstay_sim_runtime::Disk;
 use mainstay_storage::{StateView, StorageError};
 
-/// What one node keeps for its operator.
+/// The alarms and checkpoints that one node stores for its operator.
 pub struct EvidenceFiles {
     disk: Arc<Disk>,
     alarms: Mutex<Vec<Alarm>>,
     checkpoints: Mutex<BTreeMap<String, SavedState>>,
 }
 
+/// A checkpoint with its rows.
 struct SavedState {
     rows: Box<dyn StateView>,
     checkpoint: Checkpoint,
@@ -31,13 +32,13 @@ impl EvidenceFiles {
         }
     }
 
-    /// The directory was replaced by another.
+    /// Deletes all alarms and checkpoints, as when the directory is replaced.
     pub(crate) fn erase(&self) {
         lock(&self.alarms).clear();
         self.delete_checkpoints();
     }
 
-    /// An operator deletes all checkpoints.
+    /// Deletes all checkpoints, as an operator may.
     pub fn delete_checkpoints(&self) {
         lock(&self.checkpoints).clear();
     }

@@ -24,7 +24,7 @@ use crate::cluster::address;
 pub(crate) const HTTP_PORT: u16 = 7243;
 /// Where the host `receiver` is: on the clients' machine.
 pub const RECEIVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 1, 2)), HTTP_PORT);
-/// Then the next address is tried.
+/// How long the client waits for one address before it tries the next.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How other clusters reach the machines with these numbers.
@@ -37,6 +37,7 @@ pub fn http_origin(machines: &RangeInclusive<u8>) -> String {
     )
 }
 
+/// Resolves a host name to its addresses.
 fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
     if host == "receiver" {
         return Some(vec![RECEIVER]);
@@ -49,11 +50,11 @@ fn resolve(host: &str) -> Option<Vec<SocketAddr>> {
     )
 }
 
-fn failed(error: impl ToString) -> HttpError {
+fn transport_error(error: impl ToString) -> HttpError {
     HttpError::Transport(error.to_string())
 }
 
-/// Opens a connection for each request.
+/// The HTTP client of nodes. It opens a connection for each request.
 #[derive(Debug)]
 pub struct Client;
 
@@ -64,31 +65,36 @@ impl HttpClient for Client {
                 .uri()
                 .host()
                 .and_then(resolve)
-                .ok_or_else(|| failed("no such host"))?;
+                .ok_or_else(|| transport_error("no such host"))?;
+
+            // The addresses are tried in turn, from a random one on.
             let first = jitter(0..addresses.len() as u64) as usize;
             addresses.rotate_left(first);
             for address in addresses {
-                if let Ok(Ok(stream)) =
-                    SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address)).await
-                {
-                    let handshake =
-                        hyper::client::conn::http2::handshake(HyperExecutor, TokioIo::new(stream));
-                    let (mut sender, connection) = handshake.await.map_err(failed)?;
-                    drop(SimRuntime::spawn(connection));
-                    let (head, body) = sender
-                        .send_request(request.map(Full::new))
-                        .await
-                        .map_err(failed)?
-                        .into_parts();
-                    let body = body.collect().await.map_err(failed)?.to_bytes();
-                    return if body.len() > body_size_max {
-                        Err(HttpError::TooLarge)
-                    } else {
-                        Ok(Response::from_parts(head, body))
-                    };
-                }
+                let connecting = SimRuntime::timeout(CONNECT_TIMEOUT, SimRuntime::connect(address));
+                let Ok(Ok(stream)) = connecting.await else {
+                    continue;
+                };
+
+                let handshake =
+                    hyper::client::conn::http2::handshake(HyperExecutor, TokioIo::new(stream));
+                let (mut sender, connection) = handshake.await.map_err(transport_error)?;
+                drop(SimRuntime::spawn(connection));
+
+                let response = sender
+                    .send_request(request.map(Full::new))
+                    .await
+                    .map_err(transport_error)?;
+                let (head, body) = response.into_parts();
+                let body = body.collect().await.map_err(transport_error)?.to_bytes();
+                return if body.len() > body_size_max {
+                    Err(HttpError::TooLarge)
+                } else {
+                    Ok(Response::from_parts(head, body))
+                };
             }
-            Err(failed("connection refused"))
+
+            Err(transport_error("connection refused"))
         })
     }
 }
@@ -114,9 +120,11 @@ pub(crate) async fn serve(mut listener: Listener, router: Router<SimRuntime, Nod
         let Ok((stream, _)) = SimRuntime::accept(&mut listener).await else {
             continue;
         };
+
         let router = router.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let (router, (head, body)) = (router.clone(), request.into_parts());
+            let router = router.clone();
+            let (head, body) = request.into_parts();
             let route = Route::of(head.uri.path()).expect("clusters call only the routes of Nexus");
             async move {
                 Ok::<_, Infallible>(
@@ -127,6 +135,7 @@ pub(crate) async fn serve(mut listener: Listener, router: Router<SimRuntime, Nod
                 )
             }
         });
+
         drop(SimRuntime::spawn(
             hyper::server::conn::http2::Builder::new(HyperExecutor)
                 .serve_connection(TokioIo::new(stream), service),

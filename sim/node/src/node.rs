@@ -27,14 +27,14 @@ use crate::release::Release;
 pub const USUAL_DISK: Range<Duration> = Duration::from_micros(200)..Duration::from_millis(2);
 
 /// How long a supervisor waits after SIGTERM before it kills.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The termination of the process that runs now. Each process has one of its own, so that none is stopped by what its
-/// predecessor was told.
+/// The termination of the process that runs now. Each process has one of its own, so that a request to its predecessor
+/// does not stop it.
 #[derive(Clone, Default)]
-struct Current(Arc<Mutex<Arc<Termination>>>);
+struct CurrentTermination(Arc<Mutex<Arc<Termination>>>);
 
-impl Current {
+impl CurrentTermination {
     fn get(&self) -> Arc<Termination> {
         self.0
             .lock()
@@ -42,6 +42,7 @@ impl Current {
             .clone()
     }
 
+    /// Creates the termination of a new process.
     fn begin(&self) -> Arc<Termination> {
         let next = Arc::<Termination>::default();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = next.clone();
@@ -61,20 +62,23 @@ pub struct SimNode {
     pub address: SocketAddr,
     /// Whether a process runs, as far as the faults decide it.
     up: Cell<bool>,
+    /// The offset of its wall clock in nanoseconds, and its drift in parts per million.
     clock: Cell<(i64, i64)>,
-    /// Each gives it a node id that it never had, even if an old directory was put back in between.
+    /// How often it has lost its disk. Each loss gives it a node id that it never had, even if an old directory was put
+    /// back in between.
     disks_lost: Cell<u64>,
-    termination: Current,
+    termination: CurrentTermination,
     machine: Arc<Machine>,
 }
 
 impl SimNode {
-    /// Boots a node with an empty disk. Its clocks: the wall clock's distance from true time in nanoseconds, and the
-    /// drift of both in parts of a million.
+    /// Boots a node with an empty disk. `clock` is the wall clock's offset from true time in nanoseconds, and the drift
+    /// of both its clocks in parts per million.
     #[must_use]
     pub fn boot(number: u8, cluster: &Cluster, clock: (i64, i64)) -> Self {
         let name = format!("node{number}");
-        let (address, disk) = (address(number, PORT), Disk::new());
+        let address = address(number, PORT);
+        let disk = Disk::new();
         let machine = Arc::new(Machine {
             number,
             cluster: cluster.clone(),
@@ -92,10 +96,17 @@ impl SimNode {
             ordered_mistake: Mutex::default(),
             mistake_ordered: Notify::new(),
         });
-        let termination = Current::default();
-        let (own_machine, own_termination) = (machine.clone(), termination.clone());
-        let start =
-            move || delays::delayed(process::run(own_machine.clone(), own_termination.begin()));
+
+        // madsim calls `start` for the first process and for each restart.
+        let termination = CurrentTermination::default();
+        let process_machine = machine.clone();
+        let process_termination = termination.clone();
+        let start = move || {
+            delays::delayed(process::run(
+                process_machine.clone(),
+                process_termination.begin(),
+            ))
+        };
         let world = Handle::current();
         let handle = world
             .create_node()
@@ -103,22 +114,25 @@ impl SimNode {
             .restart_on_panic_matching(FATAL)
             .init(start)
             .build_at(address.ip());
-        set_clock(handle.id(), clock.0, clock.1);
-        let (up, clock, disks_lost) = (Cell::new(true), Cell::new(clock), Cell::new(0));
+
+        let (offset_nanos, drift_ppm) = clock;
+        set_clock(handle.id(), offset_nanos, drift_ppm);
+
         Self {
             name,
             handle,
             disk,
             address,
-            up,
-            clock,
-            disks_lost,
+            up: Cell::new(true),
+            clock: Cell::new(clock),
+            disks_lost: Cell::new(0),
             termination,
             machine,
         }
     }
 
-    /// Kills the process; the disk loses what the draw says. Its tasks are gone after the next pause of the caller.
+    /// Kills the process. The disk loses a random part of what was not durable, and the tasks are gone once the caller
+    /// has yielded.
     pub fn crash(&self, crash: Crash) {
         trace::event(format!("{}: {crash:?} crash", self.name));
         self.up.set(false);
@@ -126,13 +140,13 @@ impl SimNode {
         self.disk.crash(crash);
     }
 
-    /// Stops the process in order, as `mainstay` does at SIGTERM: it finishes the calls of its clients, hands over what
-    /// it leads, makes its state durable, and ends. One that does not manage that in time is killed.
+    /// Shuts the process down gracefully, as `mainstay` does at SIGTERM: it finishes the calls of its clients, hands over
+    /// what it leads, flushes its state, and ends. After a timeout it is killed.
     pub async fn stop(&self) {
         trace::event(format!("{}: stop", self.name));
         let termination = self.termination.get();
         termination.asked.notify_one();
-        let _late = SimRuntime::timeout(STOP_WITHIN, termination.done.notified()).await;
+        let _late = SimRuntime::timeout(STOP_TIMEOUT, termination.done.notified()).await;
         self.crash(Crash::Process);
     }
 
@@ -141,13 +155,14 @@ impl SimNode {
     pub fn lose_disk(&self) {
         self.crash(Crash::Power);
         self.disk.lose();
+
         self.disks_lost.set(self.disks_lost.get() + 1);
         self.machine
             .directory
             .replace(u64::from(self.machine.number) + 100 * self.disks_lost.get());
     }
 
-    /// Its later processes are started without `--bootstrap-expect`.
+    /// Starts the later processes without `--bootstrap-expect`.
     pub fn omit_bootstrap_expect(&self) {
         self.machine.joins_only.store(true, Ordering::Relaxed);
     }
@@ -205,22 +220,24 @@ impl SimNode {
         self.machine.directory.release.install(newest);
     }
 
-    /// Its engine is that of another release from now on, and every later process knows that.
+    /// Makes this process and all later ones report that their logs may end with entries that another release has applied.
     pub fn change_engine(&self) {
         self.machine.directory.release.change_engine();
     }
 
     /// Starts a new process on the same disk.
     pub async fn restart(&self) {
-        // One that had stopped itself before the crash may have been started again by its supervisor.
+        // A process that had stopped itself before the crash may have been restarted by its supervisor.
         if !self.up.get() {
             Handle::current().kill(self.handle.id());
         }
+
         // Tasks of the old process are dropped before time passes.
         SimRuntime::sleep(Duration::from_millis(1)).await;
         if self.up.replace(true) {
             return;
         }
+
         trace::event(format!("{}: restart", self.name));
         Handle::current().restart(self.handle.id());
     }
@@ -237,7 +254,9 @@ impl SimNode {
         self.is_up() && !self.machine.has_started.load(Ordering::Relaxed)
     }
 
-    /// Has the process compare its memory with its rows, and set its gauges. None if it does not serve, or cannot read them.
+    /// Has the process compare its memory with its rows, and set its gauges.
+    ///
+    /// Returns `None` if the process does not serve, or cannot read the rows.
     pub async fn audit_memory(&self) -> Option<MemoryAudit> {
         let (auditor, audit) = oneshot::channel();
         *lock(&self.machine.auditor) = Some(auditor);
@@ -254,7 +273,7 @@ impl SimNode {
         self.machine.mistake_ordered.notify_one();
     }
 
-    /// Lets the process freeze, as a stopped virtual machine does.
+    /// Freezes the process, as when a virtual machine is paused.
     pub fn pause(&self) {
         trace::event(format!("{}: pause", self.name));
         Handle::current().pause(self.handle.id());
@@ -266,18 +285,18 @@ impl SimNode {
         Handle::current().resume(self.handle.id());
     }
 
-    /// Its id in the cluster now.
+    /// Returns its current node id, which changes when it loses its disk.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.machine.directory.identity().node_id
     }
 
-    /// How long its disk takes from now on.
+    /// Sets the latency of its disk.
     pub fn slow(&self, delay: Range<Duration>) {
         set_disk_delay(self.handle.id(), delay);
     }
 
-    /// Its wall clock jumps.
+    /// Moves its wall clock forwards or backwards.
     pub fn jump(&self, millis: i64) {
         let (offset, drift) = self.clock.get();
         let offset = offset + millis * 1_000_000;

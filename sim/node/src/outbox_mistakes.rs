@@ -11,8 +11,8 @@ use mainstay_sim_runtime::{SimRuntime, trace};
 
 use crate::process::Machine;
 
-/// A message stays in an outbox for some milliseconds.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// How often the outboxes are searched. A message stays in one for only some milliseconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An order to a node: drop the next such message from a leader's cache.
 #[derive(Clone, Copy)]
@@ -25,7 +25,7 @@ pub struct OutboxMistake {
     pub is_lost: bool,
     /// The order expires at this time.
     pub until: Duration,
-    /// Is told the message before anything can follow from the mistake.
+    /// Gets the message's id before anything can follow from the mistake.
     pub report: fn(MessageId),
 }
 
@@ -40,10 +40,11 @@ pub(crate) async fn make_when_ordered(machine: &Machine, node: &Node<SimRuntime>
     }
 }
 
+/// Waits for a message that fits the order, and makes the mistake with it. It gives up when the order expires.
 async fn make(order: OutboxMistake, node: &Node<SimRuntime>) {
     while trace::now() < order.until {
         let Some((group, id)) = node.forget_message(order.namespace, order.is_wanted) else {
-            SimRuntime::sleep(LOOK_EVERY).await;
+            SimRuntime::sleep(POLL_INTERVAL).await;
             continue;
         };
 

@@ -30,12 +30,12 @@ use crate::outbox_mistakes::{self, OutboxMistake};
 
 /// What a node keeps free of its disk.
 pub const RESERVE_BYTES: u64 = 1 << 20;
-/// When a supervisor starts a process again that has exited.
+/// How long a supervisor waits before it restarts a process that has exited.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// How often a port is tried, a millisecond apart.
 const LISTEN_TRIES: u32 = 100;
 
-/// SIGTERM for one process: asks it to stop in order, and tells when it has.
+/// SIGTERM for one process: the request to shut down gracefully, and the notice that it has.
 #[derive(Default)]
 pub(crate) struct Termination {
     pub(crate) asked: Notify,
@@ -52,9 +52,9 @@ pub(crate) struct Machine {
     pub(crate) has_moved: AtomicBool,
     /// Whether its processes are started without `--bootstrap-expect`.
     pub(crate) joins_only: AtomicBool,
-    /// Whether the latest process has come as far as to serve.
+    /// Whether the latest process has begun to serve.
     pub(crate) has_started: AtomicBool,
-    /// Who waits for an audit of the running process's memory.
+    /// The channel of the oracle that waits for an audit of the running process's memory.
     pub(crate) auditor: Mutex<Option<oneshot::Sender<MemoryAudit>>>,
     pub(crate) audit_asked: Notify,
     /// The mistake that the running process is to make.
@@ -62,11 +62,12 @@ pub(crate) struct Machine {
     pub(crate) mistake_ordered: Notify,
 }
 
-/// One process, until it is killed or has stopped in order.
+/// Runs one process, until it is killed or has shut down gracefully.
 pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
     close_sockets();
     metrics::begin_process();
     machine.has_started.store(false, Ordering::Relaxed);
+
     let node = if machine.cluster.size == 1 {
         machine.start_alone().await
     } else {
@@ -76,7 +77,8 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         }
     };
     machine.disk.show_state(|stored| node.state_over(stored));
-    let archiving: BoxFuture<'_, ()> = match &machine.cluster.archive {
+
+    let archiver_task: BoxFuture<'_, ()> = match &machine.cluster.archive {
         Some(store) => {
             archiver::start(
                 node.clone(),
@@ -88,10 +90,12 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         }
         None => Box::pin(pending()),
     };
+
     let listener = machine.listen(address(machine.number, PORT)).await;
     let http_listener = machine.listen(address(machine.number, HTTP_PORT)).await;
     machine.has_started.store(true, Ordering::Relaxed);
     trace::event(format!("node{}: serves", machine.number));
+
     let mut settings = mainstay_frontend::Config {
         resources: node.resources().clone(),
         shutdown_timeout: DRAIN_WITHIN.get(),
@@ -100,50 +104,41 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
         ..mainstay_frontend::Config::default()
     };
     settings.overrides = machine.cluster.overrides.clone();
-    let moving: BoxFuture<'_, ()> = match machine.cluster.archival.clone() {
+
+    let archival_task: BoxFuture<'_, ()> = match machine.cluster.archival.clone() {
         Some(store) => {
             let archival = Arc::new(Archival::new(
                 Arc::new(node.clone()),
                 Arc::new(move |_| Ok(Arc::clone(&store))),
             ));
-            (settings.archival, settings.retention_min) = (
-                Some(archival.clone() as _),
-                Some(std::time::Duration::ZERO).into(),
-            );
+            settings.archival = Some(archival.clone() as _);
+            settings.retention_min = Some(Duration::ZERO).into();
             Box::pin(archival.run::<SimRuntime>())
         }
         None => Box::pin(pending()),
     };
 
-    if let Some((seed, observer)) = machine.cluster.chaos.clone() {
-        let mut plan = Plan::of_seed(seed);
-        // Only one process knows where it has suggested continue-as-new.
-        plan.kinds.remove(&Kind::Suggest);
-        settings
-            .interceptors
-            .push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
-        settings.interceptors.push(observer);
-    }
-    machine
-        .cluster
-        .preparation
-        .iter()
-        .for_each(|prepare| prepare(&node, &mut settings));
+    machine.customize_frontend(&node, &mut settings);
+
     let stop = termination.asked.notified();
     let router = mainstay_frontend::Router::new(node.clone(), settings);
+
     let harness_requests = select2(
         machine.answer_audits(&node),
         Box::pin(outbox_mistakes::make_when_ordered(&machine, &node)),
     );
-    let beside = select2(
-        select2(select2(archiving, moving), harness_requests),
+    // None of these ends. They are dropped when the frontend has stopped.
+    let background = select2(
+        select2(select2(archiver_task, archival_task), harness_requests),
         Box::pin(http::serve(http_listener, router.clone())),
     );
+
     select2(
         mainstay_frontend::serve_router::<SimRuntime, _>(listener, router, stop),
-        beside,
+        background,
     )
     .await;
+
     node.shut_down().await;
     termination.done.notify_one();
 }
@@ -157,6 +152,28 @@ impl Machine {
         )
     }
 
+    /// Adds the run's chaos to the settings of the frontend, and lets its preparation change them.
+    fn customize_frontend(
+        &self,
+        node: &Node<SimRuntime>,
+        settings: &mut mainstay_frontend::Config,
+    ) {
+        if let Some((seed, observer)) = self.cluster.chaos.clone() {
+            let mut plan = Plan::of_seed(seed);
+            // Only one process knows where it has suggested continue-as-new.
+            plan.kinds.remove(&Kind::Suggest);
+            settings
+                .interceptors
+                .push(Arc::new(Chaos::<SimRuntime>::new(plan, None)));
+            settings.interceptors.push(observer);
+        }
+
+        if let Some(prepare) = &self.cluster.preparation {
+            prepare(node, settings);
+        }
+    }
+
+    /// Answers each request of [`crate::SimNode::audit_memory`]. It never returns.
     async fn answer_audits(&self, node: &Node<SimRuntime>) {
         loop {
             self.audit_asked.notified().await;
@@ -167,13 +184,14 @@ impl Machine {
         }
     }
 
+    /// Starts a single node, which has no peers.
     async fn start_alone(&self) -> Node<SimRuntime> {
         let config = self.open_directory(self.directory.release.newest()).await;
         let stores = self.open_stores(&config);
         self.started(Node::start(config, stores).await)
     }
 
-    /// A binary that is refused exits, and its supervisor starts it again.
+    /// Joins the cluster and starts the node. A process that is refused exits, and its supervisor starts it again.
     async fn start_in_cluster(self: &Arc<Self>) -> Node<SimRuntime> {
         loop {
             // The founders decide the level of a new directory.
@@ -191,14 +209,18 @@ impl Machine {
         }
     }
 
+    /// Greets the other machines until this node has founded or joined a cluster.
     async fn join(
         self: &Arc<Self>,
         config: Config,
     ) -> Result<(Config, ClusterContext<SimRuntime>), JoinError> {
-        let (identity, peer_address) = (self.directory.identity(), self.peer_address());
+        let identity = self.directory.identity();
+        let peer_address = self.peer_address();
+
         // A greeting that still waits for the disk must write nothing once its process counts as exited.
         let running = Arc::new(Arc::clone(self));
         let machine = Arc::downgrade(&running);
+
         // Greetings lock out an older release, too, and would hide the deliberate bug.
         let skips_greetings = self.cluster.forgets_locks && identity.cluster.is_some();
         let joining = JoinConfig {
@@ -223,10 +245,11 @@ impl Machine {
                 Ok(())
             }),
         };
+
         joining.join(self.listen(peer_address).await, config).await
     }
 
-    /// The settings of a process. It never returns if the installed release refuses the directory.
+    /// Returns the configuration of a new process. It never returns if the installed release refuses the directory.
     async fn open_directory(&self, level_if_new: u32) -> Config {
         let release = &self.directory.release;
         let level = match release.open(level_if_new) {
@@ -236,6 +259,7 @@ impl Machine {
                 return pending().await;
             }
         };
+
         Config {
             level: Arc::new(FeatureLevel::new(
                 "0.1.0",
@@ -248,7 +272,7 @@ impl Machine {
             archive: Arc::default(),
             awaits_promotion_check: self.cluster.archive.is_some(),
             nexus: self.nexus(),
-            // Not those of the template, which all processes would share.
+            // The template's resources would be shared by all processes.
             resources: mainstay_node::Resources::default(),
             budget: Budget {
                 max_bytes: None,
@@ -258,6 +282,7 @@ impl Machine {
         }
     }
 
+    /// Returns the Nexus configuration, whose origin names all machines of this cluster.
     fn nexus(&self) -> NexusConfig {
         let machines = if self.cluster.size == 1 {
             self.number..=self.number
@@ -271,13 +296,16 @@ impl Machine {
         }
     }
 
+    /// Replaces a damaged state by a new one with what can be salvaged from it.
     fn salvage(&self, shards: u32) {
-        let ((log, old), new) = (self.disk.open(), Arc::<MemoryState>::default());
+        let (log, old) = self.disk.open();
+        let new = Arc::<MemoryState>::default();
         let from = Salvage {
             node: self.directory.identity().node_id,
             log: &*log,
             old: &*old,
         };
+
         match salvage_state(&from, &(new.clone() as Arc<dyn StateStore>), shards) {
             Ok(quarantined) => trace::event(format!(
                 "node{}: salvages its state but for {quarantined:?}",
@@ -286,9 +314,11 @@ impl Machine {
             Err(StorageError::Io(error)) => SimRuntime::fatal(&error),
             Err(error) => panic!("node{} cannot salvage its state: {error}", self.number),
         }
+
         self.disk.replace_state(new);
     }
 
+    /// Opens the disk's stores, wrapped in the run's deliberate bug if it has one.
     fn open_stores(&self, config: &Config) -> Stores {
         let (log, state) = self.disk.open();
         match &self.cluster.around {
@@ -300,14 +330,15 @@ impl Machine {
         }
     }
 
+    /// Returns the node that has started, or ends the process with the error.
     fn started(&self, node: Result<Node<SimRuntime>, StartError>) -> Node<SimRuntime> {
         node.unwrap_or_else(|error| {
             SimRuntime::fatal(&format!("node{} did not start: {error}", self.number))
         })
     }
 
-    /// A process that follows another at once finds its sockets not closed yet: the tasks of the old one end when they
-    /// are polled next.
+    /// Binds an address, with retries. The sockets of the previous process may still be open, since its tasks end only
+    /// when they are polled next.
     async fn listen(&self, address: SocketAddr) -> Listener {
         let mut tries = 0;
         loop {

@@ -11,8 +11,8 @@ use mainstay_node::ReleaseRecord;
 /// What a data directory remembers about releases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReleaseFiles {
-    locked: u32,
-    held: bool,
+    locked_level: u32,
+    is_upgrade_postponed: bool,
 }
 
 /// The release of one machine.
@@ -20,28 +20,23 @@ pub(crate) struct ReleaseFiles {
 pub struct Release {
     /// The newest level that the installed binary knows.
     newest: AtomicU32,
-    /// The level that its data directory is locked for; 0: there is none yet.
-    locked: AtomicU32,
-    held: AtomicBool,
+    /// The feature level that its data directory is locked for, or 0 for a new directory.
+    locked_level: AtomicU32,
+    is_upgrade_postponed: AtomicBool,
     /// Whether the engine behaves differently than it did earlier in the run.
     has_changed: AtomicBool,
     /// A deliberate bug: nothing is locked.
-    lies: bool,
+    forgets_locks: bool,
 }
 
 impl Release {
-    pub(crate) fn new(newest: u32, lies: bool) -> Arc<Self> {
-        let (newest, locked, held) = (
-            AtomicU32::new(newest),
-            AtomicU32::new(0),
-            AtomicBool::new(false),
-        );
+    pub(crate) fn new(newest: u32, forgets_locks: bool) -> Arc<Self> {
         Arc::new(Self {
-            newest,
-            locked,
-            held,
+            newest: AtomicU32::new(newest),
+            locked_level: AtomicU32::new(0),
+            is_upgrade_postponed: AtomicBool::new(false),
             has_changed: AtomicBool::new(false),
-            lies,
+            forgets_locks,
         })
     }
 
@@ -59,27 +54,34 @@ impl Release {
 
     pub(crate) fn save(&self) -> ReleaseFiles {
         ReleaseFiles {
-            locked: self.locked.load(Ordering::Relaxed),
-            held: self.held.load(Ordering::Relaxed),
+            locked_level: self.locked_level.load(Ordering::Relaxed),
+            is_upgrade_postponed: self.is_upgrade_postponed.load(Ordering::Relaxed),
         }
     }
 
     pub(crate) fn restore(&self, files: ReleaseFiles) {
-        self.locked.store(files.locked, Ordering::Relaxed);
-        self.held.store(files.held, Ordering::Relaxed);
+        self.locked_level
+            .store(files.locked_level, Ordering::Relaxed);
+        self.is_upgrade_postponed
+            .store(files.is_upgrade_postponed, Ordering::Relaxed);
     }
 
-    /// The node has agreed to a cluster at this level.
+    /// Locks the directory for the level of the cluster that the node has agreed to.
     pub(crate) fn begin_with(&self, level: u32) {
-        self.locked.fetch_max(level, Ordering::Relaxed);
+        self.locked_level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// The level of the data directory, if the installed release may open it.
+    /// Returns the level of the data directory, or an error if the installed release is too old for it. A new directory
+    /// gets `level_if_new`.
     pub(crate) fn open(&self, level_if_new: u32) -> Result<u32, String> {
-        let _new =
-            self.locked
-                .compare_exchange(0, level_if_new, Ordering::Relaxed, Ordering::Relaxed);
-        let level = self.locked.load(Ordering::Relaxed);
+        let _new = self.locked_level.compare_exchange(
+            0,
+            level_if_new,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+
+        let level = self.locked_level.load(Ordering::Relaxed);
         if level > self.newest() {
             return Err(format!(
                 "the directory is at feature level {level}, and this release knows up to {}",
@@ -92,8 +94,8 @@ impl Release {
 
 impl ReleaseRecord for Release {
     fn lock(&self, level: u32) -> Result<(), String> {
-        if !self.lies {
-            self.locked.fetch_max(level, Ordering::Relaxed);
+        if !self.forgets_locks {
+            self.locked_level.fetch_max(level, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -109,11 +111,12 @@ impl ReleaseRecord for Release {
     }
 
     fn is_upgrade_postponed(&self) -> bool {
-        self.held.load(Ordering::Relaxed)
+        self.is_upgrade_postponed.load(Ordering::Relaxed)
     }
 
-    fn postpone_upgrade(&self, held: bool) -> Result<(), String> {
-        self.held.store(held, Ordering::Relaxed);
+    fn postpone_upgrade(&self, is_upgrade_postponed: bool) -> Result<(), String> {
+        self.is_upgrade_postponed
+            .store(is_upgrade_postponed, Ordering::Relaxed);
         Ok(())
     }
 }

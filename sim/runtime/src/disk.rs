@@ -26,10 +26,11 @@ use mainstay_storage::{
 use crate::metrics::DISK_OPERATIONS;
 use crate::{FATAL, delays, draw, trace};
 
-/// Behind every key of a state.
+/// A key that sorts after every key of a state.
 const END_OF_KEYS: [u8; 8] = [0xff; 8];
 
 thread_local! {
+/// Whether a disk of this thread's run has failed.
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -53,26 +54,37 @@ pub enum Crash {
 struct Media {
     log: Arc<MemoryLog>,
     state: Arc<MemoryState>,
+    /// The group and index of each damaged log entry.
     damaged_entries: BTreeSet<(u32, u64)>,
     damaged_rows: BTreeSet<Vec<u8>>,
     /// The keys of a damaged block of a table, whether they have rows or not.
     damaged_block: Option<Range<Vec<u8>>>,
 }
 
+/// A planned crash in the middle of a disk operation.
+#[derive(Debug)]
+struct Trap {
+    /// Writes and syncs until the one at which the process dies.
+    operations_left: u64,
+    crash: Crash,
+}
+
+/// The contents of a disk, the process that uses it, and its planned faults.
 #[derive(Debug, Default)]
 struct Inner {
     media: Media,
-    /// Counts the processes that opened it; only the last may use it.
-    owner: u64,
-    /// Whether that process is still alive.
+    /// Grows with each opening and each crash. Only stores of the current generation work.
+    generation: u64,
+    /// Whether the process that last opened the disk is still alive.
     open: bool,
+    /// The state as that process sees it, including rows that it has only in memory.
     live_state: Option<LiveState>,
-    lies: bool,
-    /// Writes and syncs until the one at which the process dies.
-    trap: Option<(u64, Crash)>,
+    /// A deliberate bug: a sync of the log does nothing and reports success.
+    skips_log_syncs: bool,
+    trap: Option<Trap>,
     /// Writes, syncs and reads until the one that fails.
     failure: Option<u64>,
-    /// Whether the state answers writes and flushes with damage.
+    /// Whether writes and flushes of the state fail with a corruption error.
     refuses_state_writes: bool,
     /// Bytes that both stores may hold together.
     capacity: Option<u64>,
@@ -83,12 +95,10 @@ struct Inner {
 pub struct DiskImage(Media);
 
 impl Media {
-    /// All that the system was given, as after a crash of the process.
+    /// Copies what would survive a crash of the process: the whole log, and the flushed state.
     fn copy(&self) -> Self {
-        let (log, state) = (
-            self.log.after_crash(self.log.unsynced()),
-            self.state.after_crash(0),
-        );
+        let log = self.log.after_crash(self.log.unsynced());
+        let state = self.state.after_crash(0);
         Self {
             log: Arc::new(log),
             state: Arc::new(state),
@@ -124,31 +134,34 @@ impl Disk {
 
     /// From now on the log's sync does nothing and reports success. Tests use it to show that the simulator notices.
     pub fn lie(&self) {
-        self.inner().lies = true;
+        self.inner().skips_log_syncs = true;
     }
 
-    /// The process dies in the middle of the `operations`-th write or sync from now. None: it does not. Returns
-    /// whether an earlier trap was still set.
+    /// Plans a crash in the middle of the `operations`-th write or sync from now. `None` cancels the plan.
+    ///
+    /// Returns whether an earlier trap was still set.
     pub fn set_trap(&self, operations: Option<u64>, crash: Crash) -> bool {
-        std::mem::replace(
-            &mut self.inner().trap,
-            operations.map(|operations| (operations, crash)),
-        )
-        .is_some()
+        let trap = operations.map(|operations_left| Trap {
+            operations_left,
+            crash,
+        });
+        std::mem::replace(&mut self.inner().trap, trap).is_some()
     }
 
-    /// The `operations`-th operation from now fails with an I/O error. None: it does not.
+    /// Plans an I/O error for the `operations`-th operation from now. `None` cancels the plan.
     pub fn set_failure(&self, operations: Option<u64>) {
         self.inner().failure = operations;
     }
 
-    /// The disk has this much room beyond what is used. None: it has no limit.
+    /// Limits the free space to `bytes` beyond what is used now. `None` lifts the limit.
     pub fn set_room(&self, bytes: Option<u64>) {
         let (log, state) = self.used();
         self.inner().capacity = bytes.map(|bytes| log + state + bytes);
     }
 
-    /// A bit of a drawn entry of the log turns; reads of it fail from now on. False if there is none.
+    /// Damages a random entry of a random group's log, so that reads of it fail from now on.
+    ///
+    /// Returns false if that log is empty, or the entry was damaged before.
     pub fn damage_log(&self, groups: u32) -> bool {
         let media = self.inner().media.clone();
         let group = draw(0..u64::from(groups)) as u32;
@@ -160,30 +173,32 @@ impl Disk {
         else {
             return false;
         };
+
         let index = draw(first..last + 1);
         trace::event(format!("disk: entry {index} of group {group} is damaged"));
         HAS_FAILED.set(true);
         self.inner().media.damaged_entries.insert((group, index))
     }
 
-    /// A bit of a drawn row of the state turns. False if there is none.
+    /// Damages a random row of the state. Returns false if there is none, or it was damaged before.
     pub fn damage_state(&self) -> bool {
         let mut keys = self.keys();
         if keys.is_empty() {
             return false;
         }
+
         self.damage_row(keys.swap_remove(draw(0..keys.len() as u64) as usize))
     }
 
-    /// A bit of this row turns. False if it was damaged before.
+    /// Damages a row, so that reads of it fail from now on. Returns false if it was damaged before.
     pub fn damage_row(&self, key: Vec<u8>) -> bool {
         trace::event(format!("disk: row {key:02x?} is damaged"));
         HAS_FAILED.set(true);
         self.inner().media.damaged_rows.insert(key)
     }
 
-    /// A block of a table is damaged: some rows from this key on, or from a drawn one, and the keys between them. It stays so
-    /// until the state is replaced.
+    /// Damages a block of a table: up to 20 rows from this key on, or from a random one, and the keys between them.
+    /// The damage stays until the state is replaced.
     pub fn damage_block(&self, from: Option<Vec<u8>>) {
         let keys = self.keys();
         let from = from
@@ -194,6 +209,7 @@ impl Disk {
             .filter(|key| *key > from)
             .nth(draw(0..20) as usize)
             .unwrap_or_else(|| END_OF_KEYS.into());
+
         trace::event(format!(
             "disk: the block from {from:02x?} to {to:02x?} is damaged"
         ));
@@ -201,8 +217,8 @@ impl Disk {
         self.inner().media.damaged_block = Some(from..to);
     }
 
-    /// The state has met damage in its background work, as a compaction of RocksDB can. It answers every write and flush
-    /// with that error, until the process ends.
+    /// Fails every write and flush of the state with a corruption error, until the process ends. RocksDB does that
+    /// after a compaction has met damage.
     pub fn damage_writes(&self) {
         trace::event("disk: the state answers writes with damage");
         HAS_FAILED.set(true);
@@ -226,8 +242,10 @@ impl Disk {
         };
     }
 
+    /// Returns all keys of the state, in order.
     fn keys(&self) -> Vec<Vec<u8>> {
-        let (state, mut keys) = (self.inner().media.state.clone(), Vec::new());
+        let state = self.inner().media.state.clone();
+        let mut keys = Vec::new();
         let _ = state.scan(&[], &END_OF_KEYS, &mut |key, _| {
             keys.push(key.to_vec());
             true
@@ -235,69 +253,72 @@ impl Disk {
         keys
     }
 
-    /// Everything is gone. The process must be dead.
+    /// Erases the disk. The process must be dead.
     pub fn lose(&self) {
         trace::event("disk: lost");
         self.inner().live_state = None;
         self.inner().media = Media::default();
     }
 
-    /// A copy of what is on it now.
+    /// Takes a copy of the disk's current contents.
     #[must_use]
     pub fn image(&self) -> DiskImage {
         DiskImage(self.inner().media.copy())
     }
 
-    /// It holds an older copy from now on. The process must be dead.
+    /// Replaces the contents by an older copy. The process must be dead.
     pub fn restore(&self, image: &DiskImage) {
         trace::event("disk: back at an old copy");
         self.inner().live_state = None;
         self.inner().media = image.0.copy();
     }
 
-    /// The stores, for a new process. They fail from the next crash on.
+    /// Opens the stores for a new process. They fail from the next crash on.
     #[must_use]
     pub fn open(self: &Arc<Self>) -> (Arc<dyn LogStore>, Arc<dyn StateStore>) {
         if self.inner().open {
             // The last process died by itself.
             self.crash(Crash::Process);
         }
+
         let mut inner = self.inner();
-        inner.owner += 1;
+        inner.generation += 1;
         inner.open = true;
-        let fence = Fence {
+        let access = Access {
             disk: self.clone(),
-            me: inner.owner,
+            generation: inner.generation,
         };
         let log = Owned {
             store: inner.media.log.clone(),
-            fence: fence.clone(),
+            access: access.clone(),
         };
-        (
-            Arc::new(log),
-            Arc::new(Owned {
-                store: inner.media.state.clone(),
-                fence,
-            }),
-        )
+
+        let state = Owned {
+            store: inner.media.state.clone(),
+            access,
+        };
+        (Arc::new(log), Arc::new(state))
     }
 
-    /// Takes the stores from their process and forgets what it had not made durable, as far as the draw says.
+    /// Invalidates the stores of the running process, and discards a random part of what it had not made durable.
     pub fn crash(&self, crash: Crash) {
         let media = {
             let mut inner = self.inner();
-            inner.owner += 1;
+            inner.generation += 1;
             inner.open = false;
             inner.refuses_state_writes = false;
             inner.live_state = None;
             inner.media.clone()
         };
-        let (log, state) = (media.log.unsynced(), media.state.unflushed());
+
+        let log = media.log.unsynced();
+        let state = media.state.unflushed();
         let log_kept = match crash {
             Crash::Process => log,
             Crash::Power => draw_kept(log, 0),
         };
         let state_kept = draw_kept(state, state);
+
         trace::event(format!(
             "disk: {crash:?} crash keeps {log_kept}/{log} log, {state_kept}/{state} state batches"
         ));
@@ -305,7 +326,7 @@ impl Disk {
         media.state.crash_keeping(state_kept);
     }
 
-    /// Bytes that the two stores hold.
+    /// Returns the bytes that the log holds, and those of the state.
     #[must_use]
     pub fn used(&self) -> (u64, u64) {
         let media = self.inner().media.clone();
@@ -335,29 +356,33 @@ impl Disk {
         self.inner().media.state.clone()
     }
 
-    /// Until the next crash, [`Disk::state`] answers what `over` makes of the stored rows: a process has newer ones in memory.
+    /// Until the next crash, [`Disk::state`] returns the view that `over` builds on the stored rows. A process uses this
+    /// to show the newer rows that it has in memory.
     pub fn show_state(&self, over: impl FnOnce(Arc<dyn StateStore>) -> Arc<dyn StateStore>) {
         let mut inner = self.inner();
         inner.live_state = Some(LiveState(over(inner.media.state.clone())));
     }
 }
 
+/// One process's access to a disk. Every operation passes through it, and meets the planned faults here.
 #[derive(Clone)]
-struct Fence {
+struct Access {
     disk: Arc<Disk>,
-    me: u64,
+    /// The disk's generation when the process opened it.
+    generation: u64,
 }
 
-impl Fence {
-    /// Before any operation.
+impl Access {
+    /// Counts an operation, and fails it if the process is dead or an I/O error is due. Call it before every operation.
     fn check(&self) -> Result<(), StorageError> {
         DISK_OPERATIONS.set(DISK_OPERATIONS.get() + 1);
         let mut inner = self.disk.inner();
-        if inner.owner != self.me {
+        if inner.generation != self.generation {
             return Err(StorageError::Io(
                 "the process that opened this store is dead".into(),
             ));
         }
+
         if let Some(left) = inner.failure.as_mut() {
             *left = left.saturating_sub(1);
             if *left == 0 {
@@ -369,25 +394,29 @@ impl Fence {
         Ok(())
     }
 
-    /// Does a write or a sync, unless the process dies in its middle: before it was done, or after and nobody is told.
+    /// Performs a write or a sync. If the trap is due, the process dies instead: before the operation, or after it and
+    /// before its caller learns of that.
     fn change<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         self.check()?;
+
         let sprung = {
             let mut inner = self.disk.inner();
             match inner.trap.as_mut() {
-                Some((left, _)) if *left > 1 => {
-                    *left -= 1;
+                Some(trap) if trap.operations_left > 1 => {
+                    trap.operations_left -= 1;
                     None
                 }
                 _ => inner.trap.take(),
             }
         };
-        let Some((_, crash)) = sprung else {
+
+        let Some(Trap { crash, .. }) = sprung else {
             return operation();
         };
+
         if draw(0..2) == 0 {
             let _ = operation();
         }
@@ -396,7 +425,7 @@ impl Fence {
         panic!("{FATAL}: a crash by plan");
     }
 
-    /// As [`Self::change`], for the state.
+    /// As [`Self::change`], for the state, which may also refuse all writes.
     fn change_state(
         &self,
         operation: impl FnOnce() -> Result<(), StorageError>,
@@ -410,12 +439,13 @@ impl Fence {
         })
     }
 
-    /// Refuses what does not fit.
+    /// Fails with [`StorageError::Full`] if `bytes` more do not fit on the disk.
     fn admit(&self, bytes: u64) -> Result<(), StorageError> {
         // The sizes are summed up only when they matter.
         let Some(capacity) = self.disk.inner().capacity else {
             return Ok(());
         };
+
         let (log, state) = self.disk.used();
         let used = log + state;
         if used + bytes <= capacity {
@@ -428,48 +458,54 @@ impl Fence {
         })
     }
 
-    fn usage(&self, own: Usage) -> Usage {
+    /// Corrects a store's usage for the disk's capacity, which both stores share.
+    fn usage(&self, store_usage: Usage) -> Usage {
         let Some(capacity) = self.disk.inner().capacity else {
-            return own;
+            return store_usage;
         };
+
         let (log, state) = self.disk.used();
         Usage {
-            used: own.used,
+            used: store_usage.used,
             available: capacity.saturating_sub(log + state),
             for_compaction: 0,
         }
     }
 
-    /// The keys that a scan visits must be whole.
-    fn whole(&self, from: &[u8], to: &[u8]) -> Result<(), StorageError> {
+    /// Fails if a scan of `from..to` would meet damage.
+    fn check_range(&self, from: &[u8], to: &[u8]) -> Result<(), StorageError> {
         let inner = self.disk.inner();
         let block = inner.media.damaged_block.as_ref();
-        if block.is_some_and(|block| from < block.end.as_slice() && block.start.as_slice() < to)
-            || inner
-                .media
-                .damaged_rows
-                .iter()
-                .any(|key| from <= key.as_slice() && key.as_slice() < to)
-        {
-            return Err(StorageError::Corrupt(
-                "checksum of a block of the state".into(),
-            ));
+        let meets_block =
+            block.is_some_and(|block| from < block.end.as_slice() && block.start.as_slice() < to);
+        let meets_row = inner
+            .media
+            .damaged_rows
+            .iter()
+            .any(|key| from <= key.as_slice() && key.as_slice() < to);
+
+        if meets_block || meets_row {
+            return Err(state_checksum_error());
         }
         Ok(())
     }
 
-    fn damaged(&self, key: &[u8]) -> Result<(), StorageError> {
+    /// Fails if a read of this key would meet damage.
+    fn check_row(&self, key: &[u8]) -> Result<(), StorageError> {
         let inner = self.disk.inner();
         let block = inner.media.damaged_block.as_ref();
-        if block.is_some_and(|block| block.start.as_slice() <= key && key < block.end.as_slice())
-            || !inner.media.damaged_rows.is_empty() && inner.media.damaged_rows.contains(key)
-        {
-            return Err(StorageError::Corrupt(
-                "checksum of a block of the state".into(),
-            ));
+        let is_in_block =
+            block.is_some_and(|block| block.start.as_slice() <= key && key < block.end.as_slice());
+
+        if is_in_block || inner.media.damaged_rows.contains(key) {
+            return Err(state_checksum_error());
         }
         Ok(())
     }
+}
+
+fn state_checksum_error() -> StorageError {
+    StorageError::Corrupt("checksum of a block of the state".into())
 }
 
 /// Charges for a row that was looked up, whether it exists or not.
@@ -488,48 +524,53 @@ fn charging(visit: Visit<'_>) -> impl FnMut(&[u8], &[u8]) -> bool {
 
 impl StateView for Viewed<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
-        self.fence.damaged(key)?;
+        self.access.check()?;
+        self.access.check_row(key)?;
         self.view.get(key).inspect(charge_value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
-        self.fence.whole(from, to)?;
+        self.access.check()?;
+        self.access.check_range(from, to)?;
         self.view.scan(from, to, &mut charging(visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
-        self.fence.whole(from, to)?;
+        self.access.check()?;
+        self.access.check_range(from, to)?;
         self.view.scan_reverse(from, to, &mut charging(visit))
     }
 }
 
-/// A store in the hands of one process.
+/// A store as one process has opened it.
 struct Owned<S> {
     store: Arc<S>,
-    fence: Fence,
+    access: Access,
 }
 
-/// A moment of a state in the hands of one process.
+/// A snapshot of the state that one process has taken.
 struct Viewed<'a> {
     view: Box<dyn StateView + 'a>,
-    fence: Fence,
+    access: Access,
 }
 
 impl LogStore for Owned<MemoryLog> {
     fn write(&self, ops: &[LogOp]) -> Result<(), StorageError> {
         let bytes = ops.iter().map(LogOp::size).sum();
-        self.fence.admit(bytes)?;
+        self.access.admit(bytes)?;
         delays::charge_bytes(bytes);
-        self.fence.change(|| self.store.write(ops))
+        self.access.change(|| self.store.write(ops))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        let lies = self.fence.disk.inner().lies;
-        self.fence
-            .change(|| if lies { Ok(()) } else { self.store.sync() })
+        let skips_log_syncs = self.access.disk.inner().skips_log_syncs;
+        self.access.change(|| {
+            if skips_log_syncs {
+                Ok(())
+            } else {
+                self.store.sync()
+            }
+        })
     }
 
     fn scan(
@@ -538,15 +579,16 @@ impl LogStore for Owned<MemoryLog> {
         range: Range<u64>,
         visit: &mut dyn FnMut(u64, Bytes) -> bool,
     ) -> Result<(), StorageError> {
-        self.fence.check()?;
-        let damaged = self.fence.disk.inner().media.damaged_entries.clone();
-        let mut met = false;
+        self.access.check()?;
+        let damaged = self.access.disk.inner().media.damaged_entries.clone();
+        let mut has_met_damage = false;
         self.store.scan(group, range, &mut |index, entry| {
             delays::charge_bytes(entry.len() as u64);
-            met = damaged.contains(&(group, index));
-            !met && visit(index, entry)
+            has_met_damage = damaged.contains(&(group, index));
+            !has_met_damage && visit(index, entry)
         })?;
-        if met {
+
+        if has_met_damage {
             Err(StorageError::Corrupt(
                 "checksum of a block of the log".into(),
             ))
@@ -556,42 +598,42 @@ impl LogStore for Owned<MemoryLog> {
     }
 
     fn bounds(&self, group: u32) -> Result<LogBounds, StorageError> {
-        self.fence.check()?;
+        self.access.check()?;
         self.store.bounds(group)
     }
 
     fn vote(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.access.check()?;
         self.store.vote(group)
     }
 
     fn committed(&self, group: u32) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.access.check()?;
         self.store.committed(group)
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check()?;
-        Ok(self.fence.usage(self.store.usage()?))
+        self.access.check()?;
+        Ok(self.access.usage(self.store.usage()?))
     }
 }
 
 impl StateView for Owned<MemoryState> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
-        self.fence.damaged(key)?;
+        self.access.check()?;
+        self.access.check_row(key)?;
         self.store.get(key).inspect(charge_value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
-        self.fence.whole(from, to)?;
+        self.access.check()?;
+        self.access.check_range(from, to)?;
         self.store.scan(from, to, &mut charging(visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.fence.check()?;
-        self.fence.whole(from, to)?;
+        self.access.check()?;
+        self.access.check_range(from, to)?;
         self.store.scan_reverse(from, to, &mut charging(visit))
     }
 }
@@ -599,47 +641,47 @@ impl StateView for Owned<MemoryState> {
 impl StateStore for Owned<MemoryState> {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
         let bytes = batch.size();
-        self.fence.admit(bytes)?;
+        self.access.admit(bytes)?;
         delays::charge_bytes(bytes);
-        self.fence.change_state(|| self.store.write(batch))
+        self.access.change_state(|| self.store.write(batch))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
-        self.fence.change_state(|| self.store.flush())
+        self.access.change_state(|| self.store.flush())
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.fence.check()?;
+        self.access.check()?;
         self.store.get_persisted(key)
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
         Box::new(Viewed {
             view: self.store.view(),
-            fence: self.fence.clone(),
+            access: self.access.clone(),
         })
     }
 
     fn reclaim(&self) -> Result<(), StorageError> {
-        self.fence.check()
+        self.access.check()
     }
 
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
-        self.fence.check()?;
+        self.access.check()?;
         Ok(Box::new(Viewed {
             view: self.store.export()?,
-            fence: self.fence.clone(),
+            access: self.access.clone(),
         }))
     }
 
     fn usage(&self) -> Result<Usage, StorageError> {
-        self.fence.check()?;
-        Ok(self.fence.usage(self.store.usage()?))
+        self.access.check()?;
+        Ok(self.access.usage(self.store.usage()?))
     }
 }
 
-/// How many of so many batches outlast a crash. In a third of the crashes it is the worst case, which a uniform draw
-/// would hardly ever give: the shortest log, the newest state.
+/// Draws how many of `batches` survive a crash. In a third of the crashes it is `worst`, which a uniform draw would
+/// hardly ever give. The worst case is the shortest log with the newest state.
 fn draw_kept(batches: usize, worst: usize) -> usize {
     let drawn = draw(0..3 * (batches as u64 + 1)) as usize;
     if drawn <= batches {

@@ -20,7 +20,7 @@ where
     }
 }
 
-/// Times hyper's keep-alives. `Instant` is the simulated one: madsim answers for the system's clock.
+/// Times hyper's keep-alives. `Instant` is simulated, too, since madsim intercepts the system's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HyperTimer;
 

@@ -1,7 +1,7 @@
 //! The world that a simulated cluster lives in: time, network, disks, clocks and randomness, all drawn from one seed.
 //!
 //! Production code reaches them through [`SimRuntime`], by the same trait as tokio. [`run`] runs one simulation on a
-//! thread of its own, and answers a hash of all that happened: two runs of one seed must have the same. What is
+//! thread of its own, and returns a hash of all that happened: two runs of one seed must have the same. What is
 //! simulated (nodes, workers, checks) is not known here.
 
 #[cfg(not(madsim))]
@@ -37,10 +37,9 @@ pub use world::{
 };
 
 pub use madsim::runtime::{Handle, NodeHandle};
-/// Machines: madsim's own handles.
 pub use madsim::task::spawn_local;
 pub use madsim::task::{NodeId, yield_now};
 
-/// Here, because the harness is built without optimisation.
+/// A fast allocator, which matters because the harness is built without optimisation.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -16,7 +16,7 @@ thread_local! {
     static STALLED_NODES: RefCell<Vec<NodeId>> = RefCell::default();
 }
 
-/// No write or sync of a node's log begins from now on, or they do again. Stalls may overlap.
+/// Begins or ends a stall of a node's log, during which no write or sync of it begins. Stalls may overlap.
 pub fn stall_log(node: NodeId, stalls: bool) {
     STALLED_NODES.with_borrow_mut(|nodes| {
         if stalls {

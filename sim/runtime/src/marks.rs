@@ -8,7 +8,7 @@ use madsim::task::NodeId;
 /// How often each mark was reached, by name.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// Is given the node that reached the mark, and says whether it has acted. Then it is removed.
+/// What a breakpoint does. It gets the node that reached the mark, and returns true once it has acted and can be removed.
 type Action = Box<dyn FnMut(NodeId) -> bool>;
 
 thread_local! {
@@ -16,15 +16,20 @@ thread_local! {
     static BREAKPOINTS: RefCell<Vec<(String, Action)>> = RefCell::default();
 }
 
-/// Calls `action` inside the production code that reaches a mark, each time, until it says that it has acted.
+/// Calls `action` inside the production code that reaches a mark, each time, until it returns true.
 pub fn break_at(mark: &str, action: impl FnMut(NodeId) -> bool + 'static) {
     BREAKPOINTS.with_borrow_mut(|breakpoints| breakpoints.push((mark.into(), Box::new(action))));
 }
 
+/// Counts a mark, and runs its breakpoints.
 fn reached(name: &'static str) {
     COUNTS.with_borrow_mut(|counts| *counts.entry(name).or_default() += 1);
-    BREAKPOINTS.with_borrow_mut(|all| {
-        all.retain_mut(|(mark, action)| mark != name || !action(madsim::plugin::node()))
+
+    BREAKPOINTS.with_borrow_mut(|breakpoints| {
+        breakpoints.retain_mut(|(mark, action)| {
+            let has_acted = mark == name && action(madsim::plugin::node());
+            !has_acted
+        });
     });
 }
 
@@ -34,7 +39,7 @@ pub fn was_reached(mark: &str) -> bool {
     COUNTS.with_borrow(|counts| counts.contains_key(mark))
 }
 
-/// Those that this run has reached so far.
+/// Returns the counts of the marks that this run has reached so far.
 #[must_use]
 pub fn counts() -> Counts {
     COUNTS.with_borrow(Clone::clone)
@@ -54,10 +59,12 @@ pub fn machine() -> NodeId {
     madsim::plugin::node()
 }
 
+/// Begins to observe the marks of this thread.
 pub(crate) fn begin() {
     mainstay_base::mark::observe(reached);
 }
 
+/// Stops observing, drops the breakpoints, and returns the run's counts.
 pub(crate) fn end() -> Counts {
     mainstay_base::mark::observe(|_| ());
     mainstay_base::mark::observe_facts(None);

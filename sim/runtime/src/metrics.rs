@@ -15,32 +15,35 @@ use crate::{NodeId, world};
 /// What a series has recorded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
-    /// Of a counter or a gauge; the sum of a histogram.
+    /// The value of a counter or a gauge, or the sum of a histogram.
     pub value: f64,
-    /// The samples of a histogram.
+    /// The number of a histogram's samples.
     pub count: f64,
     /// The lowest value or sample, or 0.
     pub min: f64,
-    /// The highest, or 0.
+    /// The highest value or sample, or 0.
     pub max: f64,
 }
 
+/// One counter, gauge or histogram with one set of labels.
 #[derive(Default)]
 struct Series(Mutex<Reading>);
 
+/// The series of one process.
 type Process = BTreeMap<Key, Arc<Series>>;
 
 thread_local! {
-    /// The last one of each machine runs.
+/// The processes of each machine, in the order of their starts. The last one is the current one.
     static PROCESSES: RefCell<BTreeMap<NodeId, Vec<Process>>> = RefCell::default();
     pub(crate) static TASK_POLLS: Cell<u64> = const { Cell::new(0) };
     pub(crate) static DISK_OPERATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The calling machine's metrics begin anew.
+/// Gives the calling machine an empty set of metrics, for a new process.
 pub fn begin_process() {
-    PROCESSES.with_borrow_mut(|all| {
-        all.entry(madsim::plugin::node())
+    PROCESSES.with_borrow_mut(|processes| {
+        processes
+            .entry(madsim::plugin::node())
             .or_default()
             .push(Process::new())
     });
@@ -58,26 +61,26 @@ pub fn disk_operations() -> u64 {
     DISK_OPERATIONS.get()
 }
 
-/// Series at one moment.
+/// The readings of a set of series at one moment.
 pub struct Scrape(pub Vec<(Key, Reading)>);
 
 impl Scrape {
-    /// Of the processes that these machines run now.
+    /// Scrapes the processes that these machines run now.
     #[must_use]
     pub fn of(machines: &[NodeId]) -> Self {
-        PROCESSES.with_borrow(|all| {
+        PROCESSES.with_borrow(|processes| {
             Self::read(
                 machines
                     .iter()
-                    .filter_map(|machine| all.get(machine)?.last()),
+                    .filter_map(|machine| processes.get(machine)?.last()),
             )
         })
     }
 
-    /// Of every process since the run began.
+    /// Scrapes every process since the run began.
     #[must_use]
     pub fn of_run() -> Self {
-        PROCESSES.with_borrow(|all| Self::read(all.values().flatten()))
+        PROCESSES.with_borrow(|processes| Self::read(processes.values().flatten()))
     }
 
     fn read<'a>(processes: impl Iterator<Item = &'a Process>) -> Self {
@@ -89,7 +92,9 @@ impl Scrape {
         )
     }
 
-    /// Adds up the series of `name,label=value,…`. With `#` before its name a histogram gives its count. None if there is no such series.
+    /// Adds up the series that match `name,label=value,…`. With `#` before its name, a histogram gives its count.
+    ///
+    /// Returns `None` if no series matches.
     #[must_use]
     pub fn get(&self, selector: &str) -> Option<f64> {
         let (name, labels) = selector.split_once(',').unwrap_or((selector, ""));
@@ -100,21 +105,29 @@ impl Scrape {
             .split(',')
             .filter_map(|label| label.split_once('='))
             .collect();
+
         let has_labels = |key: &Key| {
-            labels
-                .iter()
-                .all(|label| key.labels().any(|it| (it.key(), it.value()) == *label))
+            labels.iter().all(|label| {
+                key.labels()
+                    .any(|actual| (actual.key(), actual.value()) == *label)
+            })
         };
         let selected = self
             .0
             .iter()
             .filter(|(key, _)| key.name() == name && has_labels(key));
         selected
-            .map(|(_, it)| if is_count { it.count } else { it.value })
+            .map(|(_, reading)| {
+                if is_count {
+                    reading.count
+                } else {
+                    reading.value
+                }
+            })
             .reduce(|sum, value| sum + value)
     }
 
-    /// The same for selectors that are joined by ` + `. A missing series counts as 0.
+    /// As [`Self::get`], for selectors that are joined by ` + `. A missing series counts as 0.
     #[must_use]
     pub fn sum(&self, selectors: &str) -> f64 {
         selectors
@@ -126,9 +139,10 @@ impl Scrape {
 
 impl Series {
     fn change(&self, change: impl FnOnce(f64) -> f64) {
-        let it = &mut *lock(&self.0);
-        it.value = change(it.value);
-        (it.min, it.max) = (it.min.min(it.value), it.max.max(it.value));
+        let reading = &mut *lock(&self.0);
+        reading.value = change(reading.value);
+        reading.min = reading.min.min(reading.value);
+        reading.max = reading.max.max(reading.value);
     }
 }
 
@@ -158,25 +172,27 @@ impl GaugeFn for Series {
 
 impl HistogramFn for Series {
     fn record(&self, sample: f64) {
-        let it = &mut *lock(&self.0);
-        *it = Reading {
-            value: it.value + sample,
-            count: it.count + 1.0,
-            min: it.min.min(sample),
-            max: it.max.max(sample),
+        let reading = &mut *lock(&self.0);
+        *reading = Reading {
+            value: reading.value + sample,
+            count: reading.count + 1.0,
+            min: reading.min.min(sample),
+            max: reading.max.max(sample),
         };
     }
 }
 
+/// Records each metric for the process whose task reports it.
 pub(crate) struct Recorder;
 
-/// Outside a process it is one that nobody reads.
+/// Returns the current process's series for a key. Outside a process it returns a detached one, which is never read.
 fn series(key: &Key) -> Arc<Series> {
     if madsim::runtime::Handle::try_current().is_err() || world::is_between_tasks() {
         return Arc::default();
     }
-    PROCESSES.with_borrow_mut(|all| {
-        let process = all
+
+    PROCESSES.with_borrow_mut(|machines| {
+        let process = machines
             .get_mut(&madsim::plugin::node())
             .and_then(|processes| processes.last_mut());
         process

@@ -12,7 +12,9 @@ pub fn cpu_seconds() -> f64 {
         .next()
         .unwrap_or_default()
         .split_whitespace();
-    // Behind the name: state is the first field, and the 12th to 15th are these times, in hundredths.
+
+    // After the program's name, the 12th to 15th fields are the user and system times of the process and of its
+    // children, in hundredths of a second.
     fields
         .skip(11)
         .take(4)
@@ -21,21 +23,22 @@ pub fn cpu_seconds() -> f64 {
         / 100.0
 }
 
-/// On Linux the running program itself, which a build may have replaced on disk during a series.
+/// Returns a path that starts this program again. On Linux it stays valid when a build replaces the file.
 ///
 /// # Errors
 /// If the system does not know its path.
 pub fn own_program() -> io::Result<PathBuf> {
-    Some(PathBuf::from("/proc/self/exe"))
-        .filter(|path| path.exists())
-        .map_or_else(std::env::current_exe, Ok)
+    let running = PathBuf::from("/proc/self/exe");
+    if running.exists() {
+        Ok(running)
+    } else {
+        std::env::current_exe()
+    }
 }
 
 /// The file with the scheduler's statistics of the calling thread, where the system has one.
-pub(crate) fn own_statistics() -> Option<PathBuf> {
-    Some(
-        fs::canonicalize("/proc/thread-self")
-            .ok()?
-            .join("schedstat"),
-    )
+pub(crate) fn thread_statistics_path() -> Option<PathBuf> {
+    // The link is resolved here, since another thread reads the file.
+    let thread = fs::canonicalize("/proc/thread-self").ok()?;
+    Some(thread.join("schedstat"))
 }

@@ -1,8 +1,8 @@
 //! The [`Runtime`] trait on madsim: what a simulated node sees of the world.
 //!
-//! Channels are tokio's, which need no runtime, but for the watch channel: tokio's picks its wake-up order with a
-//! generator that is global to the process, so openraft's simulated one stands in. Blocking work runs inline: there is
-//! one thread.
+//! Channels are tokio's, which need no runtime. The watch channel is the exception: tokio's picks its wake-up order
+//! with a generator that is global to the process, so openraft's simulated one replaces it. Blocking work runs inline,
+//! since there is only one thread.
 
 use std::any::type_name;
 use std::convert::Infallible;
@@ -18,8 +18,8 @@ use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use crate::tasks::Task;
 use crate::{Elapsed, Listener, SimInstant, Sleep, Stream, Timeout, delays, log_stall, world};
 
-/// How soon an operation goes on when its disk does.
-const HUNG_POLL: Duration = Duration::from_millis(50);
+/// How often a waiting operation checks whether its disk still hangs.
+const HUNG_DISK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The runtime of simulated nodes.
 #[derive(Debug)]
@@ -147,8 +147,8 @@ impl Runtime for SimRuntime {
         madsim::rand::random()
     }
 
-    /// Half of the drawn time passes before the operation and half after it. So a crash may come when the work is done
-    /// and nobody was told.
+    /// Half of the drawn latency passes before the operation and half after it. So a crash may come when the work is
+    /// done and the caller does not know it yet.
     async fn disk<T, F>(operation: F) -> T
     where
         F: FnOnce() -> T + Send + 'static,
@@ -156,12 +156,14 @@ impl Runtime for SimRuntime {
     {
         let delay = world::disk_delay();
         Sleep::exact(delay / 2).await;
+
         while world::is_disk_hung() || log_stall::holds_back::<F>() {
-            Sleep::exact(HUNG_POLL).await;
+            Sleep::exact(HUNG_DISK_POLL_INTERVAL).await;
         }
-        let done = delays::run_blocking(operation).await;
+
+        let result = delays::run_blocking(operation).await;
         Sleep::exact(delay / 2).await;
-        done
+        result
     }
 
     /// The same as the trait's own, but the task keeps the name of its type, which supervision would hide from the delays.

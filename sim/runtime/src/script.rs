@@ -12,6 +12,7 @@ use mainstay_base::Prng;
 /// 2027-03-27T23:59:30.5Z, just before the day on which Europe changes its clocks.
 const EPOCH: Duration = Duration::from_millis(1_806_191_970_500);
 
+/// The generator of a scripted run, and the machine that draws from it.
 struct Script {
     machine: Option<NodeId>,
     prng: Prng,
@@ -21,7 +22,7 @@ thread_local! {
     static SCRIPT: RefCell<Option<Script>> = const { RefCell::new(None) };
 }
 
-/// Call it before anything reads a clock.
+/// Makes this thread's run a scripted one. Call it before anything reads a clock.
 pub fn begin(seed: u64) {
     SCRIPT.set(Some(Script {
         machine: None,
@@ -29,16 +30,16 @@ pub fn begin(seed: u64) {
     }));
 }
 
-/// This machine follows the script, if the run has one.
+/// Makes `machine` draw from the script, if the run has one.
 pub fn assign(machine: NodeId) {
     SCRIPT.with_borrow_mut(|script| {
-        script
-            .iter_mut()
-            .for_each(|script| script.machine = Some(machine))
+        if let Some(script) = script {
+            script.machine = Some(machine);
+        }
     });
 }
 
-/// A setting of a server: drawn, but the same in all scripted runs.
+/// Draws a setting of a server. A scripted run gets the middle of the range, so that all of them have the same.
 #[must_use]
 pub fn setting(range: Range<u64>) -> u64 {
     if epoch().is_some() {
@@ -48,16 +49,17 @@ pub fn setting(range: Range<u64>) -> u64 {
     }
 }
 
+/// Draws the script's next number, if the current machine follows a script.
 pub(crate) fn next() -> Option<u64> {
     SCRIPT.with_borrow_mut(|script| {
         script
             .as_mut()
             .filter(|script| script.machine == Some(madsim::plugin::node()))
-            .map(|it| it.prng.next_u64())
+            .map(|script| script.prng.next_u64())
     })
 }
 
-/// The true time at the start of the run.
+/// Returns the true time at the start of the run, if the run is scripted.
 pub(crate) fn epoch() -> Option<Duration> {
     SCRIPT.with_borrow(|script| script.as_ref().map(|_| EPOCH))
 }

@@ -19,7 +19,9 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The future of a task. It can be dropped before the task is.
 pub(crate) struct Held<T>(Mutex<Option<BoxFuture<T>>>);
 
+/// A task's future with its result type erased, so that one list can hold all of them.
 trait Ends: Send + Sync {
+    /// Drops the future. Its task stays pending from then on.
     fn end(&self);
 }
 
@@ -31,7 +33,8 @@ impl<T> Ends for Held<T> {
 }
 
 thread_local! {
-    static LEFT: RefCell<Vec<Weak<dyn Ends>>> = const { RefCell::new(Vec::new()) };
+/// The tasks of this thread's run, including some that have ended.
+    static TASKS: RefCell<Vec<Weak<dyn Ends>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A future that [`end_all`] ends, and whose polls may be [delayed](crate::delays).
@@ -45,13 +48,14 @@ impl<T: 'static> Task<T> {
     pub fn new(type_name: &'static str, future: BoxFuture<T>) -> Self {
         let held = Arc::new(Held(Mutex::new(Some(future))));
         let weak: Weak<dyn Ends> = Arc::downgrade(&held) as Weak<dyn Ends>;
-        LEFT.with_borrow_mut(|left| {
+        TASKS.with_borrow_mut(|tasks| {
             // The list is cleaned only when it would grow.
-            if left.len() == left.capacity() {
-                left.retain(|task| task.strong_count() > 0);
+            if tasks.len() == tasks.capacity() {
+                tasks.retain(|task| task.strong_count() > 0);
             }
-            left.push(weak);
+            tasks.push(weak);
         });
+
         Self {
             held,
             gate: Gate::new(type_name),
@@ -85,7 +89,7 @@ impl<T> Future for Task<T> {
 
 /// Ends all tasks of this thread's run.
 pub(crate) fn end_all() {
-    for task in LEFT.take().iter().filter_map(Weak::upgrade) {
+    for task in TASKS.take().iter().filter_map(Weak::upgrade) {
         task.end();
     }
 }

@@ -14,16 +14,18 @@ use crate::{trace, world};
 
 const MILLION: i128 = 1_000_000;
 
-/// A moment of the monotonic clock of the node that asked.
+/// An instant of a node's monotonic clock, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SimInstant(u64);
 
 impl openraft_rt::Instant for SimInstant {
     fn now() -> Self {
         let elapsed = trace::now().as_nanos() as i128;
-        // An hour of past: code may subtract from an early moment.
+        let drift = elapsed * i128::from(world::drift_ppm()) / MILLION;
+
+        // The clock starts at an hour, since code may subtract from an early instant.
         let hour = 3_600_000_000_000;
-        Self((hour + elapsed + elapsed * i128::from(world::drift_ppm()) / MILLION) as u64)
+        Self((hour + elapsed + drift) as u64)
     }
 }
 
@@ -66,25 +68,27 @@ impl Sub for SimInstant {
 
 /// How much true time passes while the current node's clock shows `span`.
 fn true_span(span: Duration) -> Duration {
-    // Far deadlines are cut: the world ends long before, and an addition must not overflow.
+    // Distant deadlines are capped, so that no addition overflows. The run ends long before.
     let span = span.min(Duration::from_secs(100 * 365 * 86_400)).as_nanos() as i128;
     let span = span * MILLION / (MILLION + i128::from(world::drift_ppm()));
     Duration::from_nanos(span as u64)
 }
 
-/// Waits. Unlike madsim's own, it arms one timer however often it is polled, and wakes nobody once it is dropped: most
-/// deadlines are given up before they pass, and a task that ended is freed then, not at its last deadline.
+/// A timer. Unlike madsim's own, it is armed only once however often it is polled, and holds no waker once it is
+/// dropped. Most timeouts are dropped before they fire, so a task that has ended is freed at once, and not at its last
+/// deadline.
 #[must_use = "futures do nothing unless polled"]
 pub struct Sleep {
     inner: madsim::time::Sleep,
     armed: Option<Arc<Alarm>>,
 }
 
-/// Who is to be woken by an armed timer.
+/// The waker that madsim's timer holds. It forwards to the task's waker, which can be replaced or removed.
 #[derive(Default)]
 struct Alarm(Mutex<Option<Waker>>);
 
 impl Alarm {
+    /// Replaces the task's waker, and returns the previous one.
     fn set(&self, waker: Option<Waker>) -> Option<Waker> {
         std::mem::replace(
             &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner),
@@ -92,12 +96,13 @@ impl Alarm {
         )
     }
 
+    /// Whether the alarm already wakes the task of `waker`.
     fn wakes(&self, waker: &Waker) -> bool {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .as_ref()
-            .is_some_and(|own| own.will_wake(waker))
+            .is_some_and(|current| current.will_wake(waker))
     }
 }
 
@@ -110,7 +115,7 @@ impl Wake for Alarm {
 }
 
 impl Sleep {
-    /// A span of the current node's clock from now.
+    /// Sleeps for `span` by the current node's clock.
     pub fn of(span: Duration) -> Self {
         Self {
             inner: madsim::time::sleep(true_span(span)),
@@ -118,13 +123,14 @@ impl Sleep {
         }
     }
 
-    /// To a moment of the current node's clock.
+    /// Sleeps until an instant of the current node's clock.
     pub fn until(deadline: SimInstant) -> Self {
         Self::of(deadline - <SimInstant as openraft_rt::Instant>::now())
     }
 
-    /// An exact span of true time, also below a millisecond: hardware is not bound to a timer's grain.
+    /// Sleeps for exactly `span` of true time, also below a millisecond. It models hardware, which has no timer resolution.
     pub(crate) fn exact(span: Duration) -> Self {
+        // madsim rounds a new sleep up to a millisecond, but not one that is reset.
         let mut inner = madsim::time::sleep(span);
         let deadline = madsim::time::TimeHandle::current().now_instant() + span;
         Pin::new(&mut inner).reset(deadline);
@@ -138,12 +144,14 @@ impl Future for Sleep {
         if self.inner.is_elapsed() {
             return Poll::Ready(());
         }
+
         if let Some(alarm) = &self.armed {
             if !alarm.wakes(context.waker()) {
                 drop(alarm.set(Some(context.waker().clone())));
             }
             return Poll::Pending;
         }
+
         let alarm = Arc::new(Alarm(Mutex::new(Some(context.waker().clone()))));
         self.armed = Some(alarm.clone());
         Pin::new(&mut self.inner).poll(&mut Context::from_waker(&Waker::from(alarm)))
@@ -158,7 +166,7 @@ impl Drop for Sleep {
     }
 }
 
-/// A deadline passed.
+/// The error of a [`Timeout`] whose deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
@@ -171,7 +179,7 @@ impl fmt::Display for Elapsed {
 impl std::error::Error for Elapsed {}
 
 pin_project_lite::pin_project! {
-    /// A future with a deadline. The future is asked first.
+    /// A future with a deadline. The future is polled first, so it wins if both are ready.
     pub struct Timeout<F> {
         #[pin]
         pub(crate) future: F,

@@ -33,30 +33,31 @@ pub struct Message {
     pub sent: Duration,
     /// When they were read.
     pub received: Duration,
-    /// From this machine.
+    /// The sending machine.
     pub from: IpAddr,
-    /// To this one.
+    /// The receiving machine.
     pub to: IpAddr,
-    /// How many.
+    /// How many bytes were read.
     pub bytes: usize,
 }
 
 /// A finished trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// Of all wire bytes, events and their times, in order.
+    /// The hash of all wire bytes, events and their times, in order.
     pub hash: u128,
     /// Bytes read and written on wires.
     pub bytes: u64,
     /// The named events.
     pub events: Vec<Event>,
-    /// Bytes that travelled, if that was to be recorded, and not more than [`MESSAGES_MAX`].
+    /// The first [`MESSAGES_MAX`] messages, if the settings asked for them.
     pub messages: Vec<Message>,
 }
 
-/// Messages that a trace keeps.
+/// The most messages that a trace records.
 pub const MESSAGES_MAX: usize = 100_000;
 
+/// The trace of the run on this thread, so far.
 #[derive(Default)]
 struct Recorder {
     hasher: Xxh3,
@@ -66,15 +67,24 @@ struct Recorder {
     messages: Option<Messages>,
 }
 
-/// Messages, and what is under way: by direction, when it was written and how much of it was not read.
+/// Pairs the reads on each connection with its writes, to learn when the bytes of a read were sent.
 #[derive(Default)]
 struct Messages {
+    /// By sender and receiver, the time and the unread bytes of each write.
     under_way: BTreeMap<(SocketAddr, SocketAddr), VecDeque<(Duration, usize)>>,
     read: Vec<Message>,
 }
 
 impl Messages {
-    fn take(&mut self, at: Duration, local: SocketAddr, peer: SocketAddr, way: Way, bytes: usize) {
+    /// Records a read or a write of so many bytes at the socket `local`.
+    fn record(
+        &mut self,
+        at: Duration,
+        local: SocketAddr,
+        peer: SocketAddr,
+        way: Way,
+        bytes: usize,
+    ) {
         match way {
             Way::Written => self
                 .under_way
@@ -85,14 +95,18 @@ impl Messages {
             Way::Read if self.read.len() < MESSAGES_MAX => {
                 let queue = self.under_way.entry((peer, local)).or_default();
                 let sent = queue.front().map_or(at, |(sent, _)| *sent);
+
+                // A read may span several writes, and end within one.
                 let mut left = bytes;
                 while let Some((_, unread)) = queue.front_mut().filter(|_| left > 0) {
                     let taken = left.min(*unread);
-                    (left, *unread) = (left - taken, *unread - taken);
+                    left -= taken;
+                    *unread -= taken;
                     if *unread == 0 {
                         queue.pop_front();
                     }
                 }
+
                 self.read.push(Message {
                     sent,
                     received: at,
@@ -125,8 +139,9 @@ pub fn event(what: impl Into<String>) {
     RECORDER.with_borrow_mut(|recorder| {
         recorder.hasher.update(&event.at.as_nanos().to_le_bytes());
         recorder.hasher.update(event.what.as_bytes());
+
         if recorder.print {
-            // Its reader may have left, as `head` does.
+            // The reader of the output may have left, as `head` does.
             let _unread = writeln!(std::io::stdout(), "{event}");
         }
         recorder.events.push(event);
@@ -147,8 +162,9 @@ pub(crate) fn wire(local: SocketAddr, peer: SocketAddr, way: Way, bytes: &[u8]) 
     let at = now.as_nanos().to_le_bytes();
     RECORDER.with_borrow_mut(|recorder| {
         if let Some(messages) = recorder.messages.as_mut() {
-            messages.take(now, local, peer, way, bytes.len());
+            messages.record(now, local, peer, way, bytes.len());
         }
+
         recorder.hasher.update(&at);
         for address in [local, peer] {
             if let SocketAddr::V4(v4) = address {
@@ -163,7 +179,7 @@ pub(crate) fn wire(local: SocketAddr, peer: SocketAddr, way: Way, bytes: &[u8]) 
     });
 }
 
-/// Begins an empty trace; with `print`, events are shown as they happen, and with `messages`, what travels is kept.
+/// Begins an empty trace. With `print`, events are printed as they happen. With `messages`, messages are recorded.
 pub(crate) fn begin(print: bool, messages: bool) {
     RECORDER.set(Recorder {
         print,

@@ -1,12 +1,14 @@
 //! The watchdog of a run: a timeout in real time that leaves out the time in which the run waited for a CPU.
 //!
-//! The gate plays seeds at the lowest priority, where a sound run may get a hundredth of a core for minutes.
+//! Seeds may be played at the lowest priority, where a sound run gets a hundredth of a core for minutes.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// Waits for a thread's result until it has run or slept for `timeout`.
+///
+/// `statistics` is the thread's `schedstat` file. Without it, waits for a CPU count towards the timeout.
 pub(crate) fn receive<T>(
     result: &Receiver<T>,
     timeout: Duration,
@@ -15,14 +17,15 @@ pub(crate) fn receive<T>(
     let begun = Instant::now();
     loop {
         let starved = statistics.and_then(run_queue_delay).unwrap_or_default();
-        let left = (timeout + starved).saturating_sub(begun.elapsed());
-        match result.recv_timeout(left) {
-            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+        let remaining = (timeout + starved).saturating_sub(begun.elapsed());
+        match result.recv_timeout(remaining) {
+            Err(RecvTimeoutError::Timeout) if !remaining.is_zero() => {}
             received => return received,
         }
     }
 }
 
+/// Reads for how long a thread has waited for a CPU, which is the second field of its `schedstat` file.
 fn run_queue_delay(statistics: &Path) -> Option<Duration> {
     let text = std::fs::read_to_string(statistics).ok()?;
     text.split_whitespace()

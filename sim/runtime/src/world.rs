@@ -1,4 +1,4 @@
-//! One run of the simulator: it plays a scenario to its end on a thread of its own, and answers what came of it.
+//! One run of the simulator: it plays a scenario to its end on a thread of its own, and returns the outcome.
 //!
 //! Each run has its own thread because the standard library's hash keys, and the trace and settings here, are per
 //! thread. A panic of any task ends the run and is its result; so does a run that makes no progress in real time.
@@ -34,10 +34,10 @@ pub struct Fatal {
     pub reason: String,
 }
 
-/// What a run is given.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Everything random follows from it.
+    /// The seed from which every random decision follows.
     pub seed: u64,
     /// The network while no fault is active.
     pub network: Conditions,
@@ -45,16 +45,16 @@ pub struct Settings {
     pub knobs: knob::Draw,
     /// The run fails at this simulated time.
     pub limit: Duration,
-    /// The run fails after this real time, not counting waits for a CPU: something spins.
+    /// The timeout of the run in real time, not counting waits for a CPU. It catches code that spins.
     pub patience: Duration,
-    /// Show events as they happen.
+    /// Whether events are printed as they happen.
     pub print: bool,
-    /// Keep what travels on the network.
+    /// Whether the trace records the messages on the network.
     pub messages: bool,
 }
 
 impl Settings {
-    /// A quiet network for this seed.
+    /// The default settings for a seed: a network without loss, and production's knobs.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -69,16 +69,16 @@ impl Settings {
     }
 }
 
-/// What came of a run.
+/// The outcome of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome<T> {
-    /// What the scenario answered, or the panic that ended it.
+    /// What the scenario returned, or the panic that ended it.
     pub result: Result<T, String>,
-    /// All that happened. Empty if the run spun.
+    /// The trace of the run. It is empty if the run timed out in real time.
     pub trace: Trace,
     /// Nodes that stopped themselves.
     pub fatals: Vec<Fatal>,
-    /// Simulated time.
+    /// How much simulated time has passed.
     pub simulated: Duration,
     /// The coverage marks that were reached.
     pub marks: marks::Counts,
@@ -88,17 +88,22 @@ pub struct Outcome<T> {
     pub delays: Vec<delays::Summary>,
 }
 
+/// How the clocks of a node differ from true time.
 #[derive(Clone, Copy, Debug, Default)]
 struct Clock {
+    /// The wall clock's distance from true time.
     offset_nanos: i64,
+    /// How much faster the wall clock and the monotonic clock run, in parts per million.
     drift_ppm: i64,
 }
 
+/// The clocks and disk faults of the run on this thread, and what has stopped it or its nodes.
 #[derive(Debug, Default)]
 struct World {
     clocks: BTreeMap<NodeId, Clock>,
     disk_delays: BTreeMap<NodeId, Range<Duration>>,
     fatals: Vec<Fatal>,
+    /// The message and location of the first unexpected panic.
     panic: Option<String>,
     /// How many faults make each disk hang.
     hung_disks: BTreeMap<NodeId, u32>,
@@ -108,7 +113,7 @@ thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
 }
 
-/// A number in `range`, out of the run's seed or its [script].
+/// Draws a number in `range` from the run's seed, or from its [script] on the machine that follows one.
 ///
 /// # Panics
 /// If the range is empty.
@@ -118,13 +123,15 @@ pub fn draw(range: Range<u64>) -> u64 {
     range.start + script::next().unwrap_or_else(madsim::rand::random) % (range.end - range.start)
 }
 
-/// A number in `range` that is never out of a script: for what is drawn more or less often as tasks interleave, such as a backoff.
+/// Draws a number in `range` from the run's seed, never from a script.
+///
+/// Use it where the number of draws depends on how tasks interleave, as with a backoff: such draws would shift a script.
 #[must_use]
 pub fn jitter(range: Range<u64>) -> u64 {
     range.start + madsim::rand::random::<u64>() % (range.end - range.start)
 }
 
-/// A span of time out of the run's seed, in `range`.
+/// Draws a duration in `range` from the run's seed, as [`jitter`] does.
 #[must_use]
 pub fn draw_span(range: &Range<Duration>) -> Duration {
     Duration::from_nanos(jitter(
@@ -132,8 +139,9 @@ pub fn draw_span(range: &Range<Duration>) -> Duration {
     ))
 }
 
-/// Sets a node's clocks: the wall clock's distance from true time, and the rate of both against it. The rate must not
-/// change while the node runs.
+/// Sets the offset of a node's wall clock from true time, and the drift of its wall clock and its monotonic clock.
+///
+/// The drift must not change while the node runs, since it applies to all time since the start of the run.
 pub fn set_clock(node: NodeId, offset_nanos: i64, drift_ppm: i64) {
     WORLD.with_borrow_mut(|world| {
         world.clocks.insert(
@@ -146,18 +154,18 @@ pub fn set_clock(node: NodeId, offset_nanos: i64, drift_ppm: i64) {
     });
 }
 
-/// Nodes that stopped themselves so far.
+/// Returns the nodes that have stopped themselves so far.
 #[must_use]
 pub fn fatals() -> Vec<Fatal> {
     WORLD.with_borrow(|world| world.fatals.clone())
 }
 
-/// Sets how long a node's disk takes; a stall is a long one.
+/// Sets the latency of a node's disk. A stall is modelled as a high latency.
 pub fn set_disk_delay(node: NodeId, delay: Range<Duration>) {
     WORLD.with_borrow_mut(|world| world.disk_delays.insert(node, delay));
 }
 
-/// No write or sync of a node's disk returns from now on, or they do again. Hangs may overlap.
+/// Begins or ends a hang of a node's disk, during which no write or sync returns. Hangs may overlap.
 pub fn hang_disk(node: NodeId, hangs: bool) {
     WORLD.with_borrow_mut(|world| {
         let faults = world.hung_disks.entry(node).or_default();
@@ -169,6 +177,7 @@ pub fn hang_disk(node: NodeId, hangs: bool) {
     });
 }
 
+/// Whether the disk of the current node hangs.
 pub(crate) fn is_disk_hung() -> bool {
     let node = madsim::plugin::node();
     WORLD.with_borrow(|world| {
@@ -179,19 +188,25 @@ pub(crate) fn is_disk_hung() -> bool {
     })
 }
 
-/// Whether madsim's own code runs, on behalf of no node. It tells that only by a panic.
+/// Whether madsim's own code runs, on behalf of no node.
 pub(crate) fn is_between_tasks() -> bool {
     if madsim::runtime::Handle::try_current().is_err() {
         return false;
     }
+
+    // madsim reveals this only by panicking when it is asked for the current node.
     let has_panicked = WORLD.with_borrow(|world| world.panic.is_some());
     let is_between = std::panic::catch_unwind(madsim::plugin::node).is_err();
+
+    // The panic hook has recorded that panic as the run's failure, which it is not.
     if is_between && !has_panicked {
         WORLD.with_borrow_mut(|world| world.panic = None);
     }
+
     is_between
 }
 
+/// Returns the clock of the current node.
 fn clock() -> Clock {
     let node = madsim::plugin::node();
     WORLD
@@ -203,21 +218,26 @@ pub(crate) fn drift_ppm() -> i64 {
     clock().drift_ppm
 }
 
+/// Reads the wall clock of the current node, with its offset and drift.
 pub(crate) fn wall_clock() -> Timestamp {
     let clock = clock();
     let time = madsim::time::TimeHandle::current();
     let drift = time.elapsed().as_nanos() as i128 * i128::from(clock.drift_ppm) / 1_000_000;
-    let drawn = || {
+
+    // madsim draws the start time from the seed. A scripted run starts at a fixed time instead.
+    let seeded_time = || {
         time.now_time()
             .duration_since(std::time::SystemTime::UNIX_EPOCH)
             .unwrap_or_default()
     };
-    let since_epoch = script::epoch().map_or_else(drawn, |epoch| epoch + time.elapsed());
+    let since_epoch = script::epoch().map_or_else(seeded_time, |epoch| epoch + time.elapsed());
+
     Timestamp::from_nanos(
         (since_epoch.as_nanos() as i128 + i128::from(clock.offset_nanos) + drift) as i64,
     )
 }
 
+/// Draws the latency of one operation on the current node's disk.
 pub(crate) fn disk_delay() -> Duration {
     let node = madsim::plugin::node();
     let usual = Duration::from_micros(200)..Duration::from_millis(2);
@@ -227,6 +247,7 @@ pub(crate) fn disk_delay() -> Duration {
     draw_span(&range)
 }
 
+/// Ends the current node's process with a panic that begins with [`FATAL`], and records the reason.
 pub(crate) fn fatal(reason: &str) -> ! {
     let node = madsim::plugin::node();
     trace::event(format!("node {node} stops itself: {reason}"));
@@ -236,26 +257,31 @@ pub(crate) fn fatal(reason: &str) -> ! {
             reason: reason.into(),
         })
     });
+
     panic!("{FATAL}: {reason}")
 }
 
-/// Notes a panic's place for the outcome. Threads outside of runs panic as always.
+/// Installs a panic hook that records a run's first panic for its outcome. Other threads keep the previous hook.
 fn watch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if madsim::runtime::Handle::try_current().is_err() {
-                return usual(info);
+                return previous_hook(info);
             }
+
             let text = info.payload_as_str().unwrap_or("no message");
             let place = info.location().map(ToString::to_string).unwrap_or_default();
+
+            // A node that stops itself and a failpoint panic on purpose.
+            if text.starts_with(FATAL) || text == mainstay_base::failpoint::PANIC {
+                return;
+            }
+
             // The first panic is the cause; those of tasks dropped because of it are not.
             let _ = WORLD.try_with(|world| {
-                if let Ok(mut world) = world.try_borrow_mut()
-                    && !text.starts_with(FATAL)
-                    && text != mainstay_base::failpoint::PANIC
-                {
+                if let Ok(mut world) = world.try_borrow_mut() {
                     world.panic.get_or_insert(format!("{text} ({place})"));
                 }
             });
@@ -263,7 +289,7 @@ fn watch_panics() {
     });
 }
 
-/// Runs a scenario in a world of its own.
+/// Runs a scenario in a world and on a thread of its own, and blocks until it ends or times out.
 pub fn run<T, F, S>(settings: &Settings, scenario: S) -> Outcome<T>
 where
     T: Send + 'static,
@@ -271,14 +297,36 @@ where
     S: FnOnce() -> F + Send + 'static,
 {
     watch_panics();
-    let (sender, receiver) = channel();
-    let own = settings.clone();
-    let (tell, statistics) = channel();
+
+    let (outcome_sender, outcome_receiver) = channel();
+    let (statistics_sender, statistics_receiver) = channel();
+    let thread_settings = settings.clone();
     let thread = std::thread::spawn(move || {
-        let _ = tell.send(crate::platform::own_statistics());
-        let _ = sender.send(run_here(&own, scenario));
+        let _ = statistics_sender.send(crate::platform::thread_statistics_path());
+        let _ = outcome_sender.send(run_here(&thread_settings, scenario));
     });
-    let failed = |reason: String| Outcome {
+
+    let statistics_path = statistics_receiver.recv().ok().flatten();
+    match watchdog::receive(
+        &outcome_receiver,
+        settings.patience,
+        statistics_path.as_deref(),
+    ) {
+        Ok(outcome) => {
+            let _ = thread.join();
+            outcome
+        }
+        // The thread goes on: only the end of the process can stop it.
+        Err(RecvTimeoutError::Timeout) => {
+            lost_run(format!("no end after {:?} of real time", settings.patience))
+        }
+        Err(RecvTimeoutError::Disconnected) => lost_run("the run's thread died".into()),
+    }
+}
+
+/// The outcome of a run whose thread has reported nothing.
+fn lost_run<T>(reason: String) -> Outcome<T> {
+    Outcome {
         result: Err(reason),
         trace: Trace {
             hash: 0,
@@ -291,24 +339,10 @@ where
         marks: marks::Counts::new(),
         knobs: BTreeMap::new(),
         delays: Vec::new(),
-    };
-    match watchdog::receive(
-        &receiver,
-        settings.patience,
-        statistics.recv().ok().flatten().as_deref(),
-    ) {
-        Ok(outcome) => {
-            let _ = thread.join();
-            outcome
-        }
-        // The thread goes on: only the end of the process can stop it.
-        Err(RecvTimeoutError::Timeout) => {
-            failed(format!("no end after {:?} of real time", settings.patience))
-        }
-        Err(RecvTimeoutError::Disconnected) => failed("the run's thread died".into()),
     }
 }
 
+/// Runs a scenario on the calling thread, and collects its outcome from the thread's state.
 fn run_here<T, F: Future<Output = T>>(
     settings: &Settings,
     scenario: impl FnOnce() -> F,
@@ -318,9 +352,11 @@ fn run_here<T, F: Future<Output = T>>(
     marks::begin();
     trace::begin(settings.print, settings.messages);
     WORLD.set(World::default());
+
     let mut runtime = Runtime::with_seed_and_config(settings.seed, madsim::Config::default());
     runtime.add_simulator::<net::Kernel>();
     runtime.set_time_limit(settings.limit);
+
     let run = || {
         runtime.block_on(async {
             let answer = scenario().await;
@@ -330,39 +366,39 @@ fn run_here<T, F: Future<Output = T>>(
     let ended = metrics::with_local_recorder(&crate::metrics::Recorder, || {
         std::panic::catch_unwind(AssertUnwindSafe(run))
     });
-    let (trace, marks, knobs) = (trace::end(), marks::end(), knob::changed());
+
+    let trace = trace::end();
+    let marks = marks::end();
+    let knobs = knob::changed();
     let delays = delays::end();
-    // In the world, since sockets and timers that are dropped say so there.
+
+    // The remaining tasks are dropped inside the runtime, since the destructors of sockets and timers need it.
     let clean = || runtime.block_on(async { tasks::end_all() });
     let _panicked = std::panic::catch_unwind(AssertUnwindSafe(clean));
     net::reset(Conditions::default());
     let world = WORLD.take();
-    match ended {
-        Ok((answer, simulated)) => Outcome {
-            result: Ok(answer),
-            trace,
-            fatals: world.fatals,
-            simulated,
-            marks,
-            knobs,
-            delays,
-        },
+
+    let (result, simulated) = match ended {
+        Ok((answer, simulated)) => (Ok(answer), simulated),
         Err(_) => {
-            // Its tasks may panic again when dropped.
+            // The runtime is leaked, since its tasks may panic again when they are dropped.
             std::mem::forget(runtime);
+
             let simulated = trace.events.last().map_or(Duration::ZERO, |event| event.at);
             let reason = world
                 .panic
                 .unwrap_or_else(|| "a panic without a message".into());
-            Outcome {
-                result: Err(reason),
-                trace,
-                fatals: world.fatals,
-                simulated,
-                marks,
-                knobs,
-                delays,
-            }
+            (Err(reason), simulated)
         }
+    };
+
+    Outcome {
+        result,
+        trace,
+        fatals: world.fatals,
+        simulated,
+        marks,
+        knobs,
+        delays,
     }
 }

@@ -130,6 +130,7 @@ impl Injector {
             });
             self.places.len() - 1
         });
+
         self.place_of_type.insert(key, index);
         index
     }
@@ -144,6 +145,7 @@ impl Injector {
             .find_map(|rule| rule.draw(&mut self.prng))
     }
 
+    /// Returns how long it takes to read or write so many rows.
     fn time_of_rows(&self, rows: u64) -> Duration {
         let rows = u32::try_from(rows).unwrap_or(u32::MAX);
         self.plan.row_time.saturating_mul(rows).min(DELAY_MAX)
@@ -162,7 +164,7 @@ pub fn begin(plan: Plan, seed: u64, machines: impl IntoIterator<Item = NodeId>) 
     }));
 }
 
-/// Ends the delays of a run, and returns what each place has suffered.
+/// Ends the delays of a run, and returns a summary for each place.
 pub(crate) fn end() -> Vec<Summary> {
     INJECTOR
         .take()
@@ -180,8 +182,8 @@ pub fn injected(span: Range<Duration>) -> Duration {
     })
 }
 
-/// The running task is not polled again before this time, as if its thread were blocked. That is a fault and no delay: it
-/// needs no plan, and no oracle allows for it.
+/// Keeps the running task from being polled before `until`, as if its thread were blocked. That is a fault and not a
+/// delay: it needs no plan, and no oracle allows for it.
 pub fn hang_running_task(until: Duration) {
     HANG_UNTIL.set(Some(until));
 }
@@ -209,6 +211,7 @@ pub(crate) async fn run_blocking<T>(operation: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Returns how long a blocking operation on so many rows takes, and records that as a delay.
 fn begin_blocking_delay(rows: u64) -> Duration {
     INJECTOR.with_borrow_mut(|injector| {
         let Some(injector) = injector else {
@@ -225,7 +228,7 @@ fn begin_blocking_delay(rows: u64) -> Duration {
     })
 }
 
-/// Subjects a task to the delays that is spawned past the runtime, such as the main task of a process.
+/// Subjects a future to the delays although it is not spawned through the runtime, such as the main task of a process.
 pub async fn delayed<F: Future>(future: F) -> F::Output {
     let mut gate = Gate::new(std::any::type_name::<F>());
     let mut future = Box::pin(future);
@@ -254,6 +257,7 @@ impl Gate {
                 .is_active_here()
                 .then(|| injector.place_of(type_name))
         });
+
         Self {
             place,
             spawned_at: place.map_or(Duration::ZERO, |_| trace::now()),
@@ -277,7 +281,7 @@ impl Gate {
             self.sleep = None;
         }
 
-        // What was charged before belongs to tasks that pay nothing.
+        // Rows that were charged before this poll belong to tasks without a gate.
         ROWS.set(0);
         let result = future.poll(context);
         self.note_rows(ROWS.take());
@@ -298,6 +302,7 @@ impl Gate {
                 return None;
             }
 
+            // The task waits for the rows of its last poll, or for a drawn delay if that is longer.
             let mut delay = self.busy_until.saturating_sub(now);
             let share = injector.plan.time_share;
             let has_tokens =
@@ -316,6 +321,7 @@ impl Gate {
         })
     }
 
+    /// Makes the next poll wait for the time of the rows that this one has touched.
     fn note_rows(&mut self, rows: u64) {
         if rows == 0 || self.place.is_none() {
             return;

@@ -18,7 +18,7 @@ pub enum Places {
         /// Each place is in it with a chance of one in so many.
         one_in: u64,
     },
-    /// Those with these names.
+    /// The places with these names.
     Named(Vec<String>),
 }
 
@@ -44,6 +44,7 @@ impl Places {
 pub(super) fn name_of(type_name: &str) -> String {
     // The path that is being read at each depth of angle brackets.
     let mut paths = vec![String::new()];
+    // The depth and path of the outermost `async` body so far.
     let mut outermost: Option<(usize, String)> = None;
 
     for letter in type_name.chars() {

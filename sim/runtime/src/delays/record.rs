@@ -1,4 +1,4 @@
-//! The delays that a run has really had: when, for oracles, and at which places, for people.
+//! The delays that a run has really had: their times, for oracles, and their places, for reports.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -59,6 +59,7 @@ impl Intervals {
             .saturating_sub(self.before(span.start))
     }
 
+    /// Returns the total length of the intervals up to `time`.
     fn before(&self, time: Duration) -> Duration {
         let begun = self
             .merged

@@ -2,8 +2,8 @@
 //! firewall between any two machines.
 //!
 //! A [`Rule`] that drops packets is a black hole: a connect waits, and written bytes wait for their retransmission
-//! until the buffer is full. Nobody is told. madsim's own TCP refuses such a connect at once and buffers without bound,
-//! which hides what partial failures do.
+//! until the buffer is full. Neither end gets an error. madsim's own TCP refuses such a connect at once and buffers
+//! without bound, which hides what partial failures do.
 
 mod pipe;
 mod routes;
@@ -19,30 +19,47 @@ use madsim::task::NodeId;
 
 use crate::jitter;
 use pipe::{Pipe, Signal};
-use routes::Routes;
 pub use routes::{Conditions, Effect, Rule, RuleId};
+use routes::{Path, Routes};
 pub use socket::{Listener, Stream};
 
 /// One end of a connection.
 struct Socket {
     machine: NodeId,
     address: SocketAddr,
-    /// What it wrote and the other end has not read.
+    /// What this end has written and the other end has not read.
     sent: Pipe,
-    /// Whether its process still has it.
+    /// Whether the process still holds the socket.
     is_open: bool,
+    /// Whether a fault has reset the connection at this end.
     is_reset: bool,
 }
 
-/// A connection's number, and which of its two ends.
+/// Identifies one end of a connection.
 #[derive(Clone, Copy, Debug)]
-struct End(u64, usize);
+struct End {
+    connection: u64,
+    /// The index among the connection's sockets: 0 is the client, and 1 the server.
+    side: usize,
+}
+
+/// Returns the path of the packets that one side of a connection sends.
+fn path_from(sockets: &[Socket; 2], side: usize) -> Path {
+    let receiver = &sockets[1 - side];
+    Path {
+        from: sockets[side].machine,
+        to: receiver.machine,
+        port: receiver.address.port(),
+    }
+}
 
 /// A listening socket and the connections that wait for `accept`.
 struct Backlog {
+    /// Distinguishes this listener from earlier and later ones at the same address.
     id: u64,
     machine: NodeId,
     waiting: VecDeque<End>,
+    /// The task that waits in `accept`.
     acceptor: Option<Waker>,
 }
 
@@ -55,6 +72,7 @@ pub struct Traffic {
     pub bytes: u64,
 }
 
+/// The network of the run on this thread.
 #[derive(Default)]
 struct Network {
     routes: Routes,
@@ -62,6 +80,7 @@ struct Network {
     listeners: BTreeMap<SocketAddr, Backlog>,
     connections: BTreeMap<u64, [Socket; 2]>,
     traffic: BTreeMap<(NodeId, NodeId), Traffic>,
+    /// The id of the newest connection or listener.
     last_id: u64,
 }
 
@@ -75,74 +94,85 @@ impl Network {
         self.last_id
     }
 
-    fn send(&mut self, End(id, side): End, signal: Signal) {
-        let Some(sockets) = self.connections.get_mut(&id) else {
+    /// Sends a segment from one end to the other, if the connection still exists.
+    fn send(&mut self, End { connection, side }: End, signal: Signal) {
+        let Some(sockets) = self.connections.get_mut(&connection) else {
             return;
         };
-        let path = (
-            sockets[side].machine,
-            sockets[1 - side].machine,
-            sockets[1 - side].address.port(),
-        );
+        let path = path_from(sockets, side);
+
         if let Signal::Data(data) = &signal {
-            let traffic = self.traffic.entry((path.0, path.1)).or_default();
+            let traffic = self.traffic.entry((path.from, path.to)).or_default();
             traffic.writes += 1;
             traffic.bytes += data.len() as u64;
         }
+
         sockets[side].sent.push(signal, self.routes.transit(path));
     }
 
-    fn close(&mut self, end @ End(id, side): End, signal: Signal) {
-        let Some(sockets) = self.connections.get_mut(&id) else {
+    /// Closes one end and sends `signal` to the other. The connection is removed when both ends are closed.
+    fn close(&mut self, end: End, signal: Signal) {
+        let Some(sockets) = self.connections.get_mut(&end.connection) else {
             return;
         };
-        if !std::mem::take(&mut sockets[side].is_open) {
+        let was_open = std::mem::take(&mut sockets[end.side].is_open);
+        if !was_open {
             return;
         }
-        sockets[1 - side].sent.clear();
-        if sockets[1 - side].is_open {
-            self.send(end, signal)
+
+        // What the peer has sent can no longer be read.
+        let peer = &mut sockets[1 - end.side];
+        peer.sent.clear();
+
+        if peer.is_open {
+            self.send(end, signal);
         } else {
-            drop(self.connections.remove(&id))
+            self.connections.remove(&end.connection);
         }
     }
 
+    /// Removes a listener, and resets the connections that it has not accepted.
     fn stop_listening(&mut self, address: SocketAddr) {
-        let waiting = self
-            .listeners
-            .remove(&address)
-            .into_iter()
-            .flat_map(|backlog| backlog.waiting);
-        waiting.for_each(|end| self.close(end, Signal::Reset));
+        let Some(backlog) = self.listeners.remove(&address) else {
+            return;
+        };
+        for end in backlog.waiting {
+            self.close(end, Signal::Reset);
+        }
     }
 
+    /// Returns the open ends of connections on a machine.
     fn ends_on(&self, machine: NodeId) -> Vec<End> {
-        let ends = self
-            .connections
-            .iter()
-            .flat_map(|(id, sockets)| [0, 1].map(|side| (End(*id, side), &sockets[side])));
-        ends.filter(|(_, socket)| socket.machine == machine && socket.is_open)
-            .map(|(end, _)| end)
-            .collect()
+        let mut ends = Vec::new();
+        for (&connection, sockets) in &self.connections {
+            for (side, socket) in sockets.iter().enumerate() {
+                if socket.machine == machine && socket.is_open {
+                    ends.push(End { connection, side });
+                }
+            }
+        }
+        ends
     }
 
-    /// What the kernel does for a process that has ended.
+    /// Closes all listeners and connections of a machine, as the kernel does for a process that has ended.
     fn close_all(&mut self, machine: NodeId) {
-        let own = self
+        let addresses: Vec<SocketAddr> = self
             .listeners
             .iter()
-            .filter(|(_, backlog)| backlog.machine == machine);
-        own.map(|(address, _)| *address)
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|at| self.stop_listening(at));
-        self.ends_on(machine)
-            .into_iter()
-            .for_each(|end| self.close(end, Signal::Reset));
+            .filter(|(_, backlog)| backlog.machine == machine)
+            .map(|(address, _)| *address)
+            .collect();
+        for address in addresses {
+            self.stop_listening(address);
+        }
+
+        for end in self.ends_on(machine) {
+            self.close(end, Signal::Reset);
+        }
     }
 }
 
-/// Has madsim close the sockets of a process that is killed.
+/// A plugin of madsim that closes the sockets of a process that is killed.
 pub(crate) struct Kernel;
 
 impl madsim::plugin::Simulator for Kernel {
@@ -155,7 +185,7 @@ impl madsim::plugin::Simulator for Kernel {
     }
 }
 
-/// Begins a run's network, or ends it.
+/// Replaces the network by an empty one, at the start and at the end of a run.
 pub(crate) fn reset(conditions: Conditions) {
     drop(NETWORK.replace(Network {
         routes: Routes::new(conditions),
@@ -171,7 +201,7 @@ pub fn traffic() -> BTreeMap<(NodeId, NodeId), Traffic> {
 
 /// Builds a machine that is on the network.
 pub trait Attach {
-    /// With this address.
+    /// Builds the machine, and attaches it to the network at this address.
     fn build_at(self, address: IpAddr) -> NodeHandle;
 }
 
@@ -191,25 +221,18 @@ pub fn add_rule(rule: Rule) -> RuleId {
 
 /// Ends a rule. What it dropped is retransmitted, unless another rule drops it too.
 pub fn remove_rule(rule: RuleId) {
-    NETWORK.with_borrow_mut(
-        |Network {
-             routes,
-             connections,
-             ..
-         }| {
-            routes.remove(rule);
-            for sockets in connections.values_mut() {
-                for side in 0..2 {
-                    let path = (
-                        sockets[side].machine,
-                        sockets[1 - side].machine,
-                        sockets[1 - side].address.port(),
-                    );
-                    sockets[side].sent.retransmit(|| routes.transit(path));
-                }
+    NETWORK.with_borrow_mut(|network| {
+        network.routes.remove(rule);
+
+        for sockets in network.connections.values_mut() {
+            for side in 0..2 {
+                let path = path_from(sockets, side);
+                sockets[side]
+                    .sent
+                    .retransmit(|| network.routes.transit(path));
             }
-        },
-    );
+        }
+    });
 }
 
 /// Resets a share of the connections that end on a machine, in percent.
@@ -222,27 +245,29 @@ pub fn reset_accepted(machine: NodeId, port: u16) {
     reset_where(machine, |socket| socket.address.port() == port);
 }
 
+/// Resets the connections whose socket on `machine` satisfies `is_hit`. That end fails at once, and its peer when the
+/// reset arrives.
 fn reset_where(machine: NodeId, is_hit: impl Fn(&Socket) -> bool) {
     NETWORK.with_borrow_mut(|network| {
-        for end @ End(id, side) in network.ends_on(machine) {
-            if !network
-                .connections
-                .get(&id)
-                .is_some_and(|sockets| is_hit(&sockets[side]))
-            {
+        for end in network.ends_on(machine) {
+            let sockets = network.connections.get(&end.connection);
+            if !sockets.is_some_and(|sockets| is_hit(&sockets[end.side])) {
                 continue;
             }
+
             network.send(end, Signal::Reset);
-            if let Some(sockets) = network.connections.get_mut(&id) {
-                sockets[side].is_reset = true;
-                sockets.iter_mut().for_each(|socket| socket.sent.wake());
+            if let Some(sockets) = network.connections.get_mut(&end.connection) {
+                sockets[end.side].is_reset = true;
+                for socket in sockets {
+                    socket.sent.wake();
+                }
             }
         }
     });
 }
 
-/// Closes the sockets that an earlier process of the current machine left open. madsim tells of no end if the process
-/// was alive when it was replaced.
+/// Closes the sockets that an earlier process of the current machine left open. madsim does not notify its plugins if
+/// the process was alive when it was replaced.
 pub fn close_sockets() {
     let machine = madsim::plugin::node();
     NETWORK.with_borrow_mut(|network| network.close_all(machine));

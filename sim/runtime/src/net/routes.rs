@@ -8,7 +8,7 @@ use madsim::task::NodeId;
 
 use crate::{draw_span, jitter};
 
-/// What a lost packet waits for its retransmission: from a fast retransmit to TCP's shortest time-out.
+/// How long a lost packet waits for its retransmission: from a fast retransmit to TCP's shortest timeout.
 const RETRANSMISSION: Range<Duration> = Duration::from_millis(2)..Duration::from_millis(200);
 
 /// The network of a run while no rule applies.
@@ -61,7 +61,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// For every packet.
+    /// A rule for every packet.
     #[must_use]
     pub fn all(effect: Effect) -> Self {
         Self {
@@ -72,7 +72,7 @@ impl Rule {
         }
     }
 
-    /// For one direction of one link.
+    /// A rule for one direction of one link.
     #[must_use]
     pub fn link(from: NodeId, to: NodeId, effect: Effect) -> Self {
         Self {
@@ -83,11 +83,12 @@ impl Rule {
         }
     }
 
-    fn matches(&self, (from, to, port): Path) -> bool {
-        from != to
-            && self.from.is_none_or(|own| own == from)
-            && self.to.is_none_or(|own| own == to)
-            && self.port.is_none_or(|own| own == port)
+    /// Whether the rule applies to a path. No rule applies to a machine's packets to itself.
+    fn matches(&self, path: Path) -> bool {
+        path.from != path.to
+            && self.from.is_none_or(|from| from == path.from)
+            && self.to.is_none_or(|to| to == path.to)
+            && self.port.is_none_or(|port| port == path.port)
     }
 }
 
@@ -95,14 +96,21 @@ impl Rule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RuleId(u64);
 
-/// Sender, receiver, and the receiver's port.
-pub(super) type Path = (NodeId, NodeId, u16);
+/// Where a packet travels.
+#[derive(Clone, Copy)]
+pub(super) struct Path {
+    pub from: NodeId,
+    pub to: NodeId,
+    /// The receiver's port.
+    pub port: u16,
+}
 
+/// The conditions of the network, and the rules in force.
 #[derive(Default)]
 pub(super) struct Routes {
     pub conditions: Conditions,
     rules: BTreeMap<RuleId, Rule>,
-    added: u64,
+    last_rule_id: u64,
 }
 
 impl Routes {
@@ -114,32 +122,35 @@ impl Routes {
     }
 
     pub fn add(&mut self, rule: Rule) -> RuleId {
-        self.added += 1;
-        self.rules.insert(RuleId(self.added), rule);
-        RuleId(self.added)
+        self.last_rule_id += 1;
+        self.rules.insert(RuleId(self.last_rule_id), rule);
+        RuleId(self.last_rule_id)
     }
 
     pub fn remove(&mut self, rule: RuleId) {
         self.rules.remove(&rule);
     }
 
-    /// How long a packet takes that is sent now. None if it is dropped.
+    /// Draws the latency of a packet that is sent now, including its retransmissions. `None` if a rule drops it.
     pub fn transit(&self, path: Path) -> Option<Duration> {
-        let (mut takes, mut loss) = (draw_span(&self.conditions.latency), self.conditions.loss);
+        let mut latency = draw_span(&self.conditions.latency);
+        let mut loss = self.conditions.loss;
         for rule in self.rules.values().filter(|rule| rule.matches(path)) {
             match &rule.effect {
                 Effect::Drop => return None,
                 Effect::Loss(share) => loss = loss.max(*share),
-                Effect::Delay(delay) => takes += draw_span(delay),
+                Effect::Delay(delay) => latency += draw_span(delay),
             }
         }
+
+        // A retransmission may be lost, too.
         while loss > 0 && jitter(0..1000) < loss {
-            takes += draw_span(&RETRANSMISSION);
+            latency += draw_span(&RETRANSMISSION);
         }
-        Some(takes)
+        Some(latency)
     }
 
-    /// How many of so many bytes a read or write takes.
+    /// Draws how many of the available `bytes` a read or write transfers.
     pub fn portion(&self, bytes: usize) -> usize {
         let is_short =
             bytes > 1 && self.conditions.short_io > 0 && jitter(0..100) < self.conditions.short_io;

@@ -1,18 +1,19 @@
 //! The sockets that a process holds, with every byte in the trace.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use madsim::task::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::pipe::{Arrival, Pipe, Signal};
+use super::pipe::{Arrival, Pipe, Signal, wake};
+use super::routes::Path;
 use super::{Backlog, End, NETWORK, Network, Socket};
 use crate::Sleep;
 use crate::trace::{self, Way};
@@ -20,11 +21,12 @@ use crate::trace::{self, Way};
 /// Seconds between the attempts of a connect, as Linux has them.
 const SYN_BACKOFF: [u64; 7] = [1, 2, 4, 8, 16, 32, 64];
 
+/// The port of the connection or listener with this id, where the caller has chosen none.
 fn ephemeral_port(id: u64) -> u16 {
     20_000 + (id % 40_000) as u16
 }
 
-/// A run may end, and drop its tasks, while the world is gone already.
+/// Changes the network from a destructor, unless it is gone: a run may drop its tasks after its end.
 fn on_drop(change: impl FnOnce(&mut Network)) {
     if madsim::runtime::Handle::try_current().is_ok() {
         let _gone = NETWORK.try_with(|network| {
@@ -40,7 +42,7 @@ pub struct Stream {
     end: End,
     local: SocketAddr,
     peer: SocketAddr,
-    /// Until the next segment arrives.
+    /// Fires when the next segment arrives.
     timer: Option<Sleep>,
 }
 
@@ -48,46 +50,60 @@ impl Stream {
     /// Connects. While packets are dropped in either direction it waits, for about two minutes.
     ///
     /// # Errors
-    /// If nobody listens there, or nothing gets through.
+    /// If no process listens at the address, or no packet gets through.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let own = madsim::plugin::node();
-        let (id, other) = NETWORK.with_borrow_mut(|network| {
-            let other = network
+        let client = madsim::plugin::node();
+        let (id, server) = NETWORK.with_borrow_mut(|network| {
+            let server = network
                 .addresses
                 .iter()
                 .find(|(_, ip)| **ip == address.ip())
                 .map(|(machine, _)| *machine);
-            (network.next_id(), other)
+            (network.next_id(), server)
         });
-        let other = other.ok_or(ErrorKind::HostUnreachable)?;
+        let server = server.ok_or(ErrorKind::HostUnreachable)?;
+
+        // The handshake needs one packet in each direction.
+        let paths = [
+            Path {
+                from: client,
+                to: server,
+                port: address.port(),
+            },
+            Path {
+                from: server,
+                to: client,
+                port: ephemeral_port(id),
+            },
+        ];
         for backoff in SYN_BACKOFF {
-            let paths = [
-                (own, other, address.port()),
-                (other, own, ephemeral_port(id)),
-            ];
-            if let [Some(there), Some(back)] =
-                NETWORK.with_borrow(|net| paths.map(|path| net.routes.transit(path)))
-            {
+            let transits =
+                NETWORK.with_borrow(|network| paths.map(|path| network.routes.transit(path)));
+            if let [Some(there), Some(back)] = transits {
                 Sleep::exact(there).await;
                 let stream =
-                    NETWORK.with_borrow_mut(|network| Self::open(network, id, own, address));
+                    NETWORK.with_borrow_mut(|network| Self::open(network, id, client, address));
                 Sleep::exact(back).await;
                 return stream;
             }
+
             Sleep::exact(Duration::from_secs(backoff)).await;
         }
+
         Err(ErrorKind::TimedOut.into())
     }
 
-    fn open(network: &mut Network, id: u64, own: NodeId, peer: SocketAddr) -> io::Result<Self> {
+    /// Creates a connection in the backlog of the listener at `peer`, and returns the client's end.
+    fn open(network: &mut Network, id: u64, client: NodeId, peer: SocketAddr) -> io::Result<Self> {
         let ip = *network
             .addresses
-            .get(&own)
+            .get(&client)
             .ok_or(ErrorKind::NetworkUnreachable)?;
         let backlog = network
             .listeners
             .get_mut(&peer)
             .ok_or(ErrorKind::ConnectionRefused)?;
+
         let local = SocketAddr::new(ip, ephemeral_port(id));
         let socket = |machine, address| Socket {
             machine,
@@ -98,35 +114,60 @@ impl Stream {
         };
         network
             .connections
-            .insert(id, [socket(own, local), socket(backlog.machine, peer)]);
-        backlog.waiting.push_back(End(id, 1));
-        backlog.acceptor.take().into_iter().for_each(Waker::wake);
+            .insert(id, [socket(client, local), socket(backlog.machine, peer)]);
+
+        backlog.waiting.push_back(End {
+            connection: id,
+            side: 1,
+        });
+        wake(&mut backlog.acceptor);
+
         Ok(Self {
-            end: End(id, 0),
+            end: End {
+                connection: id,
+                side: 0,
+            },
             local,
             peer,
             timer: None,
         })
     }
 
-    /// This end and the other one.
+    /// Returns the socket of this end and that of the peer. It fails if this end is reset or closed.
     fn sockets<'a>(
         &self,
-        connections: &'a mut std::collections::BTreeMap<u64, [Socket; 2]>,
+        connections: &'a mut BTreeMap<u64, [Socket; 2]>,
     ) -> io::Result<(&'a mut Socket, &'a mut Socket)> {
         let [first, second] = connections
-            .get_mut(&self.end.0)
+            .get_mut(&self.end.connection)
             .ok_or(ErrorKind::ConnectionReset)?;
-        let (own, other) = if self.end.1 == 0 {
+        let (local, peer) = if self.end.side == 0 {
             (first, second)
         } else {
             (second, first)
         };
-        if own.is_reset || !own.is_open {
+
+        if local.is_reset || !local.is_open {
             Err(ErrorKind::ConnectionReset.into())
         } else {
-            Ok((own, other))
+            Ok((local, peer))
         }
+    }
+
+    /// Reads what has arrived. If nothing has, the task is woken by the next change of the pipe.
+    fn try_read(&self, context: &Context<'_>, into: &mut ReadBuf<'_>) -> io::Result<Arrival> {
+        NETWORK.with_borrow_mut(|network| {
+            let (_, peer) = self.sockets(&mut network.connections)?;
+            let incoming = &mut peer.sent;
+
+            let arrival = incoming.peek();
+            match arrival {
+                Arrival::Data => incoming.read(into, |bytes| network.routes.portion(bytes)),
+                Arrival::Pending(_) => incoming.reader = Some(context.waker().clone()),
+                Arrival::Finish | Arrival::Reset => {}
+            }
+            Ok(arrival)
+        })
     }
 }
 
@@ -138,23 +179,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         let filled = into.filled().len();
         loop {
-            let arrival = NETWORK.with_borrow_mut(
-                |Network {
-                     connections,
-                     routes,
-                     ..
-                 }| {
-                    let incoming = &mut self.sockets(connections)?.1.sent;
-                    let arrival = incoming.peek();
-                    match arrival {
-                        Arrival::Data => incoming.read(into, |bytes| routes.portion(bytes)),
-                        Arrival::Pending(_) => incoming.reader = Some(context.waker().clone()),
-                        Arrival::Finish | Arrival::Reset => {}
-                    }
-                    io::Result::Ok(arrival)
-                },
-            )?;
-            match arrival {
+            match self.try_read(context, into)? {
                 Arrival::Data => {
                     trace::wire(self.local, self.peer, Way::Read, &into.filled()[filled..])
                 }
@@ -162,14 +187,13 @@ impl AsyncRead for Stream {
                 Arrival::Reset => return Poll::Ready(Err(ErrorKind::ConnectionReset.into())),
                 Arrival::Pending(None) => return Poll::Pending,
                 Arrival::Pending(Some(wait)) => {
-                    ready!(
-                        Pin::new(self.timer.get_or_insert_with(|| Sleep::exact(wait)))
-                            .poll(context)
-                    );
+                    let timer = self.timer.get_or_insert_with(|| Sleep::exact(wait));
+                    ready!(Pin::new(timer).poll(context));
                     self.timer = None;
                     continue;
                 }
             }
+
             self.timer = None;
             return Poll::Ready(Ok(()));
         }
@@ -183,25 +207,27 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         NETWORK.with_borrow_mut(|network| {
-            let (own, other) = self.sockets(&mut network.connections)?;
-            if !other.is_open || other.is_reset {
+            let (local, peer) = self.sockets(&mut network.connections)?;
+            if !peer.is_open || peer.is_reset {
                 // The writer cannot know before the other end's last segment has arrived.
-                let is_known = matches!(other.sent.peek(), Arrival::Finish | Arrival::Reset);
+                let is_known = matches!(peer.sent.peek(), Arrival::Finish | Arrival::Reset);
                 return Poll::Ready(if is_known {
                     Err(ErrorKind::BrokenPipe.into())
                 } else {
                     Ok(bytes.len())
                 });
             }
+
             let room = network
                 .routes
                 .conditions
                 .buffer_bytes
-                .saturating_sub(own.sent.bytes);
+                .saturating_sub(local.sent.bytes);
             if room == 0 {
-                own.sent.writer = Some(context.waker().clone());
+                local.sent.writer = Some(context.waker().clone());
                 return Poll::Pending;
             }
+
             let taken = &bytes[..network.routes.portion(bytes.len().min(room))];
             if !taken.is_empty() {
                 trace::wire(self.local, self.peer, Way::Written, taken);
@@ -245,12 +271,14 @@ impl Listener {
             if address.port() == 0 {
                 address.set_port(ephemeral_port(id));
             }
+
             if network.addresses.get(&machine) != Some(&address.ip()) {
                 return Err(ErrorKind::AddrNotAvailable.into());
             }
             if network.listeners.contains_key(&address) {
                 return Err(ErrorKind::AddrInUse.into());
             }
+
             network.listeners.insert(
                 address,
                 Backlog {
@@ -264,13 +292,13 @@ impl Listener {
         })
     }
 
-    /// Where it listens.
+    /// Returns the address at which it listens.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The next connection.
+    /// Waits for the next connection, and returns it with the client's address.
     ///
     /// # Errors
     /// If its process has ended.
@@ -282,20 +310,20 @@ impl Listener {
                     .get_mut(&self.address)
                     .filter(|backlog| backlog.id == self.id);
                 let backlog = backlog.ok_or(ErrorKind::NotConnected)?;
+
                 while let Some(end) = backlog.waiting.pop_front() {
-                    if let Some([client, _]) = network.connections.get(&end.0) {
+                    if let Some([client, _]) = network.connections.get(&end.connection) {
                         let peer = client.address;
-                        return Poll::Ready(Ok((
-                            Stream {
-                                end,
-                                local: self.address,
-                                peer,
-                                timer: None,
-                            },
+                        let stream = Stream {
+                            end,
+                            local: self.address,
                             peer,
-                        )));
+                            timer: None,
+                        };
+                        return Poll::Ready(Ok((stream, peer)));
                     }
                 }
+
                 backlog.acceptor = Some(context.waker().clone());
                 Poll::Pending
             })
@@ -308,11 +336,8 @@ impl Drop for Listener {
     fn drop(&mut self) {
         on_drop(|network| {
             // A later process may listen there by now.
-            if network
-                .listeners
-                .get(&self.address)
-                .is_some_and(|backlog| backlog.id == self.id)
-            {
+            let backlog = network.listeners.get(&self.address);
+            if backlog.is_some_and(|backlog| backlog.id == self.id) {
                 network.stop_listening(self.address);
             }
         });
