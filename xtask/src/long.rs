@@ -7,7 +7,7 @@ use crate::bounded::run;
 use crate::cargo::{Profile, build_server, command, without_rocksdb};
 use crate::report::Missing;
 use crate::suites::{PYTEST, WITH_RELEASED_SERVER, in_venv, with_apt_lock};
-use crate::{Failure, libfuzzer, mutants, platforms, released, setup, sim, stress};
+use crate::{Failure, libfuzzer, mutants, platforms, released, sanitizer, setup, sim, stress};
 
 /// For each step.
 const WITHIN: Duration = Duration::from_secs(3_600);
@@ -171,6 +171,7 @@ pub fn run_all() -> Result<(), Failure> {
         WITHIN,
     )?;
     sim::old_releases::compare(sim::old_releases::SEEDS)?;
+    sanitizer::run_all()?;
     mutants::play_aimed()?;
     platforms::command(&[])?;
     libfuzzer::command(&[])

@@ -1,4 +1,4 @@
-//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo`.
+//! Automation: `cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | sanitize | released | sim | fuzz | cargo`.
 
 mod artifacts;
 mod bounded;
@@ -25,6 +25,7 @@ mod report;
 mod restart;
 mod rocksdb;
 mod rust_tests;
+mod sanitizer;
 mod scheduler;
 mod server;
 mod setup;
@@ -43,7 +44,7 @@ use report::{Missing, Report};
 /// Anything that stops a task, as the sentence to print.
 type Failure = String;
 
-const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | released | sim | fuzz | cargo
+const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | tidy | bench | compare | guided | dist | platforms | sanitize | released | sim | fuzz | cargo
   demo   build a server, run one workflow on it, show its history
   build  build the development server, and print where it is
   test   the quick tier: Rust tests, simulated clusters, a sample of conformance, SDK workers against a server that is killed.
@@ -61,6 +62,7 @@ const USAGE: &str = "usage: cargo xtask demo | build | test | lint | ci | fix | 
   dist   make the packages of a release: tarball, deb, wheel, npm package, image; --binary FILE packs a built server,
          --target aarch64-unknown-linux-gnu cross-builds one
   platforms  cross-build the server for ARM Linux and test it in an emulator, and type-check it for macOS; or name `arm` or `macos`
+  sanitize  run the tests of the unsafe code under the address sanitizer
   released  build the server of the latest release, which some tests play against today's
   sim    build and run the simulator: cargo xtask sim run --seeds 20
          production-mutants plays one-line mistakes in production code until each is found: the regression list,
@@ -91,6 +93,7 @@ fn main() -> ExitCode {
             .map(|server| println!("{}", server.display())),
         "dist" => dist::dist(rest),
         "platforms" => setup::prepare().and_then(|()| platforms::command(rest)),
+        "sanitize" => setup::prepare().and_then(|()| sanitizer::run_all()),
         "released" => setup::prepare().and_then(|()| {
             released::server(&released::LATEST)
                 .unwrap_or_else(|Missing(reason)| Err(reason))

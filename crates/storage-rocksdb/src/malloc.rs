@@ -62,3 +62,29 @@ pub fn malloc_bytes() -> Option<(f64, f64)> {
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
     None
 }
+
+#[cfg(test)]
+#[expect(unsafe_code, reason = "an allocator's interface is unsafe")]
+mod tests {
+    use std::alloc::{GlobalAlloc, Layout};
+
+    use mimalloc::MiMalloc;
+
+    use super::*;
+
+    #[test]
+    fn blocks_in_use_survive_the_release_of_freed_memory() {
+        let layout = Layout::new::<u64>();
+        let of_mimalloc = unsafe { MiMalloc.alloc(layout) }.cast::<u64>();
+        unsafe { of_mimalloc.write(7) };
+        let of_system = vec![7_u8; 1 << 20];
+
+        tune_allocator();
+        release_freed_memory();
+
+        assert_eq!(unsafe { of_mimalloc.read() }, 7);
+        assert!(of_system.iter().all(|byte| *byte == 7));
+        assert!(malloc_bytes().is_none_or(|(total, free)| free <= total));
+        unsafe { MiMalloc.dealloc(of_mimalloc.cast(), layout) };
+    }
+}
