@@ -4,10 +4,10 @@
 //! `node` all read it.
 
 use mainstay_base::features::{
-    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FENCING, FIRST,
-    MIGRATIONS, NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW,
-    OPERATION_PUT_ACCESS, OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION,
-    STANDALONE_ACTIVITIES,
+    ABORTABLE_SPLITS, ACTIVITY_CONTROLS, ARCHIVAL, BACKUPS, FAULT_ISOLATION, FIRST, MIGRATIONS,
+    NEXUS, OPERATION_CHANGE_DEPLOYMENT, OPERATION_IMPORT_WORKFLOW, OPERATION_PUT_ACCESS,
+    OPERATION_PUT_ARCHIVE, OPERATION_RAISE_LEVEL, OPERATION_REPAIR_RELATION, STANDALONE_ACTIVITIES,
+    STANDBY_FENCE,
 };
 
 use crate::command_gate::CommandKind;
@@ -181,7 +181,7 @@ fn row(op: &Op) -> OpSpec {
         Op::ReportBackup(_) => shard(BACKUPS, "ReportBackup", CLUSTER).kind(Upkeep),
         Op::PutArchive(_) => shard(OPERATION_PUT_ARCHIVE, "PutArchive", CLUSTER).kind(Archive),
         Op::PutArchival(_) => shard(ARCHIVAL, "PutArchival", CLUSTER),
-        Op::PutFence(_) => shard(FENCING, "PutFence", CLUSTER).idempotent().kind(Upkeep),
+        Op::PutFence(_) => shard(STANDBY_FENCE, "PutFence", CLUSTER).idempotent().kind(Upkeep),
         Op::ConfirmDiscards(_) => shard(FAULT_ISOLATION, "ConfirmDiscards", SHARD).kind(Upkeep),
         // It stops nothing, and a held cluster cannot show whether the workflow runs again.
         Op::ResumeWorkflow(_) => shard(FAULT_ISOLATION, "ResumeWorkflow", UPDATE),

@@ -164,8 +164,8 @@ pub const NARROW_FORCE: u32 = 4;
 pub const PACED_WORK: u32 = 4;
 /// A large input of an activity has a row of its own.
 pub const ACTIVITY_INPUT_ROWS: u32 = 4;
-/// A shard forgets the fence of a task queue whose limit was cleared.
-pub const FENCES_END_WITH_LIMITS: u32 = 4;
+/// A shard forgets the lowest valid permit of a task queue whose limit was cleared.
+pub const LOWEST_PERMITS_END_WITH_LIMITS: u32 = 4;
 /// The deletion of a namespace waits for undelivered callbacks, as that of a workflow does.
 pub const CALLBACKS_OUTLIVE_NAMESPACES: u32 = 4;
 /// The configurations of task queues are deleted with their namespace.
@@ -198,7 +198,7 @@ pub const LOCAL_MATCHING: u32 = 4;
 pub const MIGRATIONS: u32 = 4;
 
 /// A cluster can be fenced and its archive closed. A restored cluster knows all that it descends from.
-pub const FENCING: u32 = 4;
+pub const STANDBY_FENCE: u32 = 4;
 
 /// Histories can move to an object store at the end of their retention.
 pub const ARCHIVAL: u32 = 4;

@@ -48,7 +48,7 @@ pub struct Config {
     /// Whether the replica accepts what its leader sends even if that cuts into the [disk reserve](crate::DiskReserve).
     pub ignores_disk_reserve: bool,
     /// How long the leader may delay a commit notice, so that the next append can carry it.
-    pub tell_commits_within: Duration,
+    pub commit_notice_delay_max: Duration,
     /// How often a follower of a busy group applies its log. Zero: as soon as it hears of a commit.
     pub apply_interval: Duration,
     /// Whether a starting replica asks the other nodes what is committed before it votes (`group/commit_floor.rs`).
@@ -77,7 +77,7 @@ impl Default for Config {
             snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND.get(),
             hold_entries: 500_000,
             ignores_disk_reserve: false,
-            tell_commits_within: Knob::near(
+            commit_notice_delay_max: Knob::near(
                 "consensus config: tell commits within",
                 Duration::from_millis(50),
             )

@@ -186,7 +186,7 @@ pub fn replay(
 ///
 /// # Errors
 /// If that cannot be read.
-pub fn set_aside(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
+pub fn unusable_reason(group: u32, range: &StateRange) -> Result<Option<String>, StorageError> {
     if crate::state::install::is_dormant(group, range)? {
         return Ok(Some(
             "this node is no member of the group any more, or has made room for a snapshot".into(),

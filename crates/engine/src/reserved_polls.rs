@@ -1,8 +1,10 @@
 //! Starts tasks in the log entry that creates them.
 //!
-//! A command can carry *reserved polls*: waiting polls that the proposing node took out of their queues. If the command creates a task for
-//! such a queue, that task is started at once. The history is what it would be if the start had come as the next entry, at the same time, and
-//! a busy workflow needs half as many entries. The node decides what to reserve, and hands the started tasks to their pollers.
+//! A *reserved poll* is a waiting poll that a command names, and that gets no other task meanwhile. If the command
+//! creates a task for that poll's queue, the task is started at once. The history is what it would be if the start had
+//! come as the next entry, at the same time, and a busy workflow needs half as many entries.
+//!
+//! The node decides what to reserve (`node::routing::reserved_polls`), and hands the started tasks to their pollers.
 
 use mainstay_api::log::{self, ReservedPoll, StartedTask, reply, started_task};
 use mainstay_api::record::{TaskRow, task_row};

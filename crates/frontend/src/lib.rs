@@ -114,7 +114,7 @@ pub struct Config {
     pub auth: auth::AuthConfig,
     /// The interceptors that see the calls of Temporal's services before the frontend does, in this order.
     pub interceptors: Vec<Arc<dyn interceptor::Interceptor>>,
-    /// Archived histories. None on a server that reaches no object store.
+    /// The histories in archival. None on a server that reaches no object store.
     pub archival: Option<Arc<dyn mainstay_node::service::ArchivalService>>,
 }
 

@@ -40,7 +40,8 @@ impl Seal {
 
     /// An activity's token. Its last 16 bytes are the fencing token.
     pub(crate) fn activity(self, token: &TaskToken, released_ns: i64, started_ns: i64) -> Bytes {
-        let body = mainstay_node::fenced(token.encode_to_vec(), released_ns, started_ns);
+        let body =
+            mainstay_node::with_fencing_token(token.encode_to_vec(), released_ns, started_ns);
         self.0.close(&body).into()
     }
 
@@ -207,7 +208,7 @@ mod tests {
         };
         let sealed = seal.activity(&token, 1, 2);
         assert_eq!(
-            sealed.last_chunk().map(|fence| u128::from_be_bytes(*fence)),
+            sealed.last_chunk().map(|bytes| u128::from_be_bytes(*bytes)),
             Some((1 << 64) + 2)
         );
         assert_eq!(seal.open_task(&sealed, Kind::ActivityTask).unwrap(), token);

@@ -1,4 +1,4 @@
-//! A namespace's settings. Each pass makes the target's like the source's, so that a refusal shows before the fence.
+//! A namespace's settings. Each pass makes the target's like the source's, so that a refusal shows before the source is paused.
 
 use futures_util::TryStreamExt;
 use mainstay_api::admin::{ListTaskQueueLimitsRequest, SetTaskQueueLimitsRequest, TaskQueueLimits};

@@ -111,7 +111,7 @@ impl<R: Runtime> GroupOpener<R> {
         };
         if ignores_disk_reserve {
             // Callers wait until the other nodes act on such entries.
-            settings.tell_commits_within = Duration::ZERO;
+            settings.commit_notice_delay_max = Duration::ZERO;
             // A node serves only with this group's state, which must not wait behind those of shards.
             settings.snapshots = mainstay_consensus::Config::default().snapshots;
         } else {

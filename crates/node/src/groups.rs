@@ -30,7 +30,10 @@ pub(crate) fn epoch_as_leader<R: Runtime>(node: &Node<R>, group: u32) -> Option<
 ///
 /// A change counts from this call on, and not from the future's first poll, so that it covers work which the caller
 /// polls first.
-pub(crate) fn lost<R: Runtime>(node: &Node<R>, group: u32) -> impl Future<Output = ()> + Send {
+pub(crate) fn leadership_lost<R: Runtime>(
+    node: &Node<R>,
+    group: u32,
+) -> impl Future<Output = ()> + Send {
     let began = node
         .state()
         .group(group)

@@ -58,7 +58,7 @@ pub(crate) struct Inner<R: Runtime> {
     pub(crate) groups: Vec<OnceLock<Group<R, ShardMachine>>>,
     /// How many of `groups` are open.
     pub(crate) open: AtomicU32,
-    pub(crate) opening: GroupOpener<R>,
+    pub(crate) opener: GroupOpener<R>,
     pub(crate) stores: Stores,
     /// A layer of the state in `stores`.
     pub(crate) write_back: Arc<WriteBackCache>,
@@ -160,7 +160,7 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Moves this node's clock forward to a time found in a group's log, so that it never reports an earlier one.
-    pub(crate) fn has_seen(&self, ns: i64) {
+    pub(crate) fn advance_clock_to(&self, ns: i64) {
         self.state()
             .dispatch
             .clock_stepped(self.0.clock.at_least(ns));
@@ -287,7 +287,7 @@ impl<R: Runtime> Node<R> {
 
     /// The node's alarms, and the evidence that it keeps for them.
     pub(crate) fn evidence(&self) -> &Arc<Evidence> {
-        &self.0.opening.evidence
+        &self.0.opener.evidence
     }
 
     pub(crate) fn state(&self) -> &NodeState {
@@ -401,7 +401,7 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Whether a slot is frozen: its group has handed it off, and the table does not name the new group yet.
-    pub(crate) fn is_on_its_way(&self, place: Place, group: u32) -> bool {
+    pub(crate) fn is_frozen(&self, place: Place, group: u32) -> bool {
         match place {
             Place::Group(_) => false,
             Place::Slot(slot) => self.state().serving(group).has_left(slot),
@@ -409,7 +409,7 @@ impl<R: Runtime> Node<R> {
     }
 
     /// Decides which rows lists show, also while a shard is split.
-    pub(crate) fn shown(&self) -> RowOwnership {
+    pub(crate) fn row_ownership(&self) -> RowOwnership {
         let placement = self.state().shown_placement();
 
         // The table may be newer than the replica here of the last shard that was split, which then still has moved rows.

@@ -46,7 +46,7 @@ pub struct Resources {
     pub shed_results: ShedResults,
     /// Large responses until they are sent, by namespace or peer.
     pub responses: Quota,
-    /// Objects of archived histories that are being read, by namespace, or written.
+    /// Objects of archival that are being read, by namespace, or written.
     pub archival: Quota,
     /// Large commands from their proposal to their outcome, by group.
     pub proposals: Quota,
@@ -136,7 +136,10 @@ impl Resources {
     /// Whether results of a namespace wait for memory, here or in their workers. It then gets no more activities.
     pub(crate) fn are_results_waiting(&self, namespace: &str, now: Timestamp) -> bool {
         self.results.has_waiters(namespace)
-            || self.shed_results.retry_within(namespace, now).is_some()
+            || self
+                .shed_results
+                .retry_expected_for(namespace, now)
+                .is_some()
     }
 
     /// The sizes of the caches. Unlike a quota, a cache that is full evicts, and makes no call wait.

@@ -47,7 +47,7 @@ impl ShedResults {
     }
 
     /// For how much longer a retry of a result of this namespace is expected. `None` if none is.
-    pub(crate) fn retry_within(
+    pub(crate) fn retry_expected_for(
         &self,
         namespace: &str,
         now: Timestamp,
@@ -72,14 +72,14 @@ mod tests {
         let shed = ShedResults::default();
         let waits = [100, 101, 103, 107, 115, 130].map(|second| {
             shed.record("a", at(second));
-            shed.retry_within("a", at(second))
+            shed.retry_expected_for("a", at(second))
                 .expect("it was shed")
                 .as_millis()
         });
         assert_eq!(waits, [1_500, 2_750, 5_250, 10_250, 12_000, 1_500]);
         assert_eq!(
             [("b", 130), ("a", 132), ("a", 0)]
-                .map(|(name, second)| shed.retry_within(name, at(second))),
+                .map(|(name, second)| shed.retry_expected_for(name, at(second))),
             [None; 3]
         );
     }

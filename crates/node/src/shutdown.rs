@@ -9,7 +9,7 @@ use mainstay_runtime::Runtime;
 use crate::node::Node;
 
 /// How long calls in progress may go on after a stop was asked for.
-pub const DRAIN_WITHIN: Knob<Duration> =
+pub const DRAIN_TIMEOUT: Knob<Duration> =
     Knob::near("shutdown: drain within", Duration::from_secs(2));
 /// How long the node may take to stop after them.
 const STOP_TIMEOUT: Knob<Duration> = Knob::near("shutdown: stop within", Duration::from_secs(2));

@@ -303,7 +303,7 @@ async fn open<R: Runtime>(
     state.list_limiter.limit_memory(config.resources.memory);
 
     let clock = Arc::new(Clock::<R>::new(clustered));
-    let opening = GroupOpener {
+    let opener = GroupOpener {
         id,
         settings: mainstay_consensus::Config {
             address: clustering
@@ -347,7 +347,7 @@ async fn open<R: Runtime>(
     // The groups start together, so that they share the syncs of the log.
     let mut starting = Vec::with_capacity(group_count as usize);
     for group in 0..group_count {
-        starting.push(R::spawn_joinable("group start", opening.group(group)?));
+        starting.push(R::spawn_joinable("group start", opener.group(group)?));
     }
 
     let groups: Vec<OnceLock<_>> = (0..groups_max).map(|_| OnceLock::new()).collect();
@@ -373,7 +373,7 @@ async fn open<R: Runtime>(
         state,
         groups,
         open: AtomicU32::new(group_count),
-        opening,
+        opener,
         stores,
         write_back,
         row_cache,
@@ -491,7 +491,7 @@ async fn open_group<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StartE
 
     let started = node
         .0
-        .opening
+        .opener
         .group(group)?
         .await
         .map_err(|source| StartError::Group { group, source })?;
@@ -513,7 +513,7 @@ fn load<R: Runtime>(node: &Node<R>) -> Result<(), StorageError> {
     for (group, started) in (0..).zip(node.groups()) {
         node.state()
             .load(group, &started.machine().shard, node.now())?;
-        node.has_seen(started.machine().shard.now()?);
+        node.advance_clock_to(started.machine().shard.now()?);
     }
     Ok(())
 }

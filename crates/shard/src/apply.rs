@@ -362,7 +362,7 @@ impl Shard {
         };
 
         let mut outcome = match op_of(&entry) {
-            Some(Op::ConfirmDiscards(verdict)) if pass.isolates() => {
+            Some(Op::ConfirmDiscards(verdict)) if pass.has_fault_isolation() => {
                 sometimes!("isolation: discards confirmed");
                 Ok(isolation::confirm(pass, verdict)?)
             }
@@ -392,7 +392,7 @@ impl Shard {
         );
 
         let now_ns = pass.now_ns;
-        let isolates = pass.isolates();
+        let has_fault_isolation = pass.has_fault_isolation();
         let context = Context {
             now: Timestamp::from_nanos(now_ns),
             seed: (u128::from(entry.seed_high) << 64) | u128::from(entry.seed_low),
@@ -402,7 +402,8 @@ impl Shard {
         };
 
         // A repeated command gets its first reply. The exception is one that was discarded and is now retried with `force`.
-        let is_forced = isolates && entry.command.as_ref().is_some_and(|command| command.force);
+        let is_forced =
+            has_fault_isolation && entry.command.as_ref().is_some_and(|command| command.force);
         let recalled = outcomes::recall(&pass.overlay, &entry)?;
         if let Some(reply) =
             recalled.filter(|reply| !(is_forced && matches!(reply, Err(Error::Discarded))))
@@ -467,7 +468,7 @@ impl Shard {
         if let Some(Effect::FenceChanged(changed)) = effects.last() {
             pass.fence.clone_from(changed);
         }
-        if isolates
+        if has_fault_isolation
             && reply.is_ok()
             && let Err(refusal) = isolation::finish(overlay, &command, entry.version, &mut effects)?
         {
@@ -519,7 +520,7 @@ impl Shard {
 
 impl Pass<'_> {
     /// Whether the feature level has the rows and entries of fault isolation.
-    pub(crate) fn isolates(&self) -> bool {
+    pub(crate) fn has_fault_isolation(&self) -> bool {
         self.level >= features::FAULT_ISOLATION
     }
 }
@@ -613,9 +614,9 @@ fn apply_in_engine(
         }
         index::write(overlay, &change)?;
         if let Change::PutNamespace(namespace) = &change
-            && context.version >= features::FENCES_END_WITH_LIMITS
+            && context.version >= features::LOWEST_PERMITS_END_WITH_LIMITS
         {
-            permits::remove_fences(overlay, &namespace.id, namespace.queue_limits.keys())?;
+            permits::remove_lowest(overlay, &namespace.id, namespace.queue_limits.keys())?;
         }
         effects.extend(effect(change));
     }
@@ -625,7 +626,7 @@ fn apply_in_engine(
         // The engine does not know these rows of a namespace, so the shard removes them.
         sometimes!("namespace deletion: removed from a shard");
         effects.extend(deployments::remove_all(overlay, &removed.namespace_id)?);
-        permits::remove_fences(overlay, &removed.namespace_id, [])?;
+        permits::remove_lowest(overlay, &removed.namespace_id, [])?;
         if context.version >= features::QUEUE_CONFIGS_END_WITH_NAMESPACES {
             let entity = EntityKey {
                 namespace_id: removed.namespace_id.clone(),

@@ -46,7 +46,7 @@ pub(crate) const DEPLOYMENT: u8 = 36;
 /// Nexus endpoints; in the metadata group alone.
 pub(crate) const NEXUS_ENDPOINT: u8 = 37;
 /// The lowest valid permit of each limited task queue. Splits leave these rows where they are.
-pub(crate) const PERMIT_FENCE: u8 = 38;
+pub(crate) const LOWEST_PERMIT: u8 = 38;
 /// Single rows with fixed names, such as the applied log position.
 pub(crate) const META: u8 = 0;
 
@@ -70,7 +70,7 @@ const SPACES: [u8; 19] = [
     ACCESS_KEY,
     DEPLOYMENT,
     NEXUS_ENDPOINT,
-    PERMIT_FENCE,
+    LOWEST_PERMIT,
 ];
 
 const _: () = {
@@ -476,14 +476,14 @@ impl Keys {
     }
 
     /// The rows with the lowest valid permit of each limited task queue of a namespace.
-    pub(crate) fn permit_fences(self, namespace_id: &str) -> Vec<u8> {
-        let mut key = self.space(PERMIT_FENCE);
+    pub(crate) fn lowest_permits(self, namespace_id: &str) -> Vec<u8> {
+        let mut key = self.space(LOWEST_PERMIT);
         push_name(&mut key, namespace_id.as_bytes());
         key
     }
 
-    pub(crate) fn permit_fence(self, namespace_id: &str, queue: &str) -> Vec<u8> {
-        [&self.permit_fences(namespace_id), queue.as_bytes()].concat()
+    pub(crate) fn lowest_permit(self, namespace_id: &str, queue: &str) -> Vec<u8> {
+        [&self.lowest_permits(namespace_id), queue.as_bytes()].concat()
     }
 
     /// All timers, earliest first.

@@ -26,7 +26,7 @@ pub fn kind_of_row(key: &[u8]) -> &'static str {
         keys::ACCESS_KEY => "an API key",
         keys::DEPLOYMENT => "a worker deployment",
         keys::NEXUS_ENDPOINT => "a Nexus endpoint",
-        keys::PERMIT_FENCE => "the fence of a task queue",
+        keys::LOWEST_PERMIT => "the fence of a task queue",
         keys::META => "a setting",
         _ => "an entry of a list",
     }

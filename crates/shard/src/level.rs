@@ -216,8 +216,11 @@ fn ensure_known(level: u32, op: &Op) -> Result<(), Error> {
         {
             lagging()
         }
-        Op::PutArchive(archive) if level < features::FENCING && archive.every_s != 0 => {
-            too_low("an interval of restore points needs", features::FENCING)
+        Op::PutArchive(archive) if level < features::STANDBY_FENCE && archive.every_s != 0 => {
+            too_low(
+                "an interval of restore points needs",
+                features::STANDBY_FENCE,
+            )
         }
         Op::PutArchive(archive) if level < features::ARCHIVE_LEASE && archive.lease_s != 0 => {
             too_low("a lease on the archive needs", features::ARCHIVE_LEASE)

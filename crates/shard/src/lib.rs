@@ -44,7 +44,7 @@ pub use control::splits::{Placement, SPLITS_MAX};
 pub use cursor::{Cursor, ListPlace, Lists, Section};
 pub use index::{ListPosition, ListSpace, message_id};
 pub use isolation::{
-    Discard, IsolatedEntities, confirmed_by, is_background, is_deferred, takes_force,
+    Discard, SuspendedEntities, confirmed_by, is_background, is_deferred, takes_force,
 };
 pub use keys::is_looked_up;
 pub use kinds::kind_of_row;

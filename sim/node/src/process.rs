@@ -14,7 +14,7 @@ use mainstay_chaos::{Chaos, Kind, Plan};
 use mainstay_consensus::Salvage;
 
 use mainstay_node::{
-    ClusterContext, Config, DRAIN_WITHIN, FeatureLevel, JoinConfig, JoinError, MemoryAudit,
+    ClusterContext, Config, DRAIN_TIMEOUT, FeatureLevel, JoinConfig, JoinError, MemoryAudit,
     NexusConfig, Node, StartError, Stores, salvage_state,
 };
 use mainstay_runtime::{AsyncRuntime, Runtime, Select2, select2};
@@ -98,7 +98,7 @@ pub(crate) async fn run(machine: Arc<Machine>, termination: Arc<Termination>) {
 
     let mut settings = mainstay_frontend::Config {
         resources: node.resources().clone(),
-        shutdown_timeout: DRAIN_WITHIN.get(),
+        shutdown_timeout: DRAIN_TIMEOUT.get(),
         workflow_pause: true.into(),
         switches: mainstay_frontend::Switches::ALL.into(),
         ..mainstay_frontend::Config::default()

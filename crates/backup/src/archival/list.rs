@@ -1,4 +1,4 @@
-//! Lists archived runs by close time, the last first. In that order a run that was archived twice meets itself.
+//! Lists the runs in archival by close time, the last first. In that order a run that was uploaded twice meets itself.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::Problem;
 /// After so many batches a page ends as soon as it can, possibly empty.
 const BATCHES_MAX: Knob<usize> = Knob::new("archival: batches that a page reads", 32, &[1, 2]);
 
-/// A position in a list of archived runs, which is ordered by close time, the last first, and then
+/// A position in a list of the runs in archival, which is ordered by close time, the last first, and then
 /// by run id. A page begins behind it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListPosition {

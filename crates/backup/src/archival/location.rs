@@ -36,7 +36,7 @@ struct Header {
     name: String,
 }
 
-/// The archived histories in an object store.
+/// The histories that archival has moved to an object store.
 #[derive(Clone)]
 pub struct Location {
     store: Arc<dyn Store>,
@@ -79,7 +79,7 @@ pub(super) fn day_of(nanos: i64) -> String {
         .collect()
 }
 
-/// Runs that were archived together.
+/// Runs that were uploaded together.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     /// The name of its objects, without their extension.
@@ -157,7 +157,7 @@ impl Location {
             .collect())
     }
 
-    /// The last type of every search attribute that a namespace had when it archived runs.
+    /// The last type of every search attribute that a namespace had when its runs went to archival.
     ///
     /// # Errors
     /// If the store is unreachable, or an object is damaged.
@@ -197,7 +197,7 @@ impl Location {
         Ok(types)
     }
 
-    /// The days on which archived runs have closed, the last first.
+    /// The days on which the runs in archival have closed, the last first.
     pub(super) async fn days(&self, folder: &NamespaceFolder) -> Result<Vec<String>, Problem> {
         let folders = self
             .entries(&folder.0)

@@ -37,7 +37,7 @@ struct Candidates {
 }
 
 impl Location {
-    /// The encoded events of a run. None if it is not archived.
+    /// The encoded events of a run. None if it is not in archival.
     ///
     /// # Errors
     /// If the store is unreachable, or an object that may have the run is damaged or in a cold tier.

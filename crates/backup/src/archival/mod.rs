@@ -1,5 +1,5 @@
-//! Archival: histories move to an object store when their retention ends. This is unrelated to [`crate::archive`],
-//! whose object format it shares.
+//! Archival, as in Temporal: histories move to an object store when their retention ends. This is unrelated to
+//! [`crate::archive`], the continuous backup, whose object format it shares.
 //!
 //! ```text
 //! mainstay-archival                                 says what this is, and which key it needs

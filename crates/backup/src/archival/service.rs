@@ -1,4 +1,4 @@
-//! Serves the frontend's calls about archived histories.
+//! Serves the frontend's calls about histories in archival.
 
 use std::fmt;
 
@@ -98,7 +98,7 @@ impl ArchivalService for Archival {
             let location = self.checked_location().await?;
             let folder = NamespaceFolder::of(&namespace);
 
-            // The filter may name an attribute that was removed after its runs were archived.
+            // The filter may name an attribute that was removed after its runs went to archival.
             let mut types = location.attributes(&folder).await.map_err(refusal)?;
             types.extend(namespace.search_attributes.clone());
             let query = Query::parse_filter(&filter, &types).map_err(Error::InvalidArgument)?;

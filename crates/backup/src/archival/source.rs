@@ -15,8 +15,8 @@ pub trait ArchivalSource: Send + Sync {
     fn current_archival_record(&self) -> BoxFuture<'_, Result<Option<ArchivalRecord>, Error>>;
     /// Persists a new location.
     fn put_archival(&self, record: ArchivalRecord) -> BoxFuture<'_, Result<(), Error>>;
-    /// The shards whose runs this node archives now.
-    fn archiving_shards(&self) -> Vec<u32>;
+    /// The shards whose runs this node moves to archival now.
+    fn shards_for_archival(&self) -> Vec<u32>;
     /// The time by which retention is counted.
     fn retention_time(&self) -> Timestamp;
     /// The next expired runs of a shard. Blocks.
@@ -27,7 +27,7 @@ pub trait ArchivalSource: Send + Sync {
         until_ns: i64,
         bytes_max: usize,
     ) -> Result<ExpiredRuns, Error>;
-    /// Deletes runs that are archived.
+    /// Deletes runs that are in archival.
     fn delete_expired(&self, group: u32, timers: Vec<TimerRow>)
     -> BoxFuture<'_, Result<(), Error>>;
     /// Records the backlog.
@@ -49,8 +49,8 @@ impl<R: Runtime> ArchivalSource for Node<R> {
         Box::pin(Node::put_archival(self, record))
     }
 
-    fn archiving_shards(&self) -> Vec<u32> {
-        Node::archiving_shards(self)
+    fn shards_for_archival(&self) -> Vec<u32> {
+        Node::shards_for_archival(self)
     }
 
     fn retention_time(&self) -> Timestamp {

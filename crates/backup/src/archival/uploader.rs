@@ -29,7 +29,7 @@ const LONG_AFTER: Knob<Duration> = Knob::new(
 struct RetrySoon;
 
 impl Archival {
-    /// Archives the shards that this node leads, until the future is dropped.
+    /// Moves the expired runs of the shards that this node leads to archival, until the future is dropped.
     pub async fn run<R: Runtime>(self: Arc<Self>) {
         let mut shards = Vec::new();
         let mut record = None;
@@ -40,7 +40,7 @@ impl Archival {
             R::sleep(LOOK_EVERY.get()).await;
 
             // A change of the shards or of the settings starts a round at once.
-            let current_shards = self.node.archiving_shards();
+            let current_shards = self.node.shards_for_archival();
             let current_record = self.node.archival_record();
             let is_unchanged = current_shards == shards && current_record == record;
             if is_unchanged && R::Instant::now() < next_round_at {
@@ -59,7 +59,7 @@ impl Archival {
             for &group in &shards {
                 let overdue_at = started_at + every.max(LONG_AFTER.get());
                 let outcome = self
-                    .archive_shard::<R>(group, overdue_at, &mut backlog, &mut remaining)
+                    .upload_shard::<R>(group, overdue_at, &mut backlog, &mut remaining)
                     .await;
                 if outcome.is_err() {
                     next_round_at = next_round_at.min(R::Instant::now() + RETRY_AFTER.get());
@@ -75,7 +75,7 @@ impl Archival {
     ///
     /// `shown` is the backlog that operators see during the round, and `remaining` collects what they
     /// see after it. From `overdue_at` on, the round is reported as too slow.
-    async fn archive_shard<R: Runtime>(
+    async fn upload_shard<R: Runtime>(
         self: &Arc<Self>,
         group: u32,
         overdue_at: R::Instant,
@@ -85,7 +85,7 @@ impl Archival {
         let until_ns = self.node.retention_time().as_nanos();
         let mut after = None;
 
-        while self.node.archiving_shards().contains(&group) {
+        while self.node.shards_for_archival().contains(&group) {
             let archival = Arc::clone(self);
             let read = R::disk(move || {
                 archival

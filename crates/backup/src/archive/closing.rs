@@ -58,7 +58,7 @@ impl Archive {
     pub(crate) async fn close_after(&self, end: &End, successor: &str) -> Result<(), Problem> {
         let mut next = end.next();
         next.end.successor = Some(successor.to_owned());
-        let (upload, _) = self.pack(next, end.taken_ns, false, features::FENCING)?;
+        let (upload, _) = self.pack(next, end.taken_ns, false, features::STANDBY_FENCE)?;
         self.create(&upload).await.map(drop)
     }
 

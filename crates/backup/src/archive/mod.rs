@@ -1,5 +1,6 @@
 //! Continuous backup for point-in-time recovery. An archive is a set of objects in an object store: full copies of a
 //! cluster, and everything that was logged between them. A restore can stop at any restore point in that log.
+//! It is unrelated to [`crate::archival`], Temporal's feature that keeps histories beyond their retention.
 //!
 //! ```text
 //! mainstay-archive                           says what this is; the same in every archive

@@ -1,5 +1,5 @@
 //! Continuous backup (log archiving). It runs on the leader of the metadata group; after a failover the next leader
-//! continues where the archive ends.
+//! continues where the archive ends. It writes a [`crate::archive`], and has nothing to do with [`crate::archival`].
 //!
 //! Four tasks run concurrently. `restore_points` creates a restore point every few seconds. `log_upload` uploads
 //! the log between them, and waits while the object store is unreachable. `full_copy` copies all rows now and then.

@@ -72,7 +72,7 @@ pub async fn watch<R: Runtime>(archiver: &Archiver) {
         };
 
         let now = R::Instant::now() - started_at;
-        let delay = schedule.all_checked_within();
+        let delay = schedule.preflight_interval_max();
         if record.is_none() {
             denial = None;
         }

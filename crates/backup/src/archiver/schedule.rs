@@ -54,7 +54,7 @@ impl Schedule {
     }
 
     /// The time within which every node has made a preflight check.
-    pub(super) fn all_checked_within(&self) -> Duration {
+    pub(super) fn preflight_interval_max(&self) -> Duration {
         self.preflight_every + self.reopen_after() * 2
     }
 

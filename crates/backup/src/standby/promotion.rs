@@ -138,7 +138,8 @@ impl Standby {
 
     /// Persists a record in the spool, unless it has one of this name already. Returns the record that is stored then.
     async fn persist_once(&self, name: &str, promotion: &Promotion) -> Result<Promotion, Problem> {
-        let (content, _) = object::write(promotion, features::FENCING, &[], self.spool.key())?;
+        let (content, _) =
+            object::write(promotion, features::STANDBY_FENCE, &[], self.spool.key())?;
         self.spool
             .put(&Upload {
                 name: name.into(),
@@ -273,7 +274,7 @@ impl Standby {
                 self.archive.publish_closing(stored).await?;
                 return Ok(Some(last.end()));
             }
-            if last.level < features::FENCING {
+            if last.level < features::STANDBY_FENCE {
                 return Ok(None);
             }
             self.archive.close_after(&last.end(), cluster_id).await?;

@@ -15,14 +15,14 @@ use mainstay_runtime::{Runtime, Select2, select2};
 pub(super) fn thinned<R: Runtime, T: Send>(
     appends: impl Stream<Item = T> + Send + Unpin,
     is_notice: fn(&T) -> bool,
-    within: Duration,
+    delay_max: Duration,
 ) -> impl Stream<Item = T> + Send {
     stream::unfold(appends.fuse(), move |mut appends| async move {
         let mut append = appends.next().await?;
 
-        // One timer serves a whole series of notices, so none of them is delayed by more than `within`.
-        if is_notice(&append) && !within.is_zero() {
-            let mut due = pin!(R::sleep(within));
+        // One timer serves a whole series of notices, so none of them is delayed by more than `delay_max`.
+        if is_notice(&append) && !delay_max.is_zero() {
+            let mut due = pin!(R::sleep(delay_max));
             while is_notice(&append) {
                 let Select2::First(Some(next)) = select2(appends.next(), due.as_mut()).await else {
                     break;
@@ -47,15 +47,15 @@ mod tests {
     /// Negative numbers are notices.
     fn sent(
         appends: impl Stream<Item = i32> + Send + Unpin,
-        within: Duration,
+        delay_max: Duration,
     ) -> impl Stream<Item = i32> {
-        thinned::<TokioRuntime, _>(appends, |append| *append < 0, within)
+        thinned::<TokioRuntime, _>(appends, |append| *append < 0, delay_max)
     }
 
     #[tokio::test]
     async fn entries_overtake_notices_and_the_last_of_a_stream_does_not_wait() {
-        let all = |within| {
-            sent(stream::iter([1, -1, 2, 3, -2, -3, 4, -4]), within)
+        let all = |delay_max| {
+            sent(stream::iter([1, -1, 2, 3, -2, -3, 4, -4]), delay_max)
                 .collect::<Vec<_>>()
                 .now_or_never()
         };

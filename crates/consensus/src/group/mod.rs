@@ -239,7 +239,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
             transfers: transfers.clone(),
             quarantine: quarantine.clone(),
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
-            tell_commits_within: config.tell_commits_within,
+            commit_notice_delay_max: config.commit_notice_delay_max,
             pending_purge: pending_purge.clone(),
             sent: sent.clone(),
             confirmations: confirmations.clone(),

@@ -73,7 +73,7 @@ pub(crate) struct Network<R: Runtime, M: Machine> {
     pub transfers: Arc<Transfers>,
     pub quarantine: Arc<Quarantine>,
     pub snapshot_bytes_per_second: u64,
-    pub tell_commits_within: Duration,
+    pub commit_notice_delay_max: Duration,
     pub pending_purge: Arc<PendingPurge>,
     pub sent: Arc<LastSendTimes<R>>,
     pub confirmations: Arc<Confirmations>,
@@ -192,7 +192,7 @@ pub(crate) struct Peer<R: Runtime, M: Machine> {
     transfers: Arc<Transfers>,
     quarantine: Arc<Quarantine>,
     snapshot_bytes_per_second: u64,
-    tell_commits_within: Duration,
+    commit_notice_delay_max: Duration,
     pending_purge: Arc<PendingPurge>,
     sent: Arc<LastSendTimes<R>>,
     confirmations: Arc<Confirmations>,
@@ -227,7 +227,7 @@ impl<R: Runtime, M: Machine> RaftNetworkFactory<T<R, M>> for Network<R, M> {
             transfers: self.transfers.clone(),
             quarantine: self.quarantine.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
-            tell_commits_within: self.tell_commits_within,
+            commit_notice_delay_max: self.commit_notice_delay_max,
             pending_purge: self.pending_purge.clone(),
             sent: self.sent.clone(),
             confirmations: self.confirmations.clone(),
@@ -484,7 +484,7 @@ impl<R: Runtime, M: Machine> RaftNetworkV2<T<R, M>> for Peer<R, M> {
         let input = commit_notices::thinned::<R, _>(
             input,
             |request| request.entries.is_empty(),
-            peer.tell_commits_within,
+            peer.commit_notice_delay_max,
         );
 
         // Appends are prepared one after the other, so that they stay in order and nothing more is read while one waits for

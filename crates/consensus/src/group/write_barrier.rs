@@ -173,7 +173,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Busy`] if another barrier is raised; [`Error::NoQuorum`] if the proposals in
     /// flight do not complete in time.
-    pub async fn raise_barrier(&self, within: Duration) -> Result<WriteBarrier, Error> {
+    pub async fn raise_barrier(&self, timeout: Duration) -> Result<WriteBarrier, Error> {
         self.wake().await?;
         let Leadership { term, leading } = self.leadership();
         if !leading {
@@ -183,7 +183,7 @@ impl<R: Runtime, M: Machine> Group<R, M> {
         }
 
         let token = (R::random() as u64).max(1);
-        let until = R::Instant::now() + within;
+        let until = R::Instant::now() + timeout;
         let barrier = &self.0.barrier;
         if !barrier.begin(token, term, until) {
             return Err(Error::Busy {

@@ -249,12 +249,12 @@ impl<R: Runtime> Link<R> {
         self.calls_under_way.load(Ordering::Relaxed)
     }
 
-    /// Sends a call and waits for its answer, with the timeout `within`. The error says whether the call was sent.
+    /// Sends a call and waits for its answer, for at most `timeout`. The error says whether the call was sent.
     pub async fn call(
         &self,
         service: u16,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         if body.len() > BODY_BYTES_MAX {
             let reason = format!(
@@ -308,7 +308,7 @@ impl<R: Runtime> Link<R> {
                 .await;
             receiver.await
         };
-        match R::timeout(within, answered).await {
+        match R::timeout(timeout, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(PeerError::Unreachable("the connection was closed".into())),
             Err(_) => Err(self.time_out(id)),
@@ -572,9 +572,9 @@ pub(super) async fn call_once<R: Runtime>(
     address: &str,
     service: u16,
     body: Bytes,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<PeerResponse, PeerError> {
-    let deadline = R::Instant::now() + within;
+    let deadline = R::Instant::now() + timeout;
     let connected = R::timeout_at(deadline, connect(&Arc::downgrade(peers), address, 0)).await;
     let late = || PeerError::Unreachable(format!("{address}: not connected in time"));
     let PeerConnection {

@@ -474,7 +474,7 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.handlers).insert(service, handler);
     }
 
-    /// Calls a node's service, directly or through a relay, with the timeout `within`.
+    /// Calls a node's service, directly or through a relay, and waits for at most `timeout`.
     ///
     /// # Errors
     /// See [`PeerError`].
@@ -483,7 +483,7 @@ impl<R: Runtime> Peers<R> {
         node: u64,
         service: u16,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         mark::tell(|| Fact::Called {
             service,
@@ -495,8 +495,8 @@ impl<R: Runtime> Peers<R> {
             Some(Route {
                 link: relay,
                 is_relayed: true,
-            }) => Box::pin(relay::call(&self.0, &relay, node, service, &body, within)).await,
-            Some(Route { link, .. }) => link.call(service, body, within).await,
+            }) => Box::pin(relay::call(&self.0, &relay, node, service, &body, timeout)).await,
+            Some(Route { link, .. }) => link.call(service, body, timeout).await,
             None => Err(PeerError::Unreachable(format!(
                 "the address of node {node} is not known"
             ))),
@@ -539,9 +539,9 @@ impl<R: Runtime> Peers<R> {
         address: &str,
         service: u16,
         body: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<PeerResponse, PeerError> {
-        link::call_once(&self.0, address, service, body, within).await
+        link::call_once(&self.0, address, service, body, timeout).await
     }
 
     /// When something was last heard from a node, on any connection.
@@ -566,11 +566,11 @@ impl<R: Runtime> Peers<R> {
         lock(&self.0.resets).get(&node).copied().unwrap_or_default()
     }
 
-    /// Whether a part of a large call arrived from a node within this time. Its other calls wait behind that one.
-    pub(crate) fn receives_large_call(&self, node: u64, within: Duration) -> bool {
+    /// Whether a part of a large call arrived from a node in the last `period`. Its other calls wait behind that one.
+    pub(crate) fn receives_large_call(&self, node: u64, period: Duration) -> bool {
         lock(&self.0.large_calls)
             .get(&node)
-            .is_some_and(|at| at.elapsed() < within)
+            .is_some_and(|at| at.elapsed() < period)
     }
 
     /// The nodes whose addresses are known.

@@ -45,7 +45,7 @@ struct Header {
     /// The node that it is for.
     to: u64,
     /// The timeout for each hop.
-    within: Duration,
+    timeout: Duration,
     /// How many relays it has passed.
     relays: u8,
 }
@@ -56,7 +56,7 @@ impl Header {
         let mut out = BytesMut::with_capacity(25 + body.len());
         out.put_u64(self.from);
         out.put_u64(self.to);
-        out.put_u64(u64::try_from(self.within.as_millis()).unwrap_or(u64::MAX));
+        out.put_u64(u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX));
         out.put_u8(self.relays);
         out.put_slice(body);
         out.freeze()
@@ -67,7 +67,7 @@ impl Header {
         Some(Self {
             from: body.try_get_u64().ok()?,
             to: body.try_get_u64().ok()?,
-            within: Duration::from_millis(body.try_get_u64().ok()?),
+            timeout: Duration::from_millis(body.try_get_u64().ok()?),
             relays: body.try_get_u8().ok()?,
         })
     }
@@ -80,18 +80,18 @@ pub(super) async fn call<R: Runtime>(
     to: u64,
     service: u16,
     body: &[u8],
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Bytes, PeerError> {
     let message = Header {
         from: inner.me,
         to,
-        within,
+        timeout,
         relays: 0,
     }
     .before(body);
 
     // A refusal by the relay itself means that the call has not reached its destination.
-    let mut answer = match relay.call(service | RELAYED, message, within).await {
+    let mut answer = match relay.call(service | RELAYED, message, timeout).await {
         Err(PeerError::Refused(reason)) => Err(PeerError::Unreachable(reason)),
         answer => answer,
     }?;
@@ -157,7 +157,7 @@ fn forward<R: Runtime>(
     let Header {
         from,
         to,
-        within,
+        timeout,
         relays,
     } = header;
     let working_link = |next: u64| {
@@ -186,7 +186,7 @@ fn forward<R: Runtime>(
     }
     .before(body);
     Box::pin(async move {
-        let (outcome, rest) = match link.call(service | RELAYED, message, within).await {
+        let (outcome, rest) = match link.call(service | RELAYED, message, timeout).await {
             Ok(answer) if next != to => {
                 sometimes!("peer: call passed two relays");
                 // The next relay's answer begins with the outcome already.

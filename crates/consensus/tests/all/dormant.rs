@@ -8,7 +8,7 @@ use mainstay_consensus::Config;
 
 use crate::common::cluster::Cluster;
 
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Node 4 votes in the place of `old`, which leaves the group.
 async fn replace(cluster: &Cluster, leader: u64, old: u64) {
@@ -19,7 +19,7 @@ async fn replace(cluster: &Cluster, leader: u64, old: u64) {
         .expect("adds");
     let begun = Instant::now();
     while cluster.group(4).metrics().applied < group.metrics().applied {
-        assert!(begun.elapsed() < WITHIN, "it does not catch up");
+        assert!(begun.elapsed() < TIMEOUT, "it does not catch up");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let voters: BTreeSet<u64> = (1..=4).filter(|id| *id != old).collect();
@@ -30,7 +30,7 @@ async fn until_rebuilt(cluster: &Cluster, id: u64) {
     let begun = Instant::now();
     while let Some(reason) = cluster.group(id).quarantined() {
         assert!(
-            begun.elapsed() < WITHIN,
+            begun.elapsed() < TIMEOUT,
             "node {id} is still in quarantine: {reason}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;

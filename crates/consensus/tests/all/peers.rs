@@ -12,7 +12,7 @@ use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime as Rt;
 
 const ECHO: u16 = 2;
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers what it was told, after the time that the first byte says, in tens of milliseconds; refuses "no".
 #[derive(Default)]
@@ -60,7 +60,7 @@ async fn pair() -> (Peers<Rt>, Peers<Rt>, Arc<Echo>) {
 
 async fn echo(peers: &Peers<Rt>, node: u64, body: &'static [u8]) -> Result<Bytes, PeerError> {
     peers
-        .call(node, ECHO, Bytes::from_static(body), WITHIN)
+        .call(node, ECHO, Bytes::from_static(body), TIMEOUT)
         .await
 }
 
@@ -75,7 +75,7 @@ async fn a_recorded_address_replaces_one_from_a_greeting_only_when_that_is_dead(
     two.stop();
     let began = Instant::now();
     while one.address(2).as_ref() != Some(&recorded) {
-        assert!(began.elapsed() < 6 * WITHIN, "the dead address stays");
+        assert!(began.elapsed() < 6 * TIMEOUT, "the dead address stays");
         tokio::time::sleep(Duration::from_millis(20)).await;
         one.set_recorded_address(2, recorded.clone());
     }
@@ -89,7 +89,7 @@ async fn calls_are_answered_or_refused() {
         echo(&one, 2, b"no").await,
         Err(PeerError::Refused("not for node 1".into()))
     );
-    let service = one.call(2, 9, Bytes::new(), WITHIN).await;
+    let service = one.call(2, 9, Bytes::new(), TIMEOUT).await;
     assert_eq!(
         service,
         Err(PeerError::Refused("there is no service 9".into()))
@@ -98,12 +98,12 @@ async fn calls_are_answered_or_refused() {
         matches!(echo(&one, 3, b"yes").await, Err(PeerError::Unreachable(reason)) if reason.contains("node 3"))
     );
     let large = one
-        .call(2, ECHO, Bytes::from(vec![b'x'; 20 << 20]), WITHIN)
+        .call(2, ECHO, Bytes::from(vec![b'x'; 20 << 20]), TIMEOUT)
         .await
         .expect("is answered");
     assert_eq!(large.len(), 20 << 20);
     let huge = one
-        .call(2, ECHO, Bytes::from(vec![0; BODY_BYTES_MAX + 1]), WITHIN)
+        .call(2, ECHO, Bytes::from(vec![0; BODY_BYTES_MAX + 1]), TIMEOUT)
         .await;
     assert!(matches!(huge, Err(PeerError::Unreachable(reason)) if reason.contains("at most")));
     assert!(
@@ -152,7 +152,7 @@ async fn other_calls_leave_room_for_raft() {
         "{refusal:?}"
     );
     // Counted at its first poll, before any of the others has ended. They must go on, as its frame waits behind theirs.
-    let mut raft = Box::pin(one.call(2, RAFT_SERVICE, Bytes::new(), WITHIN));
+    let mut raft = Box::pin(one.call(2, RAFT_SERVICE, Bytes::new(), TIMEOUT));
     assert!(
         (&mut raft).now_or_never().is_none(),
         "it is not refused here"
@@ -177,7 +177,7 @@ async fn slow_calls_do_not_hold_up_others_and_calls_keep_their_order() {
         .collect();
     let answers = calls
         .iter()
-        .map(|call| one.call(2, ECHO, call.clone(), WITHIN));
+        .map(|call| one.call(2, ECHO, call.clone(), TIMEOUT));
     let answers = futures_util::future::join_all(answers).await;
     assert!(
         answers
@@ -274,7 +274,7 @@ async fn strangers_are_told_why_they_are_refused() {
     let (new, _) = node(0, "c");
     new.set_incarnation(6);
     let answer = new
-        .call_address(&address, ECHO, Bytes::from_static(b"hello"), WITHIN)
+        .call_address(&address, ECHO, Bytes::from_static(b"hello"), TIMEOUT)
         .await;
     assert_eq!(
         answer,
@@ -285,7 +285,7 @@ async fn strangers_are_told_why_they_are_refused() {
         })
     );
     let nobody = new
-        .call_address("127.0.0.1:1", ECHO, Bytes::new(), WITHIN)
+        .call_address("127.0.0.1:1", ECHO, Bytes::new(), TIMEOUT)
         .await;
     assert!(matches!(nobody, Err(PeerError::Unreachable(_))));
 }

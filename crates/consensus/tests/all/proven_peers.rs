@@ -13,7 +13,7 @@ use mainstay_runtime::Runtime;
 use crate::common::proven::{As, certificate};
 
 const WHO: u16 = 3;
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tells callers which certificate they showed.
 struct Mirror;
@@ -61,7 +61,7 @@ async fn ask<const NODE: u8>(
     address: &str,
 ) -> Result<Bytes, PeerError> {
     peers.set_address(node, address.to_owned());
-    peers.call(node, WHO, Bytes::new(), WITHIN).await
+    peers.call(node, WHO, Bytes::new(), TIMEOUT).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,7 @@ async fn a_hello_to_whoever_is_there_proves_as_much() {
     let two = node::<2>(2);
     let address = listen(&two).await;
     let answered = node::<1>(1)
-        .call_address(&address, WHO, Bytes::new(), WITHIN)
+        .call_address(&address, WHO, Bytes::new(), TIMEOUT)
         .await;
     let certificate = Some(Arc::new(certificate(2)));
     assert_eq!(
@@ -116,13 +116,13 @@ async fn a_hello_to_whoever_is_there_proves_as_much() {
         })
     );
     let refused = node::<3>(1)
-        .call_address(&address, WHO, Bytes::new(), WITHIN)
+        .call_address(&address, WHO, Bytes::new(), TIMEOUT)
         .await;
     assert!(matches!(refused, Err(PeerError::Refused(reason)) if reason.contains("node-3")));
     // Nobody knows node 9 yet. It may only be new.
     assert!(
         node::<9>(9)
-            .call_address(&address, WHO, Bytes::new(), WITHIN)
+            .call_address(&address, WHO, Bytes::new(), TIMEOUT)
             .await
             .is_ok()
     );
@@ -136,11 +136,11 @@ async fn the_key_of_a_removed_node_is_refused_also_on_open_connections() {
     two.refuse_keys(BTreeSet::from([[1; 32]]));
     let begun = Instant::now();
     while ask(&one, 2, &address).await.is_ok() {
-        assert!(begun.elapsed() < WITHIN, "it is still answered");
+        assert!(begun.elapsed() < TIMEOUT, "it is still answered");
     }
     // Under another id it is the same node.
     let refused = node::<1>(8)
-        .call_address(&address, WHO, Bytes::new(), WITHIN)
+        .call_address(&address, WHO, Bytes::new(), TIMEOUT)
         .await;
     assert!(matches!(refused, Err(PeerError::Refused(reason)) if reason.contains("was removed")));
 }

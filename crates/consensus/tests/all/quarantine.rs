@@ -10,7 +10,7 @@ use mainstay_storage::{MemoryState, StateBatch, StateStore, StateView};
 
 use crate::common::cluster::{Cluster, GROUP};
 
-const WITHIN: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Changes one row behind the replica's back.
 fn flip(state: &MemoryState) {
@@ -29,9 +29,9 @@ async fn compare(cluster: &Cluster) -> (u64, Comparison) {
     let begun = Instant::now();
     loop {
         let leader = cluster.leader().await;
-        match cluster.group(leader).compare(WITHIN).await {
+        match cluster.group(leader).compare(TIMEOUT).await {
             Ok(found) if found.silent.is_empty() => return (leader, found),
-            other => assert!(begun.elapsed() < 3 * WITHIN, "{other:?}"),
+            other => assert!(begun.elapsed() < 3 * TIMEOUT, "{other:?}"),
         }
     }
 }
@@ -40,7 +40,7 @@ async fn until_rebuilt(cluster: &Cluster, id: u64) {
     let begun = Instant::now();
     while let Some(reason) = cluster.group(id).quarantined() {
         assert!(
-            begun.elapsed() < WITHIN,
+            begun.elapsed() < TIMEOUT,
             "node {id} is still in quarantine: {reason}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -129,7 +129,7 @@ async fn a_leader_in_quarantine_sends_nobody_its_state() {
     let begun = Instant::now();
     // A purge waits for the entries that are being sent.
     while cluster.group(wrong).metrics().purged < Some(20) {
-        assert!(begun.elapsed() < WITHIN, "the log is not purged");
+        assert!(begun.elapsed() < TIMEOUT, "the log is not purged");
         cluster.compact().await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -139,7 +139,7 @@ async fn a_leader_in_quarantine_sends_nobody_its_state() {
     // Only a snapshot can help it, and only the replica in quarantine can lead.
     cluster.start(behind).await;
     let begun = Instant::now();
-    while begun.elapsed() < WITHIN {
+    while begun.elapsed() < TIMEOUT {
         let rows = cluster.group(behind).machine().all();
         assert!(sound.starts_with(&rows), "it has got wrong rows: {rows:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;

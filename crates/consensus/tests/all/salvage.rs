@@ -11,7 +11,7 @@ use mainstay_storage::{LogOp, LogStore, MemoryState, StateView, StorageError, Vi
 use crate::common::Rows;
 use crate::common::cluster::{Cluster, Disks, GROUP};
 
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const POSITION: Range<&[u8]> = &[GROUP, b'm']..&[GROUP, b'n'];
 const ROWS: Range<&[u8]> = &[GROUP, b'r']..&[GROUP, b's'];
 const FLAGS: Range<&[u8]> = &[0xff; 4]..&[0xff; 5];
@@ -63,7 +63,7 @@ fn salvage(disks: &mut Disks, node: u64, damaged: Range<&[u8]>) -> Result<bool, 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !holds().await {
-        assert!(begun.elapsed() < WITHIN, "not within {WITHIN:?}: {what}");
+        assert!(begun.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

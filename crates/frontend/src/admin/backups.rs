@@ -1,4 +1,4 @@
-//! Backups, the settings of the archive and of archival, fencing, and the release of a cluster that
+//! Backups, the settings of the archive and of archival, the fence, and the release of a cluster that
 //! was restored from a backup.
 
 use futures_util::TryStreamExt;

@@ -16,12 +16,12 @@ use super::{Call, Frontend};
 use crate::status::{CallResult, invalid};
 
 impl<R: Runtime, S: Service> Frontend<R, S> {
-    /// The location of the cluster's archived histories, if one is set.
+    /// The cluster's archival location, if one is set.
     pub(super) fn archival_address(&self) -> Option<String> {
         self.config.archival.as_ref()?.address()
     }
 
-    /// The service that reads archived runs, if archival was ever enabled for this namespace.
+    /// The service that reads runs from archival, if archival was ever enabled for this namespace.
     async fn archival_of(
         &self,
         namespace: &NamespaceRecord,
@@ -29,22 +29,22 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         let Some(archival) = self.config.archival.as_deref() else {
             return Ok(None);
         };
-        let has_archived = |record: &NamespaceRecord| record.archival() != Unspecified;
-        if has_archived(namespace) {
+        let has_had_archival = |record: &NamespaceRecord| record.archival() != Unspecified;
+        if has_had_archival(namespace) {
             return Ok(Some(archival));
         }
 
-        // After a partition, this node may learn that a run has left its shard before it learns that the namespace archives.
+        // After a partition, this node may learn that a run has left its shard before it learns that the namespace has archival.
         self.service.catch_up_on_namespaces().await?;
         let current = self.service.namespace_by_id(&namespace.id);
-        if current.is_some_and(|record| has_archived(&record)) {
+        if current.is_some_and(|record| has_had_archival(&record)) {
             return Ok(Some(archival));
         }
         Ok(None)
     }
 
-    /// A page of a run that has left the cluster. None if it was not archived.
-    pub(super) async fn archived_history(
+    /// A page of a run that has left the cluster. None if it is not in archival.
+    pub(super) async fn history_from_archival(
         &self,
         namespace: Namespace,
         query: HistoryQuery,

@@ -60,9 +60,9 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
                 .within(self.config.history_timeout.min(call.valid_for)),
         };
 
-        // As on Temporal, an archived run is found only by its run id, so that a missing workflow costs no request to the object store.
-        let may_be_archived = !request.skip_archival && !run_id.is_empty();
-        let fallback = may_be_archived.then(|| (namespace.clone(), query.clone()));
+        // As on Temporal, a run in archival is found only by its run id, so that a missing workflow costs no request to the object store.
+        let may_be_in_archival = !request.skip_archival && !run_id.is_empty();
+        let fallback = may_be_in_archival.then(|| (namespace.clone(), query.clone()));
 
         let read = self.service.history(namespace, query);
         let read = if request.wait_new_event {
@@ -81,11 +81,11 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
             read.await
         };
 
-        let (mut page, archived) = match (read, fallback) {
+        let (mut page, is_from_archival) = match (read, fallback) {
             (Err(missing @ Error::NotFound(_)), Some((namespace, query))) => {
                 // Boxed, because every wait for a result would otherwise carry this rare future's size.
-                let archived = Box::pin(self.archived_history(namespace, query)).await?;
-                (archived.ok_or(missing)?, true)
+                let page = Box::pin(self.history_from_archival(namespace, query)).await?;
+                (page.ok_or(missing)?, true)
             }
             (read, _) => (read?, false),
         };
@@ -105,7 +105,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
         Ok(GetWorkflowExecutionHistoryResponse {
             history: Some(page.history),
             next_page_token: page_token::write(seal, next, false),
-            archived,
+            archived: is_from_archival,
             ..Default::default()
         })
     }

@@ -227,7 +227,7 @@ impl<R: Runtime, S: Service> Frontend<R, S> {
 
         let stored = self.change_namespace(&request.namespace, change).await?;
         if stored.archival() == ArchivalState::Enabled {
-            // From the response on, no leader may delete a run that is not archived.
+            // From the response on, no leader may delete a run that is not in archival yet.
             self.service
                 .put_namespace_into_shards(stored.clone())
                 .await?;

@@ -1,6 +1,6 @@
 //! Archival, the node's part: finds the runs whose retention has ended, reads them, and deletes them on request.
 //!
-//! The task that fires timers passes over their retention timers. So runs need no mark, and stay until they are archived.
+//! The task that fires timers passes over their retention timers. So runs need no mark, and stay until they are in archival.
 
 use mainstay_api::RawHistory;
 use mainstay_api::log::{Command, FireTimers, command::Op};
@@ -27,7 +27,7 @@ use crate::{groups, lock, unreadable};
 const DELETED_TOGETHER: Knob<usize> =
     Knob::new("archival: runs that an entry deletes", 128, &[1, 3]);
 
-/// A closed run as it is archived.
+/// A closed run as archival stores it.
 #[derive(Clone, Debug)]
 pub struct ExpiredRun {
     /// Its namespace.
@@ -41,7 +41,7 @@ pub struct ExpiredRun {
 /// The next expired runs of a shard.
 #[derive(Debug, Default)]
 pub struct ExpiredRuns {
-    /// The runs to archive.
+    /// The runs to upload.
     pub runs: Vec<ExpiredRun>,
     /// Their retention timers, and those of runs that users have deleted.
     pub timers: Vec<TimerRow>,
@@ -52,7 +52,7 @@ pub struct ExpiredRuns {
 }
 
 /// If a timer is a retention timer that must wait for archival: its namespace. `None` for a timer that may simply fire.
-pub(crate) fn archiving_namespace(
+pub(crate) fn namespace_with_archival(
     state: &NodeState,
     shard: &Shard,
     row: &TimerRow,
@@ -78,7 +78,7 @@ pub(crate) fn archiving_namespace(
         return Ok(None);
     }
 
-    // Standalone activities are not archived. The prefix alone does not tell one from a workflow, which has a run.
+    // Standalone activities do not go to archival. The prefix alone does not tell one from a workflow, which has a run.
     let is_activity = row.workflow_id.starts_with(EntityKind::Activity.prefix())
         && matches!(run_of(shard, row), Ok(None));
     if is_activity {
@@ -108,7 +108,7 @@ fn run_of(shard: &Shard, timer: &TimerRow) -> Result<Option<StoredRun>, StorageE
     Ok(record.map(|record| StoredRun { entity, id, record }))
 }
 
-/// Reads the run of a retention timer with its whole history. `None` if there is nothing to archive, because the run is
+/// Reads the run of a retention timer with its whole history. `None` if there is nothing to upload, because the run is
 /// gone or a user has deleted it.
 fn read_expired_run(
     shard: &Shard,
@@ -163,13 +163,13 @@ fn sort_key(row: &TimerRow) -> (i64, &str, &str, &str) {
 }
 
 impl<R: Runtime> Node<R> {
-    /// Where histories are archived, as far as this node has applied it.
+    /// The archival location, as far as this node has applied it.
     #[must_use]
     pub fn archival_record(&self) -> Option<ArchivalRecord> {
         self.shard(METADATA_GROUP).ok()?.archival().ok()?
     }
 
-    /// Where histories are archived, with every change that was acknowledged.
+    /// The archival location, with every change that was acknowledged.
     ///
     /// # Errors
     /// If the metadata group is unavailable.
@@ -178,7 +178,7 @@ impl<R: Runtime> Node<R> {
         self.shard(METADATA_GROUP)?.archival().map_err(unreadable)
     }
 
-    /// Sets or removes the location where histories are archived.
+    /// Sets or removes the archival location.
     ///
     /// # Errors
     /// If the metadata group is unavailable, or the feature level is too low.
@@ -194,9 +194,9 @@ impl<R: Runtime> Node<R> {
         Ok(())
     }
 
-    /// The shards whose expired runs this node archives now.
+    /// The shards whose expired runs this node moves to archival now.
     #[must_use]
-    pub fn archiving_shards(&self) -> Vec<u32> {
+    pub fn shards_for_archival(&self) -> Vec<u32> {
         let state = self.state();
         let is_enabled = state
             .registry
@@ -223,7 +223,7 @@ impl<R: Runtime> Node<R> {
     ) -> Result<ExpiredRuns, Error> {
         let shard = self.shard(group)?;
         let serving = self.state().serving(group);
-        let set_aside = shard.isolated_entities().map_err(unreadable)?;
+        let suspended = shard.suspended_entities().map_err(unreadable)?;
         let epoch_before = groups::epoch_as_leader(self, group);
 
         let mut page = ExpiredRuns::default();
@@ -237,8 +237,8 @@ impl<R: Runtime> Node<R> {
             // The scan begins at the time of `after`, so it may meet timers of the previous page.
             let is_wanted = after.map(sort_key) < Some(sort_key(&timer))
                 && serving.serves(slot_of_timer(&timer))
-                && set_aside.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
-            let Ok(Some(namespace)) = archiving_namespace(self.state(), shard, &timer) else {
+                && suspended.has(&timer.namespace_id, &timer.workflow_id) == Ok(false);
+            let Ok(Some(namespace)) = namespace_with_archival(self.state(), shard, &timer) else {
                 return true;
             };
             if !is_wanted {
@@ -277,7 +277,7 @@ impl<R: Runtime> Node<R> {
         Ok(page)
     }
 
-    /// Fires retention timers, which deletes their runs. The caller must have archived those runs.
+    /// Fires retention timers, which deletes their runs. The caller must have uploaded those runs.
     ///
     /// # Errors
     /// If this node no longer leads the shard, or it is unavailable.

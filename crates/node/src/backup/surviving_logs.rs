@@ -63,7 +63,7 @@ impl<'a> Candidate<'a> {
     fn read(survivor: &'a Survivor, group: u32) -> Result<Self, StorageError> {
         let shard = Shard::new(group, Arc::clone(&survivor.state));
         let stand = offline::stand(&*survivor.log, group)?;
-        let unusable = offline::set_aside(group, &range_of(&shard))?;
+        let unusable = offline::unusable_reason(group, &range_of(&shard))?;
 
         let applied = match unusable {
             Some(_) => None,

@@ -105,7 +105,7 @@ pub struct SurvivingReplicas {
 /// # Errors
 /// If log or state cannot be read, or do not fit.
 pub fn follow_log(log: &dyn LogStore, shard: &Shard, group: u32) -> Result<(), StorageError> {
-    if offline::set_aside(group, &range_of(shard))?.is_some() {
+    if offline::unusable_reason(group, &range_of(shard))?.is_some() {
         return Ok(());
     }
 

@@ -60,22 +60,8 @@ pub(crate) fn answer<R: Runtime>(
         C::PutNamespace(record) => lead(node, attempt, StoreNamespace(record)),
         C::PutAccess(request) => lead(node, attempt, StoreAccess::from(request)),
         C::ReadIndex(_) => lead(node, attempt, CommittedIndex { group }),
-        C::ReadRows(request) => lead(
-            node,
-            attempt,
-            ReadRows {
-                group,
-                asked: request,
-            },
-        ),
-        C::CountRows(request) => lead(
-            node,
-            attempt,
-            CountRows {
-                group,
-                asked: request,
-            },
-        ),
+        C::ReadRows(request) => lead(node, attempt, ReadRows { group, request }),
+        C::CountRows(request) => lead(node, attempt, CountRows { group, request }),
         C::ResetPoint(request) => lead(node, attempt, FindResetPoint(request)),
         C::StandStill(request) => lead(node, attempt, BarrierCall { group, request }),
         C::CountDue(request) => lead(node, attempt, CountDue { group, request }),

@@ -25,7 +25,7 @@ use crate::service::WorkflowTask;
 pub(super) async fn poll<R: Runtime>(
     node: &Node<R>,
     poll: peer::Poll,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Given, Error> {
     let queue = peer_messages::own_queue(poll.queue.unwrap_or_default());
     let owners = node.state().dispatch.owners();
@@ -57,7 +57,7 @@ pub(super) async fn poll<R: Runtime>(
         .dispatch
         .poll(queue.clone(), poller, node.time());
     match node
-        .within(R::Instant::now() + within, waiting.matched())
+        .within(R::Instant::now() + timeout, waiting.matched())
         .await
     {
         Some(Ok(Some(matched))) => Ok(Given {
@@ -70,15 +70,15 @@ pub(super) async fn poll<R: Runtime>(
     }
 }
 
-/// Returns when this node has applied the metadata group's log up to the requested index. It fails if that takes longer than `within`.
+/// Returns when this node has applied the metadata group's log up to the requested index. It fails if that takes longer than `timeout`.
 pub(super) async fn await_metadata<R: Runtime>(
     node: &Node<R>,
     request: &peer::ReadIndex,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), Error> {
     let applied = node
         .within(
-            R::Instant::now() + within,
+            R::Instant::now() + timeout,
             reads::await_applied(node, METADATA_GROUP, request.index),
         )
         .await;

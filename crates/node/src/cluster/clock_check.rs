@@ -260,7 +260,7 @@ fn catch_up_with_logs<R: Runtime>(node: &Node<R>) -> Option<i64> {
         .max()
         .unwrap_or_default();
     if node.0.clock.target_ns().is_none() {
-        node.has_seen(log_ns);
+        node.advance_clock_to(log_ns);
     }
 
     if log_ns == 0 {

@@ -125,7 +125,7 @@ async fn reconcile<R: Runtime>(
         Some(Step::Voters(voters)) => {
             // What makes a departure safe holds only until another node leads.
             select2(
-                groups::lost(node, number),
+                groups::leadership_lost(node, number),
                 departures.change_voters(node, number, cluster, voters),
             )
             .await;

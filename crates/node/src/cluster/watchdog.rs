@@ -261,7 +261,7 @@ async fn pause_between_probes<R: Runtime>(node: &Node<R>) {
             return;
         }
 
-        let current_sync = node.0.opening.log.sync_under_way();
+        let current_sync = node.0.opener.log.sync_under_way();
         if current_sync.is_some_and(|sync| sync > CHECK_INTERVAL.get()) {
             return;
         }
@@ -370,7 +370,7 @@ impl<R: Runtime> Watchdog<R> {
         self.syncs
             .retain(|(seen_at, _)| now - *seen_at < SYNC_REMEMBERED.get());
 
-        let current = node.0.opening.log.sync_under_way();
+        let current = node.0.opener.log.sync_under_way();
         if let Some(current) = current {
             self.syncs.push_back((now, current));
         }

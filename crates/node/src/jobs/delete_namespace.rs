@@ -123,9 +123,9 @@ async fn reclaim<R: Runtime>(
     batch_size: &mut BatchSize,
 ) -> Result<Pass, Error> {
     let mut pass = Pass::default();
-    let shown = node.shown();
+    let ownership = node.row_ownership();
 
-    for group in shown.groups() {
+    for group in ownership.groups() {
         for space in SPACES {
             // A node that does not lead the shard deletes nothing. It reads from the start, to see whether any row is
             // left.
@@ -138,7 +138,7 @@ async fn reclaim<R: Runtime>(
 
             let mut rows: Vec<VisibilityRecord> = Vec::new();
             let visit = &mut |row: VisibilityRecord| {
-                if shown.has(group, &row) {
+                if ownership.has(group, &row) {
                     rows.push(row);
                 }
                 rows.len() < batch_size.size()

@@ -57,13 +57,13 @@ impl CachedRow {
         }
     }
 
-    /// Whether the cache may rightly lack this row. A task of an isolated entity leaves its queue when it is polled,
+    /// Whether the cache may rightly lack this row. A task of a suspended entity leaves its queue when it is polled,
     /// and keeps its row until the entity is resumed.
     fn may_be_withheld<R: Runtime>(&self, scan: &RowScan<'_, R>) -> Result<bool, StorageError> {
         match self {
             Self::Task(row) => scan
                 .shard
-                .isolated_entities()?
+                .suspended_entities()?
                 .has(&row.namespace_id, &row.workflow_id),
             Self::Message(_) => Ok(false),
         }

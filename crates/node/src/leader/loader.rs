@@ -1,7 +1,7 @@
 //! The loader of a group: reads the tasks and messages in its rows into the leader's cache, a page at a time.
 //!
 //! A load is requested by a takeover, and whenever all tasks must be offered again: their queues have other owners, or an
-//! isolated entity was resumed.
+//! suspended entity was resumed.
 
 use std::time::Duration;
 

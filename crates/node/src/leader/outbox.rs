@@ -178,7 +178,7 @@ async fn exchange<R: Runtime>(
             Err(Error::Moved)
         };
     }
-    if envelopes.is_empty() && batch.floors.is_empty() {
+    if envelopes.is_empty() && batch.low_water_marks.is_empty() {
         return Ok(());
     }
 
@@ -209,7 +209,7 @@ async fn exchange<R: Runtime>(
     let begun = R::Instant::now();
     let tasks = &node.state().meter.tasks;
     sometimes!(!messages.is_empty(), "outbox: about to deliver");
-    let floors = batch.floors.clone();
+    let floors = batch.low_water_marks.clone();
     let deliver = Op::DeliverMessages(DeliverMessages { floors, messages });
     let reply = propose::propose(
         node,
@@ -228,7 +228,7 @@ async fn exchange<R: Runtime>(
     let reply = reply?;
 
     with_outbox(node, source, |outbox| {
-        outbox.marks_told(destination, &batch.floors)
+        outbox.marks_told(destination, &batch.low_water_marks)
     });
 
     let Some(reply::Reply::MessageOutcomes(delivered)) = reply.reply else {
@@ -311,14 +311,14 @@ async fn acknowledge<R: Runtime>(
     node.state().updates.attach_of(&mut command, &senders);
     propose::propose(node, source, command).await?;
 
-    // An isolated sender has not taken its outcomes, so its messages are still in the outbox. They are parked, or
+    // A suspended sender has not taken its outcomes, so its messages are still in the outbox. They are parked, or
     // they would be delivered again at once.
-    let isolated = node
+    let suspended = node
         .shard(source)?
-        .isolated_entities()
+        .suspended_entities()
         .map_err(crate::unreadable)?;
     for Envelope { id, sender, .. } in envelopes {
-        if isolated
+        if suspended
             .has(&sender.namespace_id, &sender.workflow_id)
             .map_err(crate::unreadable)?
         {

@@ -15,7 +15,7 @@ use crate::node::Node;
 pub(crate) fn take_over<R: Runtime>(node: &Node<R>, group: u32) -> Result<(), StorageError> {
     // If this node's clock was far behind when it started, the group's time would stand still otherwise.
     if let Ok(shard) = node.shard(group) {
-        node.has_seen(shard.now()?);
+        node.advance_clock_to(shard.now()?);
     }
 
     if let Some(mut locked) = node.state().lock_group(group) {

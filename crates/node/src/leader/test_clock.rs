@@ -265,14 +265,14 @@ fn read_shard(shard: &Shard, rows: &mut Rows) -> Result<(), StorageError> {
         false
     })?;
 
-    let isolated = shard.isolated_entities()?;
+    let suspended = shard.suspended_entities()?;
     shard.timers_from(i64::MIN, &mut |row: TimerRow| {
         // Time does not skip to a deletion, nor to a timer of an entity that is set aside.
         let deletes = matches!(
             row.kind(),
             Kind::Retention | Kind::Batch | Kind::StandaloneRetention
         );
-        if deletes || isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+        if deletes || suspended.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
 

@@ -20,7 +20,7 @@ use mainstay_engine::Error;
 use mainstay_runtime::{Instant, Runtime};
 use mainstay_shard::slot_of_timer;
 
-use crate::backup::expired_runs::archiving_namespace;
+use crate::backup::expired_runs::namespace_with_archival;
 use crate::clock::AHEAD_MAX_NS;
 use crate::leader::batch_size::BatchSize;
 use crate::metrics::{self, timer_operation};
@@ -244,7 +244,7 @@ fn read<R: Runtime>(
 ) -> Result<DueTimers, Error> {
     let shard = node.shard(group)?;
     let serving = node.state().serving(group);
-    let isolated = shard.isolated_entities().map_err(crate::unreadable)?;
+    let suspended = shard.suspended_entities().map_err(crate::unreadable)?;
 
     let mut due = DueTimers {
         rows: Vec::new(),
@@ -260,8 +260,8 @@ fn read<R: Runtime>(
         if !serving.serves_all() && !serving.serves(slot_of_timer(&row)) {
             return true;
         }
-        // The whole index is read again when an entity is no longer isolated.
-        if row.due_ns <= now_ns && isolated.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
+        // The whole index is read again when an entity is no longer suspended.
+        if row.due_ns <= now_ns && suspended.has(&row.namespace_id, &row.workflow_id) == Ok(true) {
             return true;
         }
 
@@ -277,10 +277,10 @@ fn read<R: Runtime>(
             return false;
         }
 
-        // A run that must be archived first is deleted by the archival. The whole index is read again when archival is disabled.
-        if let Some(archiving) = archiving_namespace(node.state(), shard, &row).transpose() {
+        // A run that must go to archival first is deleted after its upload. The whole index is read again when archival is disabled.
+        if let Some(namespace) = namespace_with_archival(node.state(), shard, &row).transpose() {
             deferred += 1;
-            failure = archiving.err();
+            failure = namespace.err();
             return failure.is_none();
         }
         if waits(&row) {

@@ -227,7 +227,7 @@ async fn rows_of<R: Runtime>(
         node,
         ReadRows {
             group,
-            asked: list.to_wire(placement),
+            request: list.to_wire(placement),
         },
         Duration::ZERO,
     )
@@ -245,7 +245,7 @@ async fn count_of<R: Runtime>(
         node,
         CountRows {
             group,
-            asked: list.to_wire(placement),
+            request: list.to_wire(placement),
         },
         Duration::ZERO,
     )
@@ -256,7 +256,7 @@ async fn count_of<R: Runtime>(
 #[derive(Clone)]
 pub(crate) struct ReadRows {
     pub(crate) group: u32,
-    pub(crate) asked: peer::ReadRows,
+    pub(crate) request: peer::ReadRows,
 }
 
 impl LeaderCall for ReadRows {
@@ -268,11 +268,11 @@ impl LeaderCall for ReadRows {
     }
 
     fn message(&self) -> call::Call {
-        call::Call::ReadRows(self.asked.clone())
+        call::Call::ReadRows(self.request.clone())
     }
 
     async fn run<R: Runtime>(self, node: &Node<R>, attempt: Attempt) -> Result<RowsRead, Error> {
-        let (list, part) = decode_request(node, attempt.group, self.asked).await?;
+        let (list, part) = decode_request(node, attempt.group, self.request).await?;
         rows_at(node, list, part).await
     }
 }
@@ -281,7 +281,7 @@ impl LeaderCall for ReadRows {
 #[derive(Clone)]
 pub(crate) struct CountRows {
     pub(crate) group: u32,
-    pub(crate) asked: peer::ReadRows,
+    pub(crate) request: peer::ReadRows,
 }
 
 impl LeaderCall for CountRows {
@@ -293,7 +293,7 @@ impl LeaderCall for CountRows {
     }
 
     fn message(&self) -> call::Call {
-        call::Call::CountRows(self.asked.clone())
+        call::Call::CountRows(self.request.clone())
     }
 
     async fn run<R: Runtime>(
@@ -301,7 +301,7 @@ impl LeaderCall for CountRows {
         node: &Node<R>,
         attempt: Attempt,
     ) -> Result<CountWorkflowExecutionsResponse, Error> {
-        let (list, part) = decode_request(node, attempt.group, self.asked).await?;
+        let (list, part) = decode_request(node, attempt.group, self.request).await?;
         count_at(node, list, part).await
     }
 }
@@ -310,10 +310,10 @@ impl LeaderCall for CountRows {
 async fn decode_request<R: Runtime>(
     node: &Node<R>,
     group: u32,
-    asked: peer::ReadRows,
+    request: peer::ReadRows,
 ) -> Result<(ListRequest, Part), Error> {
-    let namespace = reads::named_namespace(node, &asked.namespace_id).await?;
-    let lists = match asked.lists() {
+    let namespace = reads::named_namespace(node, &request.namespace_id).await?;
+    let lists = match request.lists() {
         read_rows::Lists::Workflows => ListKind::Workflows,
         read_rows::Lists::Targets => ListKind::Targets,
         read_rows::Lists::Schedules => ListKind::Schedules,
@@ -321,7 +321,7 @@ async fn decode_request<R: Runtime>(
         read_rows::Lists::NexusOperations => ListKind::NexusOperations,
         read_rows::Lists::Activities => ListKind::Activities,
     };
-    let splits = asked.splits.clone().unwrap_or_default();
+    let splits = request.splits.clone().unwrap_or_default();
     let placement = Arc::new(Placement::of(splits.shards, &splits));
 
     let peer::ReadRows {
@@ -330,7 +330,7 @@ async fn decode_request<R: Runtime>(
         size,
         as_of_ns,
         ..
-    } = asked;
+    } = request;
     let list = ListRequest {
         namespace,
         lists,

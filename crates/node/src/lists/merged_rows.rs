@@ -28,14 +28,14 @@ pub(crate) struct Moment<'a> {
     /// In the order of the groups.
     lists: Vec<Lists<'a>>,
     /// Which shard shows a row that two of them have during a split.
-    shown: RowOwnership,
+    ownership: RowOwnership,
     namespace_id: String,
 }
 
 impl<'a> Moment<'a> {
     pub(crate) fn of(
         shards: Vec<(u32, &'a Shard)>,
-        shown: RowOwnership,
+        ownership: RowOwnership,
         namespace_id: &str,
     ) -> Self {
         let (groups, lists) = shards
@@ -45,7 +45,7 @@ impl<'a> Moment<'a> {
         Self {
             groups,
             lists,
-            shown,
+            ownership,
             namespace_id: namespace_id.to_string(),
         }
     }
@@ -54,7 +54,7 @@ impl<'a> Moment<'a> {
     pub(crate) fn is_whole(&self) -> bool {
         self.groups
             .iter()
-            .all(|group| self.shown.moved_from(*group).is_empty())
+            .all(|group| self.ownership.moved_from(*group).is_empty())
     }
 
     /// The plan for a filter of workflow executions.
@@ -109,7 +109,7 @@ impl<'a> Moment<'a> {
         let mut totals = BTreeMap::new();
         for (group, lists) in self.groups.iter().zip(&self.lists) {
             for (status, count) in lists
-                .counts(&self.namespace_id, self.shown.moved_from(*group))
+                .counts(&self.namespace_id, self.ownership.moved_from(*group))
                 .map_err(unreadable)?
             {
                 *totals.entry(status).or_default() += count;
@@ -122,7 +122,7 @@ impl<'a> Moment<'a> {
     fn has(&self, number: usize, row: &VisibilityRecord) -> bool {
         self.groups
             .get(number)
-            .is_some_and(|group| self.shown.has(*group, row))
+            .is_some_and(|group| self.ownership.has(*group, row))
     }
 
     /// A page in the order that a filter asks for.

@@ -169,10 +169,10 @@ fn command(put: PutAccess) -> Command {
 pub(crate) async fn await_access<R: Runtime>(
     node: &Node<R>,
     put: &PutAccess,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), Error> {
     let known = node.state().access.until(|access| contains(access, put));
-    let in_time = node.within(R::Instant::now() + within, known).await;
+    let in_time = node.within(R::Instant::now() + timeout, known).await;
     in_time.ok_or_else(|| {
         Error::Unavailable("the change is stored, and this node does not know it yet".into())
     })

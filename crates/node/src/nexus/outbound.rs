@@ -171,15 +171,15 @@ async fn read_in_turn<R: Runtime>(
     Ok(read()?.map(|due| (due, reservations)))
 }
 
-/// Fails if the call's entity is set aside, since its result could not be stored.
+/// Fails if the call's entity is suspended, since its result could not be stored.
 fn ensure_served<R: Runtime>(node: &Node<R>, call: &QueuedCall) -> Result<(), Error> {
     let shard = node.shard(call.group)?;
-    let isolated = shard.isolated_entities().map_err(unreadable)?;
-    let is_set_aside = isolated
+    let suspended = shard.suspended_entities().map_err(unreadable)?;
+    let is_suspended = suspended
         .has(&call.row.namespace_id, &call.row.workflow_id)
         .map_err(unreadable)?;
 
-    if is_set_aside {
+    if is_suspended {
         return Err(Error::Unavailable("the workflow is on hold".into()));
     }
     Ok(())

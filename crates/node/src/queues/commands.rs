@@ -12,7 +12,7 @@ use prost::Message;
 
 use crate::nexus::tasks;
 use crate::node::Node;
-use crate::queues::attempt_token::fenced;
+use crate::queues::fencing_token::with_fencing_token;
 use crate::state::unwanted_attempts::Attempt;
 
 const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
@@ -59,7 +59,11 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 fn cancellation<R: Runtime>(key: SealKey, released_ns: i64, attempts: &[Attempt]) -> Request {
     let cancel = |(token, started_ns): &Attempt| {
         // A worker finds an activity by the bytes of its token, so they must be exactly those that it got with the task.
-        let task_token = key.close(&fenced(token.to_vec(), released_ns, *started_ns));
+        let task_token = key.close(&with_fencing_token(
+            token.to_vec(),
+            released_ns,
+            *started_ns,
+        ));
         let command = CancelActivityCommand {
             task_token: task_token.into(),
         };

@@ -1,10 +1,10 @@
 //! Task queues and their workers: polls, task starts and completions, offers, and concurrency limits.
 
-pub(crate) mod attempt_token;
 pub(crate) mod busy_queues;
 pub(crate) mod commands;
 mod completion_pages;
 mod eager_activities;
+pub(crate) mod fencing_token;
 pub(crate) mod heartbeats;
 pub(crate) mod lost_workers;
 pub(crate) mod permits;

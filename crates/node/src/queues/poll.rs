@@ -218,7 +218,7 @@ async fn await_results<R: Runtime>(
         while let Some(pause) = node
             .resources()
             .shed_results
-            .retry_within(namespace, R::wall_clock())
+            .retry_expected_for(namespace, R::wall_clock())
         {
             R::sleep(pause).await;
         }

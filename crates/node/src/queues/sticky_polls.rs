@@ -1,4 +1,5 @@
-//! Reserves polls of sticky queues in a cluster. A poll is *reserved* when a log entry names it, and then gets its task from that entry.
+//! Reserves polls of sticky queues in a cluster. A poll is *reserved* when a command names it, and then gets its task from that command.
+//! A *sticky poll* is any poll of a sticky queue, reserved or not.
 //!
 //! A single node can reserve any poll in its own queues (`routing::reserved_polls`). In a cluster, polls wait at their queue's owner, so
 //! each node keeps some sticky polls back as *spare* ones, which it can reserve ([`crate::state::spare_polls`]). This module has the two

@@ -98,20 +98,20 @@ pub(crate) struct Attempt {
     pub(crate) may_repeat: bool,
 }
 
-/// Carries a call out at its leader. Looks for the leader as long as it takes, but at most [`SEEK_TIMEOUT`] beyond `within`. A node that
+/// Carries a call out at its leader. Looks for the leader as long as it takes, but at most [`SEEK_TIMEOUT`] beyond `may_wait`. A node that
 /// is cut off from the others gives up sooner, so that its caller asks another.
 pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: C,
-    within: Duration,
+    may_wait: Duration,
 ) -> Result<C::Response, Error> {
     let place = call.place();
     if node.is_single_node() {
-        return on_single_node(node, &call, within).await;
+        return on_single_node(node, &call, may_wait).await;
     }
 
     // The search is boxed, or it would be most of the future of every call.
-    match select2(Box::pin(seek(node, &call, within)), cut_off(node, place)).await {
+    match select2(Box::pin(seek(node, &call, may_wait)), cut_off(node, place)).await {
         Select2::First(result) => result,
         Select2::Second(()) => {
             sometimes!("routing: node cut off from the majority");
@@ -133,19 +133,19 @@ pub(crate) async fn at_leader<R: Runtime, C: LeaderCall>(
 async fn on_single_node<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,
-    within: Duration,
+    may_wait: Duration,
 ) -> Result<C::Response, Error> {
     let place = call.place();
     let begun = R::Instant::now();
     let mut attempt = Attempt {
         group: node.group_at(place),
-        time_left: within,
+        time_left: may_wait,
         may_repeat: false,
     };
 
     loop {
         let group = attempt.group;
-        if node.state().leads(group) && !node.is_on_its_way(place, group) {
+        if node.state().leads(group) && !node.is_frozen(place, group) {
             let work = Box::pin(async {
                 // The slot is checked again inside, since `led` notices only a freeze that comes after it has begun.
                 if C::READS {
@@ -165,14 +165,14 @@ async fn on_single_node<R: Runtime, C: LeaderCall>(
         }
 
         sometimes!("routing: call of a single node waits for a split");
-        if begun.elapsed() >= within + SEEK_TIMEOUT.get() || node.is_stopped() {
+        if begun.elapsed() >= may_wait + SEEK_TIMEOUT.get() || node.is_stopped() {
             return Err(Error::Unavailable(format!(
                 "shard {group} is handing slots over in a split; try again"
             )));
         }
         R::sleep(PAUSE.get()).await;
         attempt.group = node.group_at(place);
-        attempt.time_left = within.saturating_sub(begun.elapsed());
+        attempt.time_left = may_wait.saturating_sub(begun.elapsed());
     }
 }
 
@@ -253,11 +253,11 @@ pub(crate) fn is_cut_off<R: Runtime>(node: &Node<R>, group: u32) -> bool {
     !voters.is_empty() && 2 * reached <= voters.len()
 }
 
-/// Tries a call at one supposed leader after the other, until one answers or [`SEEK_TIMEOUT`] beyond `within` has passed.
+/// Tries a call at one supposed leader after the other, until one answers or [`SEEK_TIMEOUT`] beyond `may_wait` has passed.
 async fn seek<R: Runtime, C: LeaderCall>(
     node: &Node<R>,
     call: &C,
-    within: Duration,
+    may_wait: Duration,
 ) -> Result<C::Response, Error> {
     let place = call.place();
     let begun = R::Instant::now();
@@ -286,8 +286,8 @@ async fn seek<R: Runtime, C: LeaderCall>(
             .or_else(|| any_other_member(node, tries));
         tries += 1;
 
-        let left = within.saturating_sub(R::Instant::now() - begun);
-        if node.is_on_its_way(place, group) {
+        let left = may_wait.saturating_sub(R::Instant::now() - begun);
+        if node.is_frozen(place, group) {
             sometimes!("routing: call waits for a slot that is moving");
             // The slot is between two groups. The call waits until the new one serves it.
         } else if node.state().leads(group) {
@@ -335,7 +335,7 @@ async fn seek<R: Runtime, C: LeaderCall>(
             }
         }
 
-        if R::Instant::now() - begun >= within + SEEK_TIMEOUT.get() || node.is_stopped() {
+        if R::Instant::now() - begun >= may_wait + SEEK_TIMEOUT.get() || node.is_stopped() {
             sometimes!("routing: no leader answered in time");
             return Err(Error::Unavailable(format!(
                 "shard {group} has no leader that answers; try again"
@@ -402,7 +402,7 @@ pub(crate) async fn led<R: Runtime, T: Send>(
     if !node.state().leads(group) {
         return Err(Error::Moved);
     }
-    match select2(work, groups::lost(node, group)).await {
+    match select2(work, groups::leadership_lost(node, group)).await {
         // The replica here is damaged. The next leader has sound rows.
         Select2::First(Err(_)) if groups::is_quarantined(node, group) => Err(Error::Moved),
         Select2::First(result) => result,
@@ -414,7 +414,7 @@ pub(crate) async fn led<R: Runtime, T: Send>(
 /// here, and then the read would see the frozen rows of a split's source, or a replica of its target that lags.
 fn ensure_served<R: Runtime>(node: &Node<R>, place: Place, group: u32) -> Result<(), Error> {
     let has_moved = matches!(place, Place::Slot(_))
-        && (node.group_at(place) != group || node.is_on_its_way(place, group));
+        && (node.group_at(place) != group || node.is_frozen(place, group));
     if has_moved {
         sometimes!("routing: read refused for a slot that has moved");
         return Err(Error::Moved);

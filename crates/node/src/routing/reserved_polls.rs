@@ -1,4 +1,4 @@
-//! Reserves waiting polls for the tasks that a command will create, on a single node. A poll is *reserved* when a log entry names it.
+//! Reserves waiting polls for the tasks that a command will create, on a single node. A poll is *reserved* when a command names it.
 //! Then the entry that creates a task also starts it, and the start needs no entry of its own.
 //!
 //! The queues are guessed from the command: a start names one, so do scheduled activities, and the token of a completed
@@ -27,11 +27,11 @@ const POLLS_MAX: usize = 32;
 /// The polls that a command reserved, by request id. If this is dropped, they wait again.
 pub(crate) struct PollReservations<R: Runtime> {
     node: Node<R>,
-    polls: BTreeMap<String, HeldPoll>,
+    polls: BTreeMap<String, PollReservation>,
 }
 
-/// A poll, and the queue where it waits.
-struct HeldPoll {
+/// One reserved poll, and the queue where it waits.
+struct PollReservation {
     reservation: Reservation,
     queue: QueueKey,
     sticky: bool,
@@ -46,14 +46,14 @@ impl<R: Runtime> PollReservations<R> {
 
         let dispatch = &self.node.state().dispatch;
         for started in std::mem::take(&mut reply.started_tasks) {
-            if let Some(held) = self.polls.remove(&started.poll_request_id)
+            if let Some(reserved) = self.polls.remove(&started.poll_request_id)
                 && let Some(task) = started.task
             {
                 dispatch
                     .queues
-                    .of(&held.queue, held.sticky)
+                    .of(&reserved.queue, reserved.sticky)
                     .started_with_its_creation();
-                dispatch.fulfil(&held.reservation, task, self.node.now());
+                dispatch.fulfil(&reserved.reservation, task, self.node.now());
             }
         }
     }
@@ -65,11 +65,11 @@ impl<R: Runtime> Drop for PollReservations<R> {
             !self.polls.is_empty(),
             "matching: reserved poll released unused"
         );
-        for held in std::mem::take(&mut self.polls).into_values() {
+        for reserved in std::mem::take(&mut self.polls).into_values() {
             self.node
                 .state()
                 .dispatch
-                .release(held.reservation, self.node.now());
+                .release(reserved.reservation, self.node.now());
         }
     }
 }
@@ -117,7 +117,7 @@ pub(crate) fn reserve<R: Runtime>(
         command.reserved_polls.push(poll);
         polls.insert(
             request_id,
-            HeldPoll {
+            PollReservation {
                 reservation,
                 queue,
                 sticky,

@@ -10,7 +10,7 @@ use super::{HistoryPage, HistoryQuery, ListPage, Namespace};
 
 /// Access to the histories that archival has moved to an object store.
 pub trait ArchivalService: Debug + Send + Sync {
-    /// The location of the archived histories, as far as this node knows.
+    /// The archival location, as far as this node knows.
     fn address(&self) -> Option<String>;
 
     /// Tests a location and stores it. Without an address, removes it. Returns the settings that it replaced.

@@ -5,7 +5,7 @@
 pub struct ArchivalBacklog {
     /// When the retention of the oldest one ended, if one is known.
     pub oldest_due_ns: Option<i64>,
-    /// Why these runs cannot be archived, if that is known.
+    /// Why these runs cannot go to archival, if that is known.
     pub problem: Option<String>,
 }
 

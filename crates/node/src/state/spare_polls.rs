@@ -1,7 +1,7 @@
 //! Spare polls: up to half of a sticky queue's polls at this node are kept back, and not sent to the queue's owner. They wait here so that they
 //! can be reserved for the workflow task that follows an activity of their worker.
 //!
-//! A poll is *spare* while it is kept back, and *reserved* once a log entry names it. This module only keeps the spare polls;
+//! A poll is *spare* while it is kept back, and *reserved* once a command names it. This module only keeps the spare polls;
 //! `queues::sticky_polls` reserves them. A single node needs none, since all polls wait in its own queues (`routing::reserved_polls`).
 //!
 //! There are never more spare polls than polls at the owner. So a task that waits there always finds a poll, and the owner knows of the worker.
@@ -47,7 +47,7 @@ pub(crate) struct Seat<'a> {
 }
 
 impl SparePolls {
-    /// Decides whether a poll waits here as a spare one, or goes to the owner. For a spare one, `poll` says how an entry would name it.
+    /// Decides whether a poll waits here as a spare one, or goes to the owner. For a spare one, `poll` says how a command would name it.
     pub(crate) fn join<'a>(
         &'a self,
         queue: &'a QueueKey,
@@ -70,7 +70,7 @@ impl SparePolls {
         }
     }
 
-    /// Reserves the oldest spare poll. Returns how an entry names it, and the sender for its task. If that is dropped, the poll joins again.
+    /// Reserves the oldest spare poll. Returns how a command names it, and the sender for its task. If that is dropped, the poll joins again.
     pub(crate) fn reserve(
         &self,
         queue: &QueueKey,

@@ -46,7 +46,7 @@ pub(crate) async fn sample<R: Runtime>(node: &Node<R>) {
     let budget = node.config().budget;
     match R::disk(move || usage(&stores)).await {
         Ok(mut usage) => {
-            let reserve = node.0.opening.log.disk_reserve();
+            let reserve = node.0.opener.log.disk_reserve();
             usage.state.for_compaction += reserve.staged_bytes();
             node.0.disk.sampled(&budget, usage);
             reserve.set(budget.room_for_replication(usage.both()));
@@ -101,7 +101,7 @@ pub(crate) async fn reclaim<R: Runtime>(node: Node<R>) {
     loop {
         select2(node.0.disk.reclaim_wanted.notified(), node.stopping()).await;
         // The purges are still in the log's queue.
-        if node.is_stopped() || node.0.opening.log.barrier().await.is_err() {
+        if node.is_stopped() || node.0.opener.log.barrier().await.is_err() {
             return;
         }
 

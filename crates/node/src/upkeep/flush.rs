@@ -87,7 +87,7 @@ pub(crate) async fn run<R: Runtime>(node: Node<R>) {
 
         // A compaction is requested only if something may have been deleted since the last request.
         let earlier_log_bytes = std::mem::replace(&mut log_bytes, disk_space::log_bytes(&node));
-        may_have_garbage |= node.0.opening.log.disk_reserve().take_garbage()
+        may_have_garbage |= node.0.opener.log.disk_reserve().take_garbage()
             || applied_bytes > 0
             || log_bytes < earlier_log_bytes;
         if gives_space_back && may_have_garbage {

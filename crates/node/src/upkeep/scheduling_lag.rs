@@ -25,7 +25,7 @@ const BUSY_SYNCS: u64 = 8;
 
 /// Probes whenever the lag is needed, and passes the result to the log and to admission control, until the node stops.
 pub(crate) async fn run<R: Runtime>(node: Node<R>) {
-    let log = &node.0.opening.log;
+    let log = &node.0.opener.log;
     let mut lag = Lag::default();
     let mut syncs = 0;
 

@@ -14,12 +14,12 @@ use mainstay_runtime_tokio::TokioRuntime;
 use crate::cluster::{Cluster, events, eventually, namespace, start_workflow};
 use crate::splits::{check, look, work};
 
-const SETTLED_WITHIN: Duration = Duration::from_secs(90);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 const SHARDS: usize = 4;
 
 /// Waits until no replica moves or is to move, and every replica is up to date.
 async fn settled(node: &Node<TokioRuntime>, shards: usize) -> GetClusterStatusResponse {
-    eventually(SETTLED_WITHIN, async || {
+    eventually(SETTLE_TIMEOUT, async || {
         let status = node.cluster_status().await;
         let is_placed =
             status.replicas.len() == shards && status.replicas.iter().all(|known| known.placed);
@@ -180,7 +180,7 @@ async fn replicas_are_kept_through_deaths_and_splits() {
         "{status:#?}"
     );
     let request = mainstay_api::admin::SplitShardRequest { shard: 2 };
-    eventually(SETTLED_WITHIN, async || {
+    eventually(SETTLE_TIMEOUT, async || {
         cluster.node(4).split_shard(request).await
     })
     .await;

@@ -22,7 +22,7 @@ use crate::faulty::{Damage, Faulty};
 const CALLS: usize = 4_000;
 const ROW_TAKES: Duration = Duration::from_micros(500);
 const WORKFLOWS: usize = 12;
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Host = Node<TokioRuntime>;
 
@@ -91,7 +91,7 @@ async fn take(node: &Host, namespace: &Namespace) -> WorkflowTask {
         task_queue: queue(),
         ..Default::default()
     };
-    node.poll_workflow_task(namespace.clone(), request, WITHIN)
+    node.poll_workflow_task(namespace.clone(), request, TIMEOUT)
         .await
         .expect("polls")
         .expect("a task")
@@ -140,7 +140,7 @@ async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
         .collect();
     let begun = Instant::now();
     while flood.refused.load(Ordering::Relaxed) == 0 {
-        assert!(begun.elapsed() < WITHIN, "nothing was refused");
+        assert!(begun.elapsed() < TIMEOUT, "nothing was refused");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
@@ -159,7 +159,7 @@ async fn workers_go_on_while_starts_are_rejected_and_namespaces_share() {
     }
     assert!(refused < WORKFLOWS / 2, "each namespace has its turn");
     assert!(
-        node.pre_decode_wait(modest.clone(), WITHIN).is_none(),
+        node.pre_decode_wait(modest.clone(), TIMEOUT).is_none(),
         "only the greedy wait undecoded"
     );
     let (timeout, begun) = (Duration::from_secs(1), Instant::now());

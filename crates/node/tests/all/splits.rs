@@ -21,7 +21,7 @@ use crate::cluster::{
 };
 
 const WAIT: Duration = Duration::from_secs(20);
-const DONE_WITHIN: Duration = Duration::from_secs(90);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Each client has its own queue, so that it gets the tasks of its own workflows.
 fn queue(client: usize) -> Option<TaskQueue> {
@@ -187,7 +187,7 @@ async fn phase(node: &Node<TokioRuntime>) -> Option<Phase> {
 }
 
 async fn until(node: &Node<TokioRuntime>, wanted: Phase) {
-    eventually(DONE_WITHIN, async || {
+    eventually(SPLIT_TIMEOUT, async || {
         let phase = phase(node).await;
         (phase >= Some(wanted)).then_some(()).ok_or(phase)
     })
@@ -263,7 +263,7 @@ async fn a_shard_is_split_and_nobody_notices() {
         done.load(Ordering::Acquire) > served,
         "work goes on while rows are dropped"
     );
-    eventually(DONE_WITHIN, async || {
+    eventually(SPLIT_TIMEOUT, async || {
         (done.load(Ordering::Acquire) > served + 20)
             .then_some(())
             .ok_or("work has stopped")
@@ -280,7 +280,7 @@ async fn a_shard_is_split_and_nobody_notices() {
         again.map(|split| (split.target, split.from)),
         Some((6, 7_168))
     );
-    eventually(DONE_WITHIN, async || {
+    eventually(SPLIT_TIMEOUT, async || {
         let splits = cluster.node(1).cluster_status().await.splits;
         (splits.len() >= 2).then_some(()).ok_or(splits)
     })

@@ -41,7 +41,7 @@ use std::time::Duration;
 use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
 use mainstay_node::service::ArchivalService;
-use mainstay_node::{Config, DRAIN_WITHIN, FeatureLevel, NexusConfig, Service, StartError};
+use mainstay_node::{Config, DRAIN_TIMEOUT, FeatureLevel, NexusConfig, Service, StartError};
 use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
@@ -312,7 +312,7 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
     let (address, callers) = (sockets.address, &sockets.callers);
     frontend::Config {
         resources: sockets.resources.clone(),
-        shutdown_timeout: DRAIN_WITHIN.get(),
+        shutdown_timeout: DRAIN_TIMEOUT.get(),
         address: settings
             .cluster
             .as_ref()

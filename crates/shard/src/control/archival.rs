@@ -17,7 +17,7 @@ pub(crate) fn put(overlay: &mut Overlay<'_>, record: &ArchivalRecord) {
 }
 
 impl Shard {
-    /// The location of archived histories, if there is one.
+    /// The archival location, if there is one.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.

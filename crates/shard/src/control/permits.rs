@@ -3,6 +3,8 @@
 //! One entry, `FencePermits`, both raises the lowest permit and makes the list. So a queue's owner learns of every attempt that has started
 //! with an older permit, and no such attempt starts afterwards. A shard that a split has made has no lowest permit, and accepts none until an
 //! owner has begun a session there. (Design: docs/internals/activities.md.)
+//!
+//! Despite its name in the log, that entry has nothing to do with the fence that stops a cluster for its standby.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +45,7 @@ pub(crate) fn is_void(overlay: &Overlay<'_>, command: &Command) -> Result<bool, 
         .as_ref()
         .and_then(|poll| poll.task_queue.as_ref())
         .map_or("", |queue| &queue.name);
-    let key = overlay.keys.permit_fence(&command.namespace_id, queue);
+    let key = overlay.keys.lowest_permit(&command.namespace_id, queue);
     let lowest: Option<Permit> = overlay.record(&key, WHAT)?;
 
     let is_valid = lowest.is_some_and(|lowest| {
@@ -74,7 +76,9 @@ pub(crate) fn raise_lowest(
         )));
     }
 
-    let key = overlay.keys.permit_fence(namespace_id, &command.task_queue);
+    let key = overlay
+        .keys
+        .lowest_permit(namespace_id, &command.task_queue);
     let stored = overlay.record::<Permit>(&key, WHAT)?.unwrap_or_default();
     let requested = command.lowest.unwrap_or_default();
 
@@ -127,17 +131,17 @@ fn held_permits(
 }
 
 /// Deletes the lowest valid permits of a namespace's queues, except for the queues that are still `limited`. Without that row no permit is valid.
-pub(crate) fn remove_fences<'a>(
+pub(crate) fn remove_lowest<'a>(
     overlay: &mut Overlay<'_>,
     namespace_id: &str,
     limited: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), StorageError> {
     let limited_keys: BTreeSet<_> = limited
         .into_iter()
-        .map(|queue| overlay.keys.permit_fence(namespace_id, queue))
+        .map(|queue| overlay.keys.lowest_permit(namespace_id, queue))
         .collect();
 
-    for (key, _) in rows_below(overlay, &overlay.keys.permit_fences(namespace_id))? {
+    for (key, _) in rows_below(overlay, &overlay.keys.lowest_permits(namespace_id))? {
         if !limited_keys.contains(&key) {
             overlay.delete(key);
         }

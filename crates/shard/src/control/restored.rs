@@ -164,7 +164,7 @@ impl Shard {
         match self.restored()? {
             // An interrupted promotion of a standby has already written the row.
             Some(old) if old.cluster_id == record.cluster_id => record = old,
-            Some(old) if self.level()? >= features::FENCING => {
+            Some(old) if self.level()? >= features::STANDBY_FENCE => {
                 record.earlier_loss_ns = last_loss_ns(&old);
                 let earlier = [old.cluster_id].into_iter().chain(old.earlier_cluster_ids);
                 record.earlier_cluster_ids = earlier.take(EARLIER_CLUSTERS_MAX).collect();

@@ -17,7 +17,7 @@ use mainstay_storage::{StateView, StorageError};
 use prost::Message;
 
 use super::entities::{self, key};
-use super::isolated::is_background;
+use super::suspended::is_background;
 use crate::apply::{Effect, EntryOutcome, Pass};
 use crate::overlay::Overlay;
 use crate::{Shard, corrupt, decode_or_default, outcomes};
@@ -125,7 +125,7 @@ impl Shard {
             )));
         }
 
-        if !pass.isolates() || (self.is_strict && reason.is_some()) {
+        if !pass.has_fault_isolation() || (self.is_strict && reason.is_some()) {
             return Err(corrupt(
                 "an entry of the log",
                 reason.map_or("it was discarded", String::as_str),

@@ -516,8 +516,8 @@ fn namespace_is_not_removed_while_a_split_holds_its_marks() {
         })
     };
     let has_mark = |replica: &Replica| {
-        let isolated = replica.shard.isolated_entities().expect("reads");
-        isolated.has("n", "bad").expect("reads")
+        let suspended = replica.shard.suspended_entities().expect("reads");
+        suspended.has("n", "bad").expect("reads")
     };
 
     for (stop_serving, serve) in [as_source, as_target] {

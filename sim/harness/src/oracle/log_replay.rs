@@ -101,7 +101,7 @@ fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageErr
         to,
         mark,
     };
-    Ok(offline::quarantined(group, &range)?.or(offline::set_aside(group, &range)?))
+    Ok(offline::quarantined(group, &range)?.or(offline::unusable_reason(group, &range)?))
 }
 
 fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), StorageError> {

@@ -110,11 +110,11 @@ fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
             push(&mut batches, is_reverse)
         })?;
     }
-    let is_isolated = shard
-        .isolated_entities()?
+    let is_suspended = shard
+        .suspended_entities()?
         .has(&row.namespace_id, &row.workflow_id)?;
     Ok(format!(
-        "{:?} {batches:?} {is_isolated}",
+        "{:?} {batches:?} {is_suspended}",
         shard.execution(&entity)?
     ))
 }

@@ -198,7 +198,7 @@ fn knows_archive(disk: &Disk) -> bool {
 /// An operator has the cluster archive itself.
 pub async fn begin(operator: Client, level: u32) {
     let keep_s = if draw(0..3) == 0 { draw(10..60) } else { 0 };
-    let every_s = u64::from(level >= features::FENCING && draw(0..4) == 0);
+    let every_s = u64::from(level >= features::STANDBY_FENCE && draw(0..4) == 0);
     let archive = Some(ArchiveRecord {
         address: ADDRESS.into(),
         key_file: key_file(),

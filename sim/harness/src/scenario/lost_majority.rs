@@ -220,7 +220,7 @@ fn surviving(log: &dyn LogStore, stored: &dyn StateStore) -> Surviving {
     let mut surviving = Surviving::default();
     for group in (0..=SPLITS_MAX).filter(has_log) {
         let shard = Shard::new(group, Arc::clone(&state));
-        if offline::set_aside(group, &range_of(&shard)) != Ok(None) {
+        if offline::unusable_reason(group, &range_of(&shard)) != Ok(None) {
             continue;
         }
 

@@ -527,7 +527,7 @@ fn add_large_payloads(shape: &mut Shape, prng: &mut Prng, span: Duration) {
 }
 
 fn add_disaster_recovery(shape: &mut Shape, prng: &mut Prng, span: Duration) {
-    if shape.archives && shape.level >= features::FENCING {
+    if shape.archives && shape.level >= features::STANDBY_FENCE {
         archive::add_switchovers(shape, prng, span);
     }
     // After a large jump of a clock, retention waits for longer than a run lasts.

@@ -131,7 +131,8 @@ fn log_ends(world: &World) -> Vec<Option<u64>> {
 fn agree(world: &World, group: u32, through: Option<u64>) -> bool {
     let has_agreed = |node: &SimNode| -> Result<bool, StorageError> {
         let shard = Shard::new(group, node.disk.state());
-        let is_usable = offline::set_aside(group, &mainstay_node::range_of(&shard))?.is_none();
+        let is_usable =
+            offline::unusable_reason(group, &mainstay_node::range_of(&shard))?.is_none();
         let has_applied = offline::applied(shard.applied()?)?.index >= through;
         let unconfirmed = shard.discards()?.unconfirmed;
         let has_verdicts = unconfirmed.iter().all(|it| Some(it.index) > through);

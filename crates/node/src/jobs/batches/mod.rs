@@ -215,17 +215,17 @@ fn running_jobs<R: Runtime>(
     node: &Node<R>,
     is_chosen: impl Fn(u32) -> bool,
 ) -> Result<Vec<(Namespace, String)>, Error> {
-    let shown = node.shown();
+    let ownership = node.row_ownership();
     let mut jobs = Vec::new();
 
     for namespace in node.state().registry.all() {
-        for group in shown.groups() {
+        for group in ownership.groups() {
             if !is_chosen(group) || !node.state().leads(group) {
                 continue;
             }
 
             let visit = &mut |row: VisibilityRecord| {
-                if row.close_ns == 0 && shown.has(group, &row) {
+                if row.close_ns == 0 && ownership.has(group, &row) {
                     jobs.push((namespace.clone(), row.workflow_id));
                 }
                 true

@@ -114,7 +114,7 @@ impl LockedGroup<'_> {
                 self.cache.outbox.remove(id);
             }
             Effect::Resumed => {
-                // The timers and tasks of an isolated entity were passed over.
+                // The timers and tasks of a suspended entity were passed over.
                 state.next_timer.read_all_again();
                 self.request_load();
             }
@@ -135,7 +135,7 @@ impl LockedGroup<'_> {
             self.node.limit_queues(&record, now);
         }
 
-        // Retention timers were passed over while the namespace archived its runs.
+        // Retention timers were passed over while the namespace had archival enabled.
         let had_archival = record.archival() == ArchivalState::Disabled;
         self.node.registry.applied(self.group, record);
         if had_archival {

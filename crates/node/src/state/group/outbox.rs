@@ -11,7 +11,7 @@
 //! - Nothing is delivered before all rows are loaded.
 //! - Only an applied entry removes a message. A row that cannot be found proves nothing: the replica may be being replaced.
 //!
-//! A message whose sender or receiver is isolated (`mainstay_shard::IsolatedEntities`) is *parked*, so that it holds up no
+//! A message whose sender or receiver is suspended (`mainstay_shard::SuspendedEntities`) is *parked*, so that it holds up no
 //! others. Parked messages are tried again with backoff.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ struct Channel {
     is_busy: bool,
 }
 
-/// The messages of a channel that wait for an isolated sender or receiver.
+/// The messages of a channel that wait for a suspended sender or receiver.
 #[derive(Default)]
 struct ParkedMessages {
     /// They stay in `Channel::slots`, and hold the low-water marks back.
@@ -213,8 +213,7 @@ impl Channel {
 /// new messages get higher sequences.
 pub(crate) struct Batch {
     pub(crate) ids: Vec<MessageId>,
-    /// The low-water marks.
-    pub(crate) floors: Vec<MessageFloor>,
+    pub(crate) low_water_marks: Vec<MessageFloor>,
 }
 
 impl Outbox {
@@ -330,7 +329,7 @@ impl Outbox {
             .take(BATCH_LOW_WATER_MARKS.get());
         Some(Batch {
             ids: ids.map(id_at).collect(),
-            floors: marks
+            low_water_marks: marks
                 .map(|(&slot, &sequence)| MessageFloor {
                     source_slot: u32::from(slot),
                     sequence,
@@ -379,13 +378,13 @@ impl Outbox {
 
     /// Records that the destination has taken these low-water marks, so that they are not sent again. A mark that has
     /// changed since it was sent stays.
-    pub(crate) fn marks_told(&mut self, destination: u32, floors: &[MessageFloor]) {
+    pub(crate) fn marks_told(&mut self, destination: u32, low_water_marks: &[MessageFloor]) {
         let Some(channel) = self.channels.get_mut(&destination) else {
             return;
         };
-        for floor in floors {
-            if let Ok(slot) = u16::try_from(floor.source_slot)
-                && channel.low_water_marks.get(&slot) == Some(&floor.sequence)
+        for mark in low_water_marks {
+            if let Ok(slot) = u16::try_from(mark.source_slot)
+                && channel.low_water_marks.get(&slot) == Some(&mark.sequence)
             {
                 channel.low_water_marks.remove(&slot);
             }
@@ -448,11 +447,11 @@ mod tests {
         }
     }
 
-    fn floors(batch: &Batch) -> Vec<(u32, u64)> {
+    fn low_water_marks(batch: &Batch) -> Vec<(u32, u64)> {
         batch
-            .floors
+            .low_water_marks
             .iter()
-            .map(|floor| (floor.source_slot, floor.sequence))
+            .map(|mark| (mark.source_slot, mark.sequence))
             .collect()
     }
 
@@ -484,7 +483,7 @@ mod tests {
         outbox.add(id(7, 6), IN_SHARD_1);
         outbox.set_loaded();
         assert_eq!(
-            floors(&outbox.next_batch(1, false).expect("two are pending")),
+            low_water_marks(&outbox.next_batch(1, false).expect("two are pending")),
             [(7, 6)]
         );
     }
@@ -520,11 +519,11 @@ mod tests {
             "one delivery at a time"
         );
         let batch = outbox.next_batch(1, false).expect("three are pending");
-        assert_eq!((batch.ids.len(), floors(&batch)), (3, vec![]));
+        assert_eq!((batch.ids.len(), low_water_marks(&batch)), (3, vec![]));
         outbox.remove(id(7, 20));
         outbox.remove(id(7, 30));
         assert_eq!(
-            floors(&outbox.next_batch(1, false).expect("one is pending")),
+            low_water_marks(&outbox.next_batch(1, false).expect("one is pending")),
             [(7, 10)]
         );
         outbox.remove(id(7, 10));
@@ -537,8 +536,8 @@ mod tests {
         let last = outbox
             .next_batch(1, true)
             .expect("low-water marks are left");
-        assert_eq!(floors(&last), [(7, 31)]);
-        outbox.marks_told(1, &last.floors);
+        assert_eq!(low_water_marks(&last), [(7, 31)]);
+        outbox.marks_told(1, &last.low_water_marks);
         assert!(outbox.next_batch(1, true).is_none());
     }
 
@@ -566,7 +565,7 @@ mod tests {
         );
         outbox.remove(id(7, 20));
         assert_eq!(
-            floors(&outbox.next_batch(1, true).expect("has a mark")),
+            low_water_marks(&outbox.next_batch(1, true).expect("has a mark")),
             [(7, 10)]
         );
         assert!(outbox.next_batch(1, false).is_none());
@@ -613,12 +612,12 @@ mod tests {
 
         let to_new_shard = outbox.next_batch(3, false).expect("one is pending");
         assert_eq!(
-            (floors(&to_new_shard), to_new_shard.ids),
+            (low_water_marks(&to_new_shard), to_new_shard.ids),
             (vec![(7, 10)], vec![id(7, 10)])
         );
         let to_old_shard = outbox.next_batch(1, false).expect("one is pending");
         assert_eq!(
-            (floors(&to_old_shard), to_old_shard.ids),
+            (low_water_marks(&to_old_shard), to_old_shard.ids),
             (vec![], vec![id(7, 15)])
         );
     }

@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_permit_that_the_fence_has_voided_is_freed() {
+    fn only_a_voided_permit_is_freed() {
         let (mut ledger, founding) = counted();
         let [_lost, started, _young] =
             [10, 11, 12].map(|key| ledger.grant(key, 0).expect("it is counted"));

@@ -224,7 +224,7 @@ fn check_log(log: &dyn LogStore, rows: &Rows, advice: &Advice, found: &mut Findi
 /// Whether a group has applied more than its log has. Such a node does not start.
 fn is_behind(log: &dyn LogStore, rows: &Rows, group: u32) -> Result<bool, StorageError> {
     let shard = rows.shard(group);
-    let is_used = offline::set_aside(group, &range_of(&shard))?.is_none();
+    let is_used = offline::unusable_reason(group, &range_of(&shard))?.is_none();
     Ok(is_used && offline::applied(shard.applied()?)?.index > offline::stand(log, group)?.last)
 }
 
@@ -248,7 +248,7 @@ fn check_state(rows: &Rows, advice: &Advice, found: &mut Findings) -> BTreeMap<u
     let mut comparable = BTreeMap::new();
     for group in rows.groups() {
         let shard = rows.shard(group);
-        match offline::set_aside(group, &range_of(&shard)) {
+        match offline::unusable_reason(group, &range_of(&shard)) {
             Ok(None) => {}
             Ok(Some(reason)) => {
                 found

@@ -126,7 +126,7 @@ fn look(held: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
             applied: applied.index,
             stand: offline::stand(&log, number)?,
             voters: applied.voters.iter().map(|(id, _)| name(*id)).collect(),
-            set_aside: offline::set_aside(number, &range_of(&shard))?,
+            set_aside: offline::unusable_reason(number, &range_of(&shard))?,
         });
     }
     let mut namespaces: Vec<NamespaceRecord> = Vec::new();

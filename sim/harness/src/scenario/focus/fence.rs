@@ -40,8 +40,8 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
 
     // The first level with a fence has no lease yet, and the one before has neither.
     shape.level = match prng.below(16) {
-        0 => features::FENCING - 1,
-        1 | 2 => features::FENCING,
+        0 => features::STANDBY_FENCE - 1,
+        1 | 2 => features::STANDBY_FENCE,
         _ => features::NEWEST,
     };
     shape.has_archival = shape.level >= features::ARCHIVAL && prng.below(2) == 0;

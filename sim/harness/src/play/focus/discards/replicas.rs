@@ -43,7 +43,7 @@ pub(super) fn unflushed(world: &World) -> Option<String> {
 /// Describes a replica that is quarantined, or being rebuilt.
 pub(super) fn unusable(world: &World) -> Option<String> {
     find(world, |group, shard| {
-        offline::set_aside(group, &mainstay_node::range_of(shard))
+        offline::unusable_reason(group, &mainstay_node::range_of(shard))
     })
 }
 

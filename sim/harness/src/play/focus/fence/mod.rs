@@ -57,7 +57,7 @@ pub(super) async fn alone(shape: &Shape) -> Report {
 
 async fn tell_story(primary: &Primary<'_>, shape: &Shape) {
     primary.await_work("at its start").await;
-    if shape.level < features::FENCING {
+    if shape.level < features::STANDBY_FENCE {
         let (site, promotion) = old_level::play(primary).await;
         return check_successor(primary, shape, &site, &promotion).await;
     }

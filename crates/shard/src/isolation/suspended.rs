@@ -1,4 +1,5 @@
-//! Entities that are isolated, and what becomes of commands for them.
+//! Suspended entities, and what becomes of commands for them. An entity is *suspended* while its timers, messages and
+//! tasks wait. Being *set aside* is one of three reasons for that:
 //!
 //! | an entity | commands of clients and workers | its timers, messages and tasks |
 //! |---|---|---|
@@ -27,12 +28,12 @@ use crate::{Shard, decode};
 /// What the row is called if it does not decode.
 const WHAT: &str = "the mark of a workflow that is set aside";
 
-/// The outcome of a message whose destination is isolated. Its sender keeps it, and tries again later.
+/// The outcome of a message whose destination is suspended. Its sender keeps it, and tries again later.
 pub(crate) const DEFERRED: MessageOutcome = MessageOutcome {
     outcome: Some(Outcome::Deferred(Done {})),
 };
 
-/// Whether a message was not executed, because its destination is isolated.
+/// Whether a message was not executed, because its destination is suspended.
 #[must_use]
 pub fn is_deferred(outcome: &MessageOutcome) -> bool {
     *outcome == DEFERRED
@@ -57,19 +58,19 @@ pub fn is_background(command: &Command) -> bool {
     )
 }
 
-/// A view of the isolated entities, whose timers, messages and tasks a leader need not propose.
-pub struct IsolatedEntities<'a> {
+/// A view of the suspended entities, whose timers, messages and tasks a leader need not propose.
+pub struct SuspendedEntities<'a> {
     overlay: Overlay<'a>,
     discards: DiscardsRecord,
 }
 
-impl IsolatedEntities<'_> {
-    /// Whether an entity is isolated.
+impl SuspendedEntities<'_> {
+    /// Whether an entity is suspended.
     ///
     /// # Errors
     /// If the store fails.
     pub fn has(&self, namespace_id: &str, workflow_id: &str) -> Result<bool, StorageError> {
-        is_isolated(
+        is_suspended(
             &self.overlay,
             &self.discards,
             &entities::key(namespace_id, workflow_id),
@@ -78,13 +79,13 @@ impl IsolatedEntities<'_> {
 }
 
 impl Shard {
-    /// The entities that are isolated now.
+    /// The entities that are suspended now.
     ///
     /// # Errors
     /// If the store fails or holds bytes that do not decode.
-    pub fn isolated_entities(&self) -> Result<IsolatedEntities<'_>, StorageError> {
+    pub fn suspended_entities(&self) -> Result<SuspendedEntities<'_>, StorageError> {
         let overlay = Overlay::new(self.keys(), self.store());
-        Ok(IsolatedEntities {
+        Ok(SuspendedEntities {
             discards: discards(&overlay)?,
             overlay,
         })
@@ -119,7 +120,7 @@ fn is_set_aside(overlay: &Overlay<'_>, entity: &EntityKey) -> Result<bool, Stora
 }
 
 /// Whether an entity is in any of the three states of the table above.
-fn is_isolated(
+fn is_suspended(
     overlay: &Overlay<'_>,
     discards: &DiscardsRecord,
     entity: &EntityKey,
@@ -129,7 +130,7 @@ fn is_isolated(
         || holds::is_held(overlay, &entity.namespace_id)?)
 }
 
-/// Decides what may run of a command. Takes the parts of isolated entities out of it and returns their former positions, or
+/// Decides what may run of a command. Takes the parts of suspended entities out of it and returns their former positions, or
 /// refuses the whole command with the inner error.
 pub(crate) fn admit(
     pass: &mut Pass<'_>,
@@ -154,7 +155,7 @@ pub(crate) fn admit(
 
     // Commands of clients are tried even for an entity that is set aside, so only an unconfirmed discard can stop them.
     let is_background = is_background(command);
-    if !pass.isolates() || (!is_background && pass.discards.unconfirmed.is_empty()) {
+    if !pass.has_fault_isolation() || (!is_background && pass.discards.unconfirmed.is_empty()) {
         return Ok(Ok(Vec::new()));
     }
 
@@ -172,7 +173,7 @@ pub(crate) fn admit(
     }
 
     if let Some(removed) = entities::retain(overlay, command, &mut |entity| {
-        Ok(!is_isolated(overlay, discards, &entity)?)
+        Ok(!is_suspended(overlay, discards, &entity)?)
     })? {
         return Ok(Ok(removed));
     }
