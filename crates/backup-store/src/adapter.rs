@@ -23,7 +23,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The library does not show the progress of an upload, so its timeout grows with its size.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// A file is read in pieces, each with its own timeout.
-const FILE_PIECE: usize = 2 << 20;
+const FILE_PIECE_BYTES: usize = 2 << 20;
 
 /// Where the objects of an archive are.
 pub(crate) struct Location {
@@ -32,29 +32,31 @@ pub(crate) struct Location {
     pub(crate) encoded: Option<Arc<dyn ObjectStore>>,
 }
 
+/// A [`Store`] at one location.
 pub(crate) struct Adapter {
     location: Location,
-    /// Whichever store of the location has the archive.
+    /// Which of the location's two stores has the archive, once that is known.
     chosen: OnceLock<Arc<dyn ObjectStore>>,
     address: String,
-    /// None: the caller retries.
+    /// `None` if the caller retries by itself.
     retries: Option<RetryPolicy>,
 }
 
-async fn within<T>(
-    limit: Duration,
+/// Awaits a response of the library. A timeout is a transient fault.
+async fn with_timeout<T>(
+    timeout: Duration,
     response: impl Future<Output = object_store::Result<T>>,
 ) -> Result<T, Fault> {
-    match tokio::time::timeout(limit, response).await {
+    match tokio::time::timeout(timeout, response).await {
         Ok(response) => Ok(response?),
         Err(_) => Err(Fault::Transient(format!(
             "the object store did not respond within {} s",
-            limit.as_secs()
+            timeout.as_secs()
         ))),
     }
 }
 
-/// None: the object does not exist.
+/// Turns the fault of a missing object into `None`.
 fn optional<T>(response: Result<T, Fault>) -> Result<Option<T>, StoreError> {
     match response {
         Err(Fault::Missing) => Ok(None),
@@ -73,17 +75,22 @@ async fn download(
         range: (from > 0).then_some(GetRange::Offset(from)),
         ..GetOptions::default()
     };
-    let found = within(IDLE_TIMEOUT, store.get_opts(name, options)).await?;
-    let size = found.meta.size;
-    let mut pieces = match found.payload {
+    let object = with_timeout(IDLE_TIMEOUT, store.get_opts(name, options)).await?;
+
+    let size = object.meta.size;
+    let mut pieces = match object.payload {
         GetResultPayload::Stream(pieces) => pieces,
-        GetResultPayload::File(..) => stream::iter((from..size).step_by(FILE_PIECE))
-            .then(move |start| store.get_range(name, start..size.min(start + FILE_PIECE as u64)))
+        GetResultPayload::File(..) => stream::iter((from..size).step_by(FILE_PIECE_BYTES))
+            .then(move |start| {
+                store.get_range(name, start..size.min(start + FILE_PIECE_BYTES as u64))
+            })
             .boxed(),
     };
+
     loop {
-        match within(IDLE_TIMEOUT, pieces.next().map(Option::transpose)).await {
+        match with_timeout(IDLE_TIMEOUT, pieces.next().map(Option::transpose)).await {
             Ok(Some(piece)) => content.extend_from_slice(&piece),
+            // Once all bytes are here, it does not matter how the response ends.
             _ if content.len() as u64 >= size => return Ok(()),
             Ok(None) => {
                 return Err(Fault::Transient(
@@ -95,14 +102,15 @@ async fn download(
     }
 }
 
-/// The content of a folder, without what is no part of an archive.
-fn entries(folder: &Name, found: ListResult) -> Vec<ListEntry> {
-    let folders = found.common_prefixes.into_iter().map(|name| (name, None));
-    let objects = found
+/// The sorted content of a folder, without what is no part of an archive.
+fn entries(folder: &Name, listing: ListResult) -> Vec<ListEntry> {
+    let folders = listing.common_prefixes.into_iter().map(|name| (name, None));
+    let objects = listing
         .objects
         .into_iter()
         .map(|object| (object.location, Some(object.size)));
-    let mut all: Vec<ListEntry> = folders
+
+    let mut entries: Vec<ListEntry> = folders
         .chain(objects)
         // A console creates a folder as an empty object with the folder's name.
         .filter(|(name, _)| name != folder && !name.filename().is_some_and(is_system_entry))
@@ -111,8 +119,9 @@ fn entries(folder: &Name, found: ListResult) -> Vec<ListEntry> {
             bytes,
         })
         .collect();
-    all.sort_by(|one, other| one.name.cmp(&other.name));
-    all
+
+    entries.sort_by(|one, other| one.name.cmp(&other.name));
+    entries
 }
 
 impl Adapter {
@@ -125,6 +134,7 @@ impl Adapter {
         }
     }
 
+    /// The store that has the archive. Of two, that is the one with the encoded prefix only if it has any objects.
     async fn store(&self) -> Result<&dyn ObjectStore, Fault> {
         let Location {
             store,
@@ -133,55 +143,60 @@ impl Adapter {
         else {
             return Ok(&*self.location.store);
         };
+
         if let Some(chosen) = self.chosen.get() {
             return Ok(&**chosen);
         }
+
         let is_encoded = match self
             .request(IDLE_TIMEOUT, || encoded.list_with_delimiter(None))
             .await
         {
-            Ok(found) => !entries(&Name::default(), found).is_empty(),
+            Ok(listing) => !entries(&Name::default(), listing).is_empty(),
             // A policy may allow only the prefix as it is written.
             Err(Fault::Missing | Fault::Denied(_)) => false,
             Err(fault) => return Err(fault),
         };
-        Ok(&**self
-            .chosen
-            .get_or_init(|| Arc::clone(if is_encoded { encoded } else { store })))
+
+        let store = if is_encoded { encoded } else { store };
+        let chosen = self.chosen.get_or_init(|| Arc::clone(store));
+        Ok(&**chosen)
     }
 
     /// Sends a request, and repeats it as the retry policy says.
-    async fn request<T, F>(&self, limit: Duration, send: impl Fn() -> F) -> Result<T, Fault>
+    async fn request<T, F>(&self, timeout: Duration, send: impl Fn() -> F) -> Result<T, Fault>
     where
         F: Future<Output = object_store::Result<T>>,
     {
         let mut attempts = Attempts::new();
         loop {
-            let fault = match within(limit, send()).await {
+            let fault = match with_timeout(timeout, send()).await {
                 Ok(response) => {
                     self.responded();
                     return Ok(response);
                 }
                 Err(fault) => fault,
             };
-            self.wait(&mut attempts, fault).await?;
+            self.wait_for_retry(&mut attempts, fault).await?;
         }
     }
 
+    /// Tells the retry policy that the store has served a request.
     fn responded(&self) {
         if let Some(retries) = &self.retries {
             retries.responded();
         }
     }
 
-    async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
+    /// Waits until a failed request is to be sent again, or returns its fault if it is not.
+    async fn wait_for_retry(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
         match &self.retries {
             Some(retries) => retries.wait(attempts, fault).await,
             None => Err(fault),
         }
     }
 
-    /// An object's metadata.
+    /// Reads an object's metadata.
     async fn head(&self, name: &Name) -> Result<GetResult, Fault> {
         let store = self.store().await?;
         let get = |head| {
@@ -199,15 +214,22 @@ impl Adapter {
         }
     }
 
+    /// Reads a whole object. A retry goes on where the failed download ended.
     async fn content(&self, name: &Name) -> Result<Bytes, Fault> {
         let store = self.store().await?;
-        let (mut content, mut attempts, mut reached) = (Vec::new(), Attempts::new(), 0);
+        let mut content = Vec::new();
+        let mut attempts = Attempts::new();
+        let mut bytes_before = 0;
+
         while let Err(fault) = download(store, name, &mut content).await {
-            if content.len() > reached {
-                (attempts, reached) = (Attempts::new(), content.len());
+            // A download that makes progress is not given up.
+            if content.len() > bytes_before {
+                attempts = Attempts::new();
+                bytes_before = content.len();
             }
-            self.wait(&mut attempts, fault).await?;
+            self.wait_for_retry(&mut attempts, fault).await?;
         }
+
         self.responded();
         Ok(content.into())
     }
@@ -224,11 +246,13 @@ impl Store for Adapter {
         content: Bytes,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let (store, name) = (self.store().await?, Name::from(name));
-            let limit = IDLE_TIMEOUT
+            let store = self.store().await?;
+            let name = Name::from(name);
+            let timeout = IDLE_TIMEOUT
                 + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+
             let put = || store.put_opts(&name, content.clone().into(), PutMode::Create.into());
-            match self.request(limit, put).await {
+            match self.request(timeout, put).await {
                 Ok(_) => Ok(()),
                 Err(Fault::Conflict(_)) => Err(StoreError::Exists),
                 Err(fault) => Err(fault.into()),
@@ -242,33 +266,38 @@ impl Store for Adapter {
 
     fn size<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<u64>, StoreError>> {
         Box::pin(async move {
-            let found = optional(self.head(&Name::from(name)).await)?;
-            Ok(found.map(|found| found.meta.size))
+            let object = optional(self.head(&Name::from(name)).await)?;
+            Ok(object.map(|object| object.meta.size))
         })
     }
 
     fn identity<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
         Box::pin(async move {
-            let found = optional(self.head(&Name::from(name)).await)?;
-            Ok(found.map(|found| identity::of(&self.address, &found)))
+            let object = optional(self.head(&Name::from(name)).await)?;
+            Ok(object.map(|object| identity::of(&self.address, &object)))
         })
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Vec<ListEntry>, StoreError>> {
         Box::pin(async move {
-            let (store, name) = (self.store().await?, Name::from(folder));
+            let store = self.store().await?;
+            let name = Name::from(folder);
             let prefix = (!folder.is_empty()).then_some(&name);
-            let found = optional(
-                self.request(IDLE_TIMEOUT, || store.list_with_delimiter(prefix))
-                    .await,
-            )?;
-            Ok(found.map(|found| entries(&name, found)).unwrap_or_default())
+
+            let response = self
+                .request(IDLE_TIMEOUT, || store.list_with_delimiter(prefix))
+                .await;
+            let listing = optional(response)?;
+            Ok(listing
+                .map(|listing| entries(&name, listing))
+                .unwrap_or_default())
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let (store, name) = (self.store().await?, Name::from(name));
+            let store = self.store().await?;
+            let name = Name::from(name);
             optional(self.request(IDLE_TIMEOUT, || store.delete(&name)).await).map(drop)
         })
     }

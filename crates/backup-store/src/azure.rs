@@ -14,17 +14,15 @@ const MISSING: &str = "no credentials found: set AZURE_STORAGE_ACCOUNT and AZURE
 struct Settings {
     account: String,
     credential: AzureCredential,
-    /// Of a store that is not where Azure has it.
+    /// A custom endpoint, such as an emulator's.
     endpoint: Option<String>,
 }
 
 impl Settings {
     /// The variables are those of Azure's own command.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
-        let (key, token) = (
-            environment.text(&["AZURE_STORAGE_KEY"]),
-            environment.text(&["AZURE_STORAGE_SAS_TOKEN"]),
-        );
+        let key = environment.text(&["AZURE_STORAGE_KEY"]);
+        let token = environment.text(&["AZURE_STORAGE_SAS_TOKEN"]);
         let credential = match (key, token) {
             // The library's error would quote parts of the secret.
             (Some(key), _) => AzureAccessKey::try_new(&key)
@@ -35,6 +33,7 @@ impl Settings {
                 .map_err(|_| "AZURE_STORAGE_SAS_TOKEN is not a shared access signature")?,
             (None, None) => return Err(MISSING.into()),
         };
+
         Ok(Self {
             account: environment
                 .name(&["AZURE_STORAGE_ACCOUNT"])?
@@ -60,9 +59,9 @@ pub(crate) fn open(
     if let Some(endpoint) = settings.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    Ok(Arc::new(
-        builder.build().map_err(|error| crate::reason(&error))?,
-    ))
+
+    let store = builder.build().map_err(|error| crate::reason(&error))?;
+    Ok(Arc::new(store))
 }
 
 #[cfg(test)]

@@ -11,39 +11,42 @@ use crate::adapter::Location;
 use crate::environment::{Environment, is_part_of_name};
 use crate::{Variable, azure, google, s3};
 
-/// How an archive can be addressed.
+/// The hint in an error about an address.
 pub(crate) const ADDRESS_FORMS: &str = "an archive is in a directory, or at s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 
 /// The first backoff after a failed request.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Few, since the archiver and commands have their own retry loops.
+/// How often the library retries a request: rarely, since the archiver and commands have their own retry loops.
 const RETRIES: usize = 2;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Opens what `scheme://bucket/prefix` names, of which `rest` follows the scheme.
+/// Opens the address `scheme://bucket/prefix`. `rest` is the part after `://`.
 ///
 /// # Errors
 /// A sentence that says what is missing.
 pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<Location, String> {
-    let open = match scheme {
+    let open_bucket = match scheme {
         "s3" => s3::open,
         "gs" => google::open,
         "az" => azure::open,
         _ => return Err(ADDRESS_FORMS.into()),
     };
+
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() || !bucket.chars().all(is_part_of_name) {
         return Err(format!(
             "the address has no valid bucket name; {ADDRESS_FORMS}"
         ));
     }
-    let bucket = open(bucket, Environment(variable))?;
+
+    let bucket = open_bucket(bucket, Environment(variable))?;
     let below = |prefix: Name| -> Arc<dyn ObjectStore> {
         Arc::new(PrefixStore::new(Arc::clone(&bucket), prefix))
     };
+
+    // Policies and lifecycle rules name the prefix as it is written, so that form is preferred.
     let encoded = Name::from(prefix);
-    // Policies and lifecycle rules name the prefix as it is written.
     Ok(match Name::parse(prefix) {
         Ok(literal) if literal != encoded => Location {
             store: below(literal),
@@ -60,6 +63,7 @@ pub(crate) fn open(scheme: &str, rest: &str, variable: Variable<'_>) -> Result<L
 pub(crate) fn client(endpoint: &str) -> ClientOptions {
     // Plain HTTP only if the endpoint asks for it explicitly.
     let is_plain = endpoint.starts_with("http://");
+
     // The library's timeout is for a whole object, which a slow line cannot meet. The adapter has its own.
     ClientOptions::new()
         .with_connect_timeout(CONNECT_TIMEOUT)
@@ -67,10 +71,10 @@ pub(crate) fn client(endpoint: &str) -> ClientOptions {
         .with_allow_http(is_plain)
 }
 
-/// The retry policy, with this initial backoff.
-pub(crate) fn retries(first_after: Duration) -> RetryConfig {
+/// The library's retry settings, with this initial backoff.
+pub(crate) fn retries(initial_backoff: Duration) -> RetryConfig {
     let backoff = BackoffConfig {
-        init_backoff: first_after,
+        init_backoff: initial_backoff,
         ..BackoffConfig::default()
     };
     RetryConfig {

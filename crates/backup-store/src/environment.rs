@@ -5,54 +5,51 @@ use url::Url;
 
 use crate::Variable;
 
-/// Variables are tried in order: the first that is not empty wins.
+/// Reads variables. Each method takes several names and tries them in order: the first that is not empty wins.
 #[derive(Clone, Copy)]
 pub(crate) struct Environment<'a>(pub(crate) Variable<'a>);
 
 impl Environment<'_> {
-    /// Without the end of the line, which a value has that came from a file.
+    /// The name and the value of the first variable that is set. A value that came from a file loses its line ending.
     fn find<'a>(self, names: &[&'a str]) -> Option<(&'a str, String)> {
-        let said = |name: &&'a str| {
-            Some((
-                *name,
-                (self.0)(name)?.trim_end_matches(['\r', '\n']).to_owned(),
-            ))
-        };
-        names
-            .iter()
-            .filter_map(said)
-            .find(|(_, value)| !value.is_empty())
+        names.iter().find_map(|name| {
+            let value = (self.0)(name)?;
+            let value = value.trim_end_matches(['\r', '\n']);
+            (!value.is_empty()).then(|| (*name, value.to_owned()))
+        })
     }
 
-    /// Any text, as a password or the path of a file.
+    /// A value that may be any text, such as a password or the path of a file.
     pub(crate) fn text(self, names: &[&str]) -> Option<String> {
         self.find(names).map(|(_, value)| value)
     }
 
-    /// What becomes part of a header.
+    /// A value that becomes part of a header, and so must be printable ASCII.
     pub(crate) fn plain_text(self, names: &[&str]) -> Result<Option<String>, String> {
         self.made_of(|c| matches!(c, ' '..='~'), names)
     }
 
-    /// What becomes part of an address.
+    /// A value that becomes part of a URL, such as a region or an account.
     pub(crate) fn name(self, names: &[&str]) -> Result<Option<String>, String> {
         self.made_of(is_part_of_name, names)
     }
 
+    /// A value whose characters must all satisfy `is_part`. The error names the variable, never its value.
     fn made_of(self, is_part: fn(char) -> bool, names: &[&str]) -> Result<Option<String>, String> {
         match self.find(names) {
             Some((name, value)) if !value.chars().all(is_part) => {
                 Err(format!("{name} contains invalid characters"))
             }
-            found => Ok(found.map(|(_, value)| value)),
+            variable => Ok(variable.map(|(_, value)| value)),
         }
     }
 
-    /// A custom endpoint instead of the provider's default.
+    /// The URL of a custom endpoint, without a trailing slash.
     pub(crate) fn endpoint(self, names: &[&str]) -> Result<Option<String>, String> {
         let Some((name, value)) = self.find(names) else {
             return Ok(None);
         };
+
         match Url::parse(&value) {
             Ok(url) if ["http", "https"].contains(&url.scheme()) => {
                 Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
@@ -62,7 +59,7 @@ impl Environment<'_> {
     }
 }
 
-/// Whether this can be in the name of a bucket, an account or a region.
+/// Whether a character can be in the name of a bucket, an account or a region.
 pub(crate) fn is_part_of_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || "-_.$".contains(c)
 }

@@ -9,10 +9,11 @@ use object_store::client::HttpError;
 
 /// The longest error text that is shown: some servers respond with whole pages.
 const REASON_MAX: usize = 300;
+/// The reason by which a missing bucket is told from a missing object. Both have the status 404.
 const NO_BUCKET: &str = "there is no such bucket";
-/// S3 sends its code with the status 403, and Azure its two with 409.
+/// The error codes for an object in a cold tier. S3 sends its code with the status 403, and Azure its two with 409.
 const COLD_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
-/// S3 and STS send these with the status 400.
+/// The error codes for expired credentials. S3 and STS send these with the status 400.
 const EXPIRED_CODES: [&str; 3] = [
     "ExpiredToken",
     "ExpiredTokenException",
@@ -45,7 +46,7 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         let reason = reason(&error);
 
-        // For these the status is misleading.
+        // For these codes the HTTP status is misleading.
         match code(&error).as_deref() {
             Some(code) if COLD_CODES.contains(&code) => return Self::Cold,
             Some(code) if EXPIRED_CODES.contains(&code) => return Self::Denied(EXPIRED.into()),
@@ -84,15 +85,11 @@ fn cause<T: StdError + 'static>(error: &Error) -> Option<&T> {
         .find_map(|cause| cause.downcast_ref())
 }
 
-/// The HTTP status of the response. The library keeps the type that has it private.
+/// The HTTP status of the response. It is parsed from the text, since the library keeps the type that has it private.
 fn status(error: &Error) -> Option<u16> {
-    error
-        .to_string()
-        .split_once("status code: ")?
-        .1
-        .get(..3)?
-        .parse()
-        .ok()
+    let text = error.to_string();
+    let (_, rest) = text.split_once("status code: ")?;
+    rest.get(..3)?.parse().ok()
 }
 
 /// The code in a bucket's error, which is an XML document at the end of a long chain of causes.
@@ -112,7 +109,7 @@ fn lacks_hard_links(error: &Error, system: &io::Error) -> bool {
     is_refused && error.to_string().contains("Unable to rename file")
 }
 
-/// What an error says, in a line.
+/// Describes an error for the user, in one line.
 pub(crate) fn reason(error: &Error) -> String {
     match error {
         Error::Unauthenticated { .. } => return "the object store rejected the credentials".into(),
@@ -121,6 +118,7 @@ pub(crate) fn reason(error: &Error) -> String {
         }
         _ => {}
     }
+
     if let Some(system) = cause::<io::Error>(error) {
         return match system.kind() {
             _ if lacks_hard_links(error, system) => NO_HARD_LINKS.into(),
@@ -129,6 +127,7 @@ pub(crate) fn reason(error: &Error) -> String {
             _ => system.to_string(),
         };
     }
+
     match code(error).as_deref() {
         Some("NoSuchBucket" | "ContainerNotFound") => NO_BUCKET.into(),
         Some(code) => format!("the object store responded with {code}"),

@@ -14,7 +14,7 @@ use crate::environment::Environment;
 /// twice.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const ENDPOINT: &str = "https://storage.googleapis.com";
-/// Emulators ask for no key. The library has to be told so, or it would look for one.
+/// The key for an emulator, which needs none. The library has to be told so, or it would look for credentials.
 const NO_KEY: &str =
     r#"{"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": true}"#;
 
@@ -29,8 +29,9 @@ impl Settings {
     /// The variables are those of Google's own libraries.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
         let key_file = environment.text(&["GOOGLE_APPLICATION_CREDENTIALS"]);
-        // It may be a host alone.
-        let address = |name: &str| {
+
+        // The emulator's address may be a host without a scheme.
+        let with_scheme = |name: &str| {
             let host = (environment.0)(name)?;
             Some(if host.is_empty() || host.contains("://") {
                 host
@@ -38,7 +39,8 @@ impl Settings {
                 format!("http://{host}")
             })
         };
-        let emulator = Environment(&address).endpoint(&["STORAGE_EMULATOR_HOST"])?;
+        let emulator = Environment(&with_scheme).endpoint(&["STORAGE_EMULATOR_HOST"])?;
+
         if key_file.is_none() && emulator.is_none() {
             return Err(
                 "no credentials found: set GOOGLE_APPLICATION_CREDENTIALS in the environment to the file with the key of a service account".into(),
@@ -50,20 +52,22 @@ impl Settings {
         })
     }
 
-    /// What the library takes for a key.
+    /// The service account key as JSON, for the library.
     fn key(&self) -> Result<String, String> {
         let Some(path) = &self.key_file else {
             return Ok(NO_KEY.into());
         };
+
         let text =
-            std::fs::read_to_string(path).map_err(|error| self.about_key(&error.to_string()))?;
+            std::fs::read_to_string(path).map_err(|error| self.key_error(&error.to_string()))?;
         match serde_json::from_str::<Value>(&text) {
             Ok(file) if file["type"] == "service_account" => Ok(text),
-            _ => Err(self.about_key("this is not the key of a service account")),
+            _ => Err(self.key_error("this is not the key of a service account")),
         }
     }
 
-    fn about_key(&self, reason: &str) -> String {
+    /// An error message that names the key file, if there is one.
+    fn key_error(&self, reason: &str) -> String {
         match &self.key_file {
             Some(path) => format!("GOOGLE_APPLICATION_CREDENTIALS: {path}: {reason}"),
             None => reason.into(),
@@ -83,10 +87,9 @@ pub(crate) fn open(
         .with_service_account_key(settings.key()?)
         .with_client_options(client(&settings.endpoint))
         .with_retry(retries(RETRY_AFTER))
-        .build();
-    Ok(Arc::new(store.map_err(|error| {
-        settings.about_key(&crate::reason(&error))
-    })?))
+        .build()
+        .map_err(|error| settings.key_error(&crate::reason(&error)))?;
+    Ok(Arc::new(store))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What tells an object from a copy of it in another store.
+//! The identity of an object, which tells it from a copy in another store.
 //!
 //! | store | what a copy changes |
 //! |---|---|
@@ -31,6 +31,7 @@ pub(crate) fn of(address: &str, object: &GetResult) -> String {
         Some(Replicated) => "replica",
         None => "original",
     };
+
     format!("{bucket} {etag} {changed_s} {role}")
 }
 
@@ -63,6 +64,7 @@ impl HttpService for ReplicaAwareClient {
     {
         Box::pin(async move {
             let mut response = self.0.execute(request).await?;
+
             let status = response.headers().get("x-amz-replication-status");
             if status.is_some_and(|status| status == "REPLICA") {
                 response.extensions_mut().insert(Replicated);

@@ -26,7 +26,7 @@ use adapter::{Adapter, Location};
 use fault::reason;
 use retry::RetryPolicy;
 
-/// A variable of the environment.
+/// Looks up a variable of the environment by its name.
 pub type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Opens the store at an address: a directory that exists, or `s3://bucket/prefix` and the like. Sends no request yet.
@@ -35,15 +35,12 @@ pub type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// # Errors
 /// If there is no such store, or credentials are missing.
 pub fn open(address: &str, variable: Variable<'_>) -> Result<Arc<dyn Store>, Problem> {
-    Ok(Arc::new(Adapter::new(
-        locate(address, variable)?,
-        address,
-        None,
-    )))
+    let location = locate(address, variable)?;
+    Ok(Arc::new(Adapter::new(location, address, None)))
 }
 
 /// As [`open`], for a command: requests are retried for minutes after throttling, server errors and network failures.
-/// `notify` gets a sentence for the user about that.
+/// `notify` is called with a sentence that tells the user about the retries.
 ///
 /// # Errors
 /// As [`open`].
@@ -52,27 +49,22 @@ pub fn open_with_retries(
     variable: Variable<'_>,
     notify: fn(&str),
 ) -> Result<Arc<dyn Store>, Problem> {
-    Ok(Arc::new(Adapter::new(
-        locate(address, variable)?,
-        address,
-        Some(RetryPolicy::new(notify)),
-    )))
+    let location = locate(address, variable)?;
+    let retries = RetryPolicy::new(notify);
+    Ok(Arc::new(Adapter::new(location, address, Some(retries))))
 }
 
-/// Stands in for a store that must not be contacted, and so needs no credentials.
+/// An empty store in memory. It stands in for a store that must not be contacted, and so needs no credentials.
 #[must_use]
 pub fn empty(address: &str) -> Arc<dyn Store> {
-    let store = Arc::new(object_store::memory::InMemory::new());
-    Arc::new(Adapter::new(
-        Location {
-            store,
-            encoded: None,
-        },
-        address,
-        None,
-    ))
+    let location = Location {
+        store: Arc::new(object_store::memory::InMemory::new()),
+        encoded: None,
+    };
+    Arc::new(Adapter::new(location, address, None))
 }
 
+/// Opens the directory or the bucket that an address names.
 fn locate(address: &str, variable: Variable<'_>) -> Result<Location, Problem> {
     match address.split_once("://") {
         None => Ok(Location {
@@ -98,10 +90,12 @@ fn unusable(address: &str, reason: impl Into<String>) -> Problem {
     }
 }
 
+/// Opens an existing directory as a store whose writes are synced, and whose empty folders are removed.
 fn directory(path: &Path) -> Result<Arc<dyn ObjectStore>, Problem> {
     if !path.is_dir() {
         return Err(Problem::NoFolder(path.to_path_buf()));
     }
+
     let store = LocalFileSystem::new_with_prefix(path);
     let store = store.map_err(|error| unusable(&path.to_string_lossy(), reason(&error)))?;
     Ok(Arc::new(

@@ -10,15 +10,17 @@ use tokio::time::{Instant, sleep};
 use crate::fault::Fault;
 
 /// How long a request is retried before the store has ever responded. The address may be wrong, and nothing is lost yet.
-const AT_FIRST_FOR: Duration = Duration::from_secs(5);
-/// How long a request that makes no progress is retried after that.
-const LATER_FOR: Duration = Duration::from_mins(15);
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request that makes no progress is retried once the store has responded.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
+/// The user is told about retries at most this often.
 const NOTIFY_EVERY: Duration = Duration::from_secs(30);
 
-/// What the requests to one store share.
+/// The retry state that all requests to one store share.
 pub(crate) struct RetryPolicy {
     notify: fn(&str),
+    /// When `notify` was last called.
     notified: Mutex<Option<Instant>>,
     has_responded: AtomicBool,
 }
@@ -39,7 +41,7 @@ impl Attempts {
 }
 
 impl RetryPolicy {
-    /// `notify` tells the user why nothing moves.
+    /// `notify` is called with a sentence that tells the user why the command makes no progress.
     pub(crate) fn new(notify: fn(&str)) -> Self {
         Self {
             notify,
@@ -48,7 +50,7 @@ impl RetryPolicy {
         }
     }
 
-    /// The store has served a request.
+    /// Records that the store has served a request.
     pub(crate) fn responded(&self) {
         self.has_responded.store(true, Ordering::Relaxed);
     }
@@ -56,25 +58,28 @@ impl RetryPolicy {
     /// Waits until the request is to be sent again, or returns the fault if it is not.
     pub(crate) async fn wait(&self, attempts: &mut Attempts, fault: Fault) -> Result<(), Fault> {
         let has_responded = self.has_responded.load(Ordering::Relaxed);
-        let limit = if has_responded {
-            LATER_FOR
+        let timeout = if has_responded {
+            RETRY_TIMEOUT
         } else {
-            AT_FIRST_FOR
+            FIRST_CONTACT_TIMEOUT
         };
         let reason = match fault {
-            Fault::Transient(reason) if attempts.begun.elapsed() < limit => reason,
+            Fault::Transient(reason) if attempts.begun.elapsed() < timeout => reason,
             fault => return Err(fault),
         };
+
         if has_responded && self.is_notice_due() {
             (self.notify)(&format!(
                 "a request to the object store failed: {reason}; retrying for up to {} minutes",
-                LATER_FOR.as_secs() / 60
+                RETRY_TIMEOUT.as_secs() / 60
             ));
         }
+
         sleep(attempts.backoff.advance()).await;
         Ok(())
     }
 
+    /// Whether to notify the user now. If so, the next notice is not due for [`NOTIFY_EVERY`].
     fn is_notice_due(&self) -> bool {
         let mut notified = self.notified.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = notified.is_none_or(|last| last.elapsed() >= NOTIFY_EVERY);

@@ -14,11 +14,12 @@ use crate::identity::ReplicaAwareConnector;
 struct Settings {
     credentials: Credentials,
     region: Option<String>,
-    /// Of a store that is not Amazon's.
+    /// The endpoint of a store that is not Amazon's.
     endpoint: Option<String>,
 }
 
 enum Credentials {
+    /// An access key. A temporary one has a session token.
     Key {
         id: String,
         secret: String,
@@ -46,6 +47,7 @@ impl Settings {
 }
 
 impl Credentials {
+    /// Reads an access key, or else a role.
     fn read(environment: Environment<'_>) -> Result<Self, String> {
         let text = |name| environment.text(&[name]);
         let id = environment.plain_text(&["AWS_ACCESS_KEY_ID"])?;
@@ -56,6 +58,7 @@ impl Credentials {
                 token: environment.plain_text(&["AWS_SESSION_TOKEN"])?,
             });
         }
+
         let (Some(name), Some(token_file)) =
             (text("AWS_ROLE_ARN"), text("AWS_WEB_IDENTITY_TOKEN_FILE"))
         else {
@@ -63,23 +66,49 @@ impl Credentials {
                 "no credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, or AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE".into(),
             );
         };
+
+        // The library reads the file only at the first request, but a wrong path should show at once.
         File::open(&token_file)
             .map_err(|error| format!("AWS_WEB_IDENTITY_TOKEN_FILE: {token_file}: {error}"))?;
+
         let endpoint = environment.endpoint(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])?;
-        if endpoint
+        let is_plain_http = endpoint
             .as_ref()
-            .is_some_and(|endpoint| endpoint.starts_with("http://"))
-        {
+            .is_some_and(|endpoint| endpoint.starts_with("http://"));
+        if is_plain_http {
             return Err(
                 "the web identity token is sent over https only: set AWS_ENDPOINT_URL_STS to an https URL".into()
             );
         }
+
         Ok(Self::Role {
             name,
             token_file,
             session: text("AWS_ROLE_SESSION_NAME"),
             endpoint,
         })
+    }
+
+    /// The credentials as settings of the library. Those that are `None` are to be left unset.
+    fn into_config(self) -> Vec<(AmazonS3ConfigKey, Option<String>)> {
+        match self {
+            Self::Key { id, secret, token } => vec![
+                (AmazonS3ConfigKey::AccessKeyId, Some(id)),
+                (AmazonS3ConfigKey::SecretAccessKey, Some(secret)),
+                (AmazonS3ConfigKey::Token, token),
+            ],
+            Self::Role {
+                name,
+                token_file,
+                session,
+                endpoint,
+            } => vec![
+                (AmazonS3ConfigKey::RoleArn, Some(name)),
+                (AmazonS3ConfigKey::WebIdentityTokenFile, Some(token_file)),
+                (AmazonS3ConfigKey::RoleSessionName, session),
+                (AmazonS3ConfigKey::StsEndpoint, endpoint),
+            ],
+        }
     }
 }
 
@@ -89,14 +118,15 @@ fn authorities(environment: Environment<'_>) -> Result<Vec<Certificate>, String>
         return Ok(Vec::new());
     };
     let pem = std::fs::read(&path).map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
+
     // The parser would skip the first certificate after a byte order mark.
-    let found = Certificate::from_pem_bundle(
-        mainstay_base::text::to_utf8(&pem)
-            .as_deref()
-            .unwrap_or(&pem),
-    );
-    let found = found.ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| format!("AWS_CA_BUNDLE: {path} holds no valid certificates in PEM format"))
+    let converted = mainstay_base::text::to_utf8(&pem);
+    match Certificate::from_pem_bundle(converted.as_deref().unwrap_or(&pem)) {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        _ => Err(format!(
+            "AWS_CA_BUNDLE: {path} holds no valid certificates in PEM format"
+        )),
+    }
 }
 
 /// Whether uploads have a checksum header. A bucket with Object Lock requires it, and some compatible stores reject it.
@@ -120,28 +150,11 @@ pub(crate) fn open(
     environment: Environment<'_>,
 ) -> Result<Arc<dyn ObjectStore>, String> {
     let settings = Settings::read(environment)?;
-    let credentials = match settings.credentials {
-        Credentials::Key { id, secret, token } => vec![
-            (AmazonS3ConfigKey::AccessKeyId, Some(id)),
-            (AmazonS3ConfigKey::SecretAccessKey, Some(secret)),
-            (AmazonS3ConfigKey::Token, token),
-        ],
-        Credentials::Role {
-            name,
-            token_file,
-            session,
-            endpoint,
-        } => vec![
-            (AmazonS3ConfigKey::RoleArn, Some(name)),
-            (AmazonS3ConfigKey::WebIdentityTokenFile, Some(token_file)),
-            (AmazonS3ConfigKey::RoleSessionName, session),
-            (AmazonS3ConfigKey::StsEndpoint, endpoint),
-        ],
-    };
     let client = client(settings.endpoint.as_deref().unwrap_or_default());
     let client = authorities(environment)?
         .into_iter()
         .fold(client, ClientOptions::with_root_certificate);
+
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         // Not every store supports bulk deletes.
@@ -152,20 +165,18 @@ pub(crate) fn open(
     if sends_checksums(environment)? {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    let place = [
-        (AmazonS3ConfigKey::Region, settings.region),
-        (AmazonS3ConfigKey::Endpoint, settings.endpoint),
-    ];
-    let said = credentials
-        .into_iter()
-        .chain(place)
-        .filter_map(|(name, value)| Some((name, value?)));
-    let builder = said.fold(builder, |builder, (name, value)| {
-        builder.with_config(name, value)
-    });
-    Ok(Arc::new(
-        builder.build().map_err(|error| crate::reason(&error))?,
-    ))
+
+    let mut config = settings.credentials.into_config();
+    config.push((AmazonS3ConfigKey::Region, settings.region));
+    config.push((AmazonS3ConfigKey::Endpoint, settings.endpoint));
+    for (key, value) in config {
+        if let Some(value) = value {
+            builder = builder.with_config(key, value);
+        }
+    }
+
+    let store = builder.build().map_err(|error| crate::reason(&error))?;
+    Ok(Arc::new(store))
 }
 
 #[cfg(test)]

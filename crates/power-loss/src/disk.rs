@@ -14,8 +14,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::image::{Image, Listing, Node};
 use crate::scheduler;
 
-/// RocksDB's info logs begin so. Nothing reads them, and their names and lengths depend on the time.
-const IGNORED: &str = "LOG";
+/// The names of RocksDB's info logs begin with this. They are ignored: nothing reads them, and their names and lengths
+/// depend on the time.
+const IGNORED_PREFIX: &str = "LOG";
 
 static DISK: Mutex<Option<Disk>> = Mutex::new(None);
 
@@ -23,16 +24,20 @@ fn lock() -> MutexGuard<'static, Option<Disk>> {
     DISK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The mounted disk.
 struct Disk {
+    /// The real directory.
     root: PathBuf,
     image: Image,
     /// Nodes by inode number. The open file keeps that number from being used again, and a removed file readable.
     inodes: BTreeMap<u64, (usize, File)>,
+    /// How many more calls may change the disk before it crashes. `None` if no crash is planned.
     calls_left: Option<u64>,
     has_crashed: bool,
 }
 
-/// Writes an image into an empty directory, and watches that from now on. What is not durable in the image stays so.
+/// Writes an image into an empty directory, which is the disk from now on. What is not durable in the image is not
+/// durable on the disk either.
 ///
 /// # Errors
 /// If the directory cannot be written.
@@ -40,11 +45,13 @@ pub fn mount(image: Image, root: &Path) -> io::Result<()> {
     let root = root.canonicalize()?;
     let mut paths = BTreeMap::new();
     write_out(&image, 0, &root, &mut paths)?;
+
     let mut inodes = BTreeMap::new();
     for (node, path) in paths {
         let file = File::open(path)?;
         inodes.insert(file.metadata()?.ino(), (node, file));
     }
+
     *lock() = Some(Disk {
         root,
         image,
@@ -55,6 +62,7 @@ pub fn mount(image: Image, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes a node and all below it to `path`. `paths` collects where each node is, so that a second name becomes a link.
 fn write_out(
     image: &Image,
     node: usize,
@@ -65,22 +73,25 @@ fn write_out(
         return fs::hard_link(first, path);
     }
     paths.insert(node, path.to_path_buf());
+
     match &image.nodes[node] {
         Node::File { written, .. } => fs::write(path, written),
         Node::Directory(listings) => {
             fs::create_dir_all(path)?;
-            let mut entries = listings.last().into_iter().flatten();
-            entries.try_for_each(|(name, node)| write_out(image, *node, &path.join(name), paths))
+            for (name, child) in listings.last().into_iter().flatten() {
+                write_out(image, *child, &path.join(name), paths)?;
+            }
+            Ok(())
         }
     }
 }
 
-/// Lets so many more calls change the disk, of whichever thread, and crashes before the next.
+/// Plans a crash: this many more calls, of whichever thread, may change the disk, and it crashes before the next.
 pub fn crash_after(calls: u64) {
     lock().as_mut().expect("a disk is mounted").calls_left = Some(calls);
 }
 
-/// Crashes now, unless that has happened.
+/// Crashes now, unless the disk has crashed already.
 pub fn crash() {
     let mut disk = lock();
     let disk = disk.as_mut().expect("a disk is mounted");
@@ -90,13 +101,13 @@ pub fn crash() {
     }
 }
 
-/// Whether the crash point was passed. Then whatever has returned since did not return on the simulated machine.
+/// Whether the crash point was passed. A call that has returned since then never returned on the simulated machine.
 #[must_use]
 pub fn has_crashed() -> bool {
     lock().as_ref().is_some_and(|disk| disk.has_crashed)
 }
 
-/// The disk at its crash, which is now unless it was earlier.
+/// Unmounts the disk, and returns its image at the crash. If it has not crashed yet, it does so now.
 #[must_use]
 pub fn unmount() -> Image {
     crash();
@@ -110,16 +121,20 @@ pub(crate) fn before(call: &str, path: &Path) {
         return;
     };
     scheduler::preempt();
+
     let mut disk = lock();
     let Some(disk) = disk.as_mut().filter(|disk| !disk.has_crashed) else {
         return;
     };
-    // Most calls are writes. A file that was made before one is seen at the next other call.
+
+    // Most calls are writes, so they skip the scan of the directories. A file that was created before a write is seen at
+    // the next other call.
     let is_write = call == "write";
     let call = format!(
         "{call} ./{name} by thread {}",
         scheduler::this_thread().unwrap_or_default()
     );
+
     let observed = if disk.calls_left == Some(0) {
         println!("crash before {call}");
         disk.crash()
@@ -140,29 +155,32 @@ pub(crate) fn sync(inode: u64) {
     let Some((node, file)) = disk.inodes.get(&inode) else {
         return;
     };
+
     match &mut disk.image.nodes[*node] {
         Node::File { synced, .. } => read(file, synced).expect("the file can be read"),
         Node::Directory(listings) => drop(listings.drain(..listings.len() - 1)),
     }
 }
 
+/// Replaces `bytes` by the whole content of a file.
 fn read(file: &File, bytes: &mut Vec<u8>) -> io::Result<()> {
     bytes.resize(file.metadata()?.len() as usize, 0);
     file.read_exact_at(bytes, 0)
 }
 
 impl Disk {
-    /// None for what is not on this disk.
+    /// A path relative to the root. `None` if it is not on this disk, or is ignored.
     fn name_of(&self, path: &Path) -> Option<String> {
         let is_ignored = path
             .file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with(IGNORED));
+            .is_some_and(|name| name.to_string_lossy().starts_with(IGNORED_PREFIX));
         path.strip_prefix(&self.root)
             .ok()
             .filter(|_| !is_ignored)
             .map(|name| name.display().to_string())
     }
 
+    /// Completes the image with what is written to each file now. Later changes do not reach it.
     fn crash(&mut self) -> io::Result<()> {
         self.has_crashed = true;
         self.observe()?;
@@ -174,7 +192,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Adds the listings that have changed since the last call.
+    /// Adds the directory listings that have changed since the last call to the image.
     fn observe(&mut self) -> io::Result<()> {
         self.observe_directory(0, &self.root.clone())
     }
@@ -184,9 +202,10 @@ impl Disk {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(IGNORED) {
+            if name.starts_with(IGNORED_PREFIX) {
                 continue;
             }
+
             let metadata = entry.metadata()?;
             let node = match self.inodes.get(&metadata.ino()) {
                 Some((node, _)) => *node,
@@ -197,6 +216,7 @@ impl Disk {
             }
             listing.insert(name, node);
         }
+
         if let Node::Directory(listings) = &mut self.image.nodes[directory]
             && listings.last() != Some(&listing)
         {
@@ -205,6 +225,7 @@ impl Disk {
         Ok(())
     }
 
+    /// Adds an empty node for a new file or directory, and returns its number.
     fn add(&mut self, path: &Path, metadata: &fs::Metadata) -> io::Result<usize> {
         let node = self.image.nodes.len();
         self.image.nodes.push(if metadata.is_dir() {
@@ -215,6 +236,7 @@ impl Disk {
                 written: Vec::new(),
             }
         });
+
         self.inodes
             .insert(metadata.ino(), (node, File::open(path)?));
         Ok(node)

@@ -14,10 +14,13 @@ const PAGE: usize = 4096;
 /// The entries of a directory: names, and the numbers of their nodes.
 pub(crate) type Listing = BTreeMap<String, usize>;
 
+/// A file or a directory.
 #[derive(Clone, Debug)]
 pub(crate) enum Node {
     File {
+        /// The content at the last sync, which is durable.
         synced: Vec<u8>,
+        /// The content as the process sees it.
         written: Vec<u8>,
     },
     /// The listing that is durable, then each later one. Never empty.
@@ -36,7 +39,7 @@ pub enum Writeback {
 /// Files and directories, each as it was synced and as it was written.
 #[derive(Clone, Debug)]
 pub struct Image {
-    /// The first is the root.
+    /// The nodes by their numbers. The first is the root.
     pub(crate) nodes: Vec<Node>,
 }
 
@@ -52,6 +55,7 @@ impl Image {
         let listings = [root]
             .into_iter()
             .chain(names.iter().map(|_| Listing::new()));
+
         Self {
             nodes: listings
                 .map(|listing| Node::Directory(vec![listing]))
@@ -59,8 +63,8 @@ impl Image {
         }
     }
 
-    /// Loses any part of what is not durable, and prints which. What is left is durable. Returns the paths of files
-    /// with holes.
+    /// Loses a random part of what is not durable, and prints which. What is left is durable. Returns the paths of the
+    /// files that now have holes.
     pub fn lose_power(&mut self, writeback: Writeback, random: &mut Prng) -> Vec<String> {
         let mut loss = Loss {
             before: std::mem::take(&mut self.nodes),
@@ -72,63 +76,93 @@ impl Image {
     }
 }
 
-/// Copies the nodes that can still be reached.
+/// One power loss. It copies the nodes that can still be reached, each with what is left of it.
 #[derive(Default)]
 struct Loss {
     before: Vec<Node>,
     after: Vec<Node>,
-    /// New numbers by old ones: a file may have several names.
-    kept: BTreeMap<usize, usize>,
+    /// The new number of each copied node, by its old one. A file may have several names, and is copied only once.
+    new_numbers: BTreeMap<usize, usize>,
     with_holes: Vec<String>,
 }
 
 impl Loss {
+    /// Copies what is left of a node and of all below it, and returns its new number.
     fn keep(&mut self, old: usize, path: &str, writeback: Writeback, random: &mut Prng) -> usize {
-        if let Some(new) = self.kept.get(&old) {
+        if let Some(new) = self.new_numbers.get(&old) {
             return *new;
         }
+
+        // A placeholder reserves the number, so that a directory comes before its entries and the root stays first.
+        let placeholder = || Node::Directory(Vec::new());
         let new = self.after.len();
-        self.kept.insert(old, new);
-        self.after.push(Node::Directory(Vec::new()));
-        self.after[new] = match std::mem::replace(
-            &mut self.before[old],
-            Node::Directory(Vec::new()),
-        ) {
+        self.new_numbers.insert(old, new);
+        self.after.push(placeholder());
+
+        self.after[new] = match std::mem::replace(&mut self.before[old], placeholder()) {
             Node::File { synced, written } if synced == written => Node::File { synced, written },
             Node::File { synced, written } => {
-                let (left, holes) = tear(&synced, &written, writeback, random);
-                let (synced, written) = (synced.len(), written.len());
-                println!(
-                    "torn {path}: {} bytes left, {synced} synced, {written} written, {holes} holes",
-                    left.len()
-                );
-                self.with_holes.extend((holes > 0).then(|| path.to_owned()));
-                Node::File {
-                    synced: left.clone(),
-                    written: left,
-                }
+                self.tear_file(&synced, &written, path, writeback, random)
             }
-            Node::Directory(mut listings) => {
-                let changes = listings.len() - 1;
-                let kept = between(0, changes, random);
-                if kept < changes {
-                    println!(
-                        "undone in {path}: the last {} of {changes} changes",
-                        changes - kept
-                    );
-                }
-                let mut listing = listings.swap_remove(kept);
-                for (name, node) in &mut listing {
-                    *node = self.keep(*node, &format!("{path}/{name}"), writeback, random);
-                }
-                Node::Directory(vec![listing])
+            Node::Directory(listings) => {
+                self.roll_back_directory(listings, path, writeback, random)
             }
         };
         new
     }
+
+    /// What is left of a file with unsynced changes.
+    fn tear_file(
+        &mut self,
+        synced: &[u8],
+        written: &[u8],
+        path: &str,
+        writeback: Writeback,
+        random: &mut Prng,
+    ) -> Node {
+        let (left, holes) = tear(synced, written, writeback, random);
+        let synced = synced.len();
+        let written = written.len();
+        println!(
+            "torn {path}: {} bytes left, {synced} synced, {written} written, {holes} holes",
+            left.len()
+        );
+
+        if holes > 0 {
+            self.with_holes.push(path.to_owned());
+        }
+        Node::File {
+            synced: left.clone(),
+            written: left,
+        }
+    }
+
+    /// What is left of a directory: one of the listings that it has had since its last sync.
+    fn roll_back_directory(
+        &mut self,
+        mut listings: Vec<Listing>,
+        path: &str,
+        writeback: Writeback,
+        random: &mut Prng,
+    ) -> Node {
+        let changes = listings.len() - 1;
+        let surviving = between(0, changes, random);
+        if surviving < changes {
+            println!(
+                "undone in {path}: the last {} of {changes} changes",
+                changes - surviving
+            );
+        }
+
+        let mut listing = listings.swap_remove(surviving);
+        for (name, node) in &mut listing {
+            *node = self.keep(*node, &format!("{path}/{name}"), writeback, random);
+        }
+        Node::Directory(vec![listing])
+    }
 }
 
-/// A number from `low` to `high`, often one of these two.
+/// A random number from `low` to `high`, inclusive. At least half of the draws give one of these two.
 fn between(low: usize, high: usize, random: &mut Prng) -> usize {
     match random.below(4) {
         0 => low,
@@ -145,22 +179,22 @@ fn tear(
     writeback: Writeback,
     random: &mut Prng,
 ) -> (Vec<u8>, usize) {
+    // A truncation has either reached the disk or not.
     if written.len() < synced.len() {
-        return (
-            if random.below(2) == 0 {
-                synced
-            } else {
-                written
-            }
-            .to_vec(),
-            0,
-        );
+        let left = if random.below(2) == 0 {
+            synced
+        } else {
+            written
+        };
+        return (left.to_vec(), 0);
     }
+
     let mut left = written[..between(synced.len(), written.len(), random)].to_vec();
     if random.below(2) == 0 {
         // What was overwritten in place is as before.
         left[..synced.len()].copy_from_slice(synced);
     }
+
     let mut holes = 0;
     if writeback == Writeback::AnyOrder && left.len() > synced.len() {
         let unit = if random.below(2) == 0 { SECTOR } else { PAGE };

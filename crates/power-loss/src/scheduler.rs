@@ -11,24 +11,27 @@ use mainstay_base::Prng;
 /// What keeps a thread from running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// For the condition variable at this address.
+    /// It waits for the condition variable at this address.
     Signal(usize),
-    /// For the end of this thread.
+    /// It waits for the end of the thread with this number.
     Join(usize),
     /// It has ended.
     Forever,
 }
 
 struct Thread {
+    /// `None` if the thread is ready to run.
     wait: Option<Wait>,
+    /// Notified when the thread is drawn.
     turn: Arc<Condvar>,
 }
 
 struct Scheduler {
     threads: Vec<Thread>,
+    /// The number of the thread whose turn it is.
     running: usize,
     random: Prng,
-    /// At one of so many changes of files the next thread is drawn.
+    /// At one in this many changes of files, on average, the next thread is drawn.
     preempt_one_in: u64,
 }
 
@@ -49,21 +52,22 @@ fn lock() -> Guard {
     SCHEDULER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// None for a thread that is not scheduled here, such as those of the test harness.
+/// The number of the calling thread. `None` for one that is not scheduled here, such as those of the test harness.
 pub(crate) fn this_thread() -> Option<usize> {
     THIS_THREAD.get()
 }
 
-/// Schedules the calling thread from now on, and all that it starts.
+/// Schedules the calling thread from now on, and all threads that it starts.
 pub(crate) fn start(mut random: Prng) {
     let mut scheduler = lock();
     scheduler.preempt_one_in = [1, 4, 32][random.below(3) as usize];
     scheduler.random = random;
     drop(scheduler);
+
     enter(add_thread());
 }
 
-/// The number for a thread that is about to be started.
+/// Registers a thread that is about to be started, and returns its number.
 pub(crate) fn add_thread() -> usize {
     let mut scheduler = lock();
     scheduler.threads.push(Thread {
@@ -73,18 +77,19 @@ pub(crate) fn add_thread() -> usize {
     scheduler.threads.len() - 1
 }
 
-/// The first thing that a new thread does.
+/// Waits for a new thread's first turn. The thread must call this before anything else.
 pub(crate) fn enter(thread: usize) {
     THIS_THREAD.set(Some(thread));
     await_turn(lock(), thread);
 }
 
-/// The last thing that a thread does.
+/// Ends the calling thread's scheduling, and lets the next one run. The thread must call this last.
 pub(crate) fn leave() {
     let Some(thread) = THIS_THREAD.take() else {
         return;
     };
     wake(Wait::Join(thread), usize::MAX);
+
     let mut scheduler = lock();
     scheduler.threads[thread].wait = Some(Wait::Forever);
     scheduler.draw_next();
@@ -100,29 +105,37 @@ pub(crate) fn preempt() {
     }
 }
 
-/// Draws the next thread. Without a `wait` that may be the caller. A thread that is not scheduled here only yields.
+/// Draws the next thread, and returns at the caller's next turn. Without a `wait` the caller itself may be drawn. A
+/// thread that is not scheduled here only yields.
 pub(crate) fn switch(wait: Option<Wait>) {
     let Some(thread) = this_thread() else {
         return std::thread::yield_now();
     };
+
     let mut scheduler = lock();
-    if matches!(wait, Some(Wait::Join(other)) if scheduler.threads[other].wait == Some(Wait::Forever))
-    {
+    let joins_ended_thread = match wait {
+        Some(Wait::Join(other)) => scheduler.threads[other].wait == Some(Wait::Forever),
+        _ => false,
+    };
+    if joins_ended_thread {
         return;
     }
+
     scheduler.threads[thread].wait = wait;
     scheduler.draw_next();
     await_turn(scheduler, thread);
 }
 
-/// Lets at most so many of the threads that wait for this be drawn again.
+/// Makes up to `at_most` of the threads with this `wait` ready to run.
 pub(crate) fn wake(wait: Wait, at_most: usize) {
     let mut scheduler = lock();
     let waiting = scheduler
         .threads
         .iter_mut()
         .filter(|thread| thread.wait == Some(wait));
-    waiting.take(at_most).for_each(|thread| thread.wait = None);
+    for thread in waiting.take(at_most) {
+        thread.wait = None;
+    }
 }
 
 fn await_turn(scheduler: Guard, thread: usize) {
@@ -131,11 +144,13 @@ fn await_turn(scheduler: Guard, thread: usize) {
 }
 
 impl Scheduler {
+    /// Gives the turn to a random thread that is ready.
     fn draw_next(&mut self) {
         let ready: Vec<usize> = (0..self.threads.len())
             .filter(|thread| self.threads[*thread].wait.is_none())
             .collect();
         assert!(!ready.is_empty(), "deadlock: every thread waits");
+
         self.running = ready[self.random.below(ready.len() as u64) as usize];
         self.threads[self.running].turn.notify_one();
     }

@@ -1,4 +1,4 @@
-//! A test server takes any namespace as registered, with the search attributes that Temporal's test server has in all of them.
+//! A test server treats every namespace as registered, and gives each the search attributes of Temporal's test server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,14 @@ use prost::Message;
 use tokio::sync::Mutex;
 use tonic::Status;
 
-/// Retention goes by real time, so a test's results outlast whatever it skips.
+/// The retention of a namespace that is registered on demand. It goes by real time, so a test's results outlast
+/// whatever time it skips.
 const RETENTION: prost_types::Duration = prost_types::Duration {
     seconds: 86_400,
     nanos: 0,
 };
 
-/// They exist without being added.
+/// The search attributes that every namespace of a test server has without their being added.
 pub const BUILT_IN_ATTRIBUTES: [(&str, Type); 7] = [
     ("CustomKeywordField", Type::Keyword),
     ("CustomTextField", Type::Text),
@@ -35,14 +36,15 @@ pub const BUILT_IN_ATTRIBUTES: [(&str, Type); 7] = [
     ("CustomDatetimeField", Type::Datetime),
 ];
 
-/// Registers the namespace that a call was refused for, and makes the call again.
+/// Registers the namespace that a call was refused for, and retries the call.
 #[derive(Debug, Default)]
 pub struct AnyNamespace(Mutex<Namespaces>);
 
+/// The namespaces that were registered so far. The lock around them is held until a new one has its attributes.
 #[derive(Debug)]
 struct Namespaces {
     names: Vec<String>,
-    /// Those that all of them have.
+    /// The search attributes that all of them have, with their types.
     attributes: BTreeMap<String, i32>,
 }
 
@@ -67,25 +69,28 @@ impl AnyNamespace {
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let answer = self.attempt(&call, &next).await;
         let Err(status) = &answer else { return answer };
+
         if let Some(namespace) = unknown_namespace(status) {
             let request = RegisterNamespaceRequest {
                 namespace,
                 workflow_execution_retention_period: Some(RETENTION),
                 ..Default::default()
             };
-            // Another call may have been first. If nobody was, the second refusal says what is missing.
+            // Another call may have registered it first. If the failure has another cause, the retry's refusal reports it.
             let _registered = self.register(request, &next).await;
         } else if Reason::of(status.message()) == Some(Reason::UnknownSearchAttribute)
             && call.method != "RespondWorkflowTaskCompleted"
         {
-            // Its namespace may be about to get its attributes.
+            // The namespace may be about to get its attributes, so wait for a registration in progress.
             drop(self.0.lock().await);
         } else {
             return answer;
         }
+
         self.attempt(&call, &next).await
     }
 
+    /// Makes a call once. Registrations, and search attributes for all namespaces, are handled here.
     async fn attempt(&self, call: &RawCall, next: &Next) -> Result<Bytes, Status> {
         match call.method.as_str() {
             "RegisterNamespace" => self.register(call.request()?, next).await,
@@ -97,35 +102,39 @@ impl AnyNamespace {
                 if !namespace.is_empty() {
                     return add_attributes(&namespace, &search_attributes, next).await;
                 }
-                let mut all = self.0.lock().await;
-                for name in &all.names {
-                    // It may have been deleted.
+
+                // A request that names no namespace is for all of them, also for later ones.
+                let mut namespaces = self.0.lock().await;
+                for name in &namespaces.names {
+                    // A namespace that was deleted meanwhile is skipped.
                     add_attributes(name, &search_attributes, next)
                         .await
                         .or_else(|status| {
                             unknown_namespace(&status).map(Bytes::from).ok_or(status)
                         })?;
                 }
-                all.attributes.extend(search_attributes);
+
+                namespaces.attributes.extend(search_attributes);
                 Ok(Bytes::new())
             }
             _ => next.forward(call.clone()).await,
         }
     }
 
+    /// Registers a namespace, and adds the search attributes that all namespaces have.
     async fn register(
         &self,
         request: RegisterNamespaceRequest,
         next: &Next,
     ) -> Result<Bytes, Status> {
-        let mut all = self.0.lock().await;
+        let mut namespaces = self.0.lock().await;
         next.call::<()>("RegisterNamespace", &request).await?;
-        all.names.push(request.namespace.clone());
-        add_attributes(&request.namespace, &all.attributes, next).await
+        namespaces.names.push(request.namespace.clone());
+        add_attributes(&request.namespace, &namespaces.attributes, next).await
     }
 }
 
-/// A test may use a built-in name for another type.
+/// Adds search attributes to a namespace.
 async fn add_attributes(
     namespace: &str,
     attributes: &BTreeMap<String, i32>,
@@ -138,11 +147,13 @@ async fn add_attributes(
             message: request.into(),
         })
     };
+
+    // A test may use a built-in name for another type. Then the built-in attribute has to go first.
     for (name, kind) in BUILT_IN_ATTRIBUTES {
-        if attributes
+        let has_other_type = attributes
             .get(name)
-            .is_some_and(|wanted| *wanted != kind as i32)
-        {
+            .is_some_and(|wanted| *wanted != kind as i32);
+        if has_other_type {
             let request = RemoveSearchAttributesRequest {
                 namespace: namespace.into(),
                 search_attributes: vec![name.into()],
@@ -150,6 +161,7 @@ async fn add_attributes(
             call("RemoveSearchAttributes", request.encode_to_vec()).await?;
         }
     }
+
     let request = AddSearchAttributesRequest {
         namespace: namespace.into(),
         search_attributes: attributes.clone(),
@@ -157,14 +169,12 @@ async fn add_attributes(
     call("AddSearchAttributes", request.encode_to_vec()).await
 }
 
+/// The namespace that a call was refused for, if the reason is that it does not exist.
 fn unknown_namespace(status: &Status) -> Option<String> {
     let details = rpc::Status::decode(status.details()).ok()?.details;
     let detail = details
         .iter()
         .find(|detail| detail.type_url.ends_with(".NamespaceNotFoundFailure"))?;
-    Some(
-        NamespaceNotFoundFailure::decode(&*detail.value)
-            .ok()?
-            .namespace,
-    )
+    let failure = NamespaceNotFoundFailure::decode(&*detail.value).ok()?;
+    Some(failure.namespace)
 }

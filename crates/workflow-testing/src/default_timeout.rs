@@ -1,4 +1,5 @@
-//! As on Temporal's test server, a workflow has ten years unless it names a timeout. So one that waits for ever fails its test.
+//! As on Temporal's test server, a workflow without an execution timeout gets one of ten years. So a workflow that waits
+//! forever fails its test.
 
 use std::sync::Arc;
 
@@ -30,12 +31,14 @@ impl Interceptor for DefaultTimeout {
     }
 }
 
+/// The encoded request with its timeout filled in. `None` if the call starts no workflow, or does not decode.
 fn with_timeout(call: &RawCall) -> Option<Bytes> {
     let fill = |timeout: &mut Option<Duration>| {
         *timeout = timeout
-            .filter(|it| *it != Duration::default())
+            .filter(|timeout| *timeout != Duration::default())
             .or(Some(TEN_YEARS))
     };
+
     let encoded = match call.workflow_method()? {
         "StartWorkflowExecution" => {
             let mut start: StartWorkflowExecutionRequest = call.request().ok()?;
@@ -48,13 +51,14 @@ fn with_timeout(call: &RawCall) -> Option<Bytes> {
             start.encode_to_vec()
         }
         "ExecuteMultiOperation" => {
-            let mut both: ExecuteMultiOperationRequest = call.request().ok()?;
-            let Some(Operation::StartWorkflow(start)) = &mut both.operations.first_mut()?.operation
+            let mut request: ExecuteMultiOperationRequest = call.request().ok()?;
+            let Some(Operation::StartWorkflow(start)) =
+                &mut request.operations.first_mut()?.operation
             else {
                 return None;
             };
             fill(&mut start.workflow_execution_timeout);
-            both.encode_to_vec()
+            request.encode_to_vec()
         }
         _ => return None,
     };

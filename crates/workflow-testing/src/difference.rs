@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use mainstay_chaos::words;
 
+/// A shorter word is never taken for a generated id.
 const ID_CHARS_MIN: usize = 6;
 /// Results up to this length are shown whole.
 const SHOWN_CHARS: usize = 120;
+/// How many words an excerpt shows before the difference, at most.
 const CONTEXT_WORDS: usize = 12;
 
 /// A result on which two runs agree, apart from ids.
@@ -18,42 +20,48 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// None if they differ in more than ids, such as in a number or in their order.
+    /// What two results have in common. `None` if they differ in more than ids, such as in a number or in their order.
     #[must_use]
     pub fn of(first: &str, second: &str) -> Option<Self> {
-        let known: BTreeSet<&str> = words(second).collect();
+        let second_words: BTreeSet<&str> = words(second).collect();
         let is_id = |word: &str| {
             word.len() >= ID_CHARS_MIN
                 && word.contains(char::is_alphabetic)
                 && !word.contains('\\')
-                && !known.contains(word)
+                && !second_words.contains(word)
         };
+
         let ids = words(first)
             .enumerate()
             .filter(|(_, word)| is_id(word))
-            .map(|(at, _)| at)
+            .map(|(position, _)| position)
             .collect();
         let expected = Self {
             text: first.into(),
             ids,
         };
+
         // An id alone leaves nothing to compare.
-        let has_more =
+        let has_more_than_ids =
             words(first).any(|word| word.contains(char::is_alphanumeric) && !is_id(word));
-        ((has_more || first == second) && expected.difference(second).is_none()).then_some(expected)
+        let is_comparable = has_more_than_ids || first == second;
+        (is_comparable && expected.difference(second).is_none()).then_some(expected)
     }
 
     /// Excerpts of `actual` and of this result around their first difference, if they have one.
     #[must_use]
     pub fn difference(&self, actual: &str) -> Option<(String, String)> {
-        let (mut got, mut wanted) = (words(actual), words(&self.text));
+        let mut actual_words = words(actual);
+        let mut expected_words = words(&self.text);
+        // Unlike `zip`, this goes on to the end of the longer text.
         let pairs = std::iter::from_fn(|| {
-            Some((got.next(), wanted.next())).filter(|pair| *pair != (None, None))
+            Some((actual_words.next(), expected_words.next())).filter(|pair| *pair != (None, None))
         });
-        let (at, _) = pairs
+
+        let (position, _) = pairs
             .enumerate()
-            .find(|(at, (got, wanted))| got != wanted && !self.ids.contains(at))?;
-        Some((excerpt(actual, at), excerpt(&self.text, at)))
+            .find(|(position, (one, other))| one != other && !self.ids.contains(position))?;
+        Some((excerpt(actual, position), excerpt(&self.text, position)))
     }
 }
 
@@ -67,17 +75,18 @@ pub fn between(actual: &str, expected: &str) -> Option<(String, String)> {
     .difference(actual)
 }
 
+/// The part of a text around the word at this position, with an ellipsis where it is cut.
 fn excerpt(text: &str, word: usize) -> String {
     if text.len() <= SHOWN_CHARS {
         return text.into();
     }
+
     let offset = |word| words(text).take(word).map(str::len).sum::<usize>();
     let from = offset(word.saturating_sub(CONTEXT_WORDS))
         .max(offset(word).saturating_sub(SHOWN_CHARS / 2));
-    let (from, to) = (
-        text.floor_char_boundary(from),
-        text.floor_char_boundary(from + SHOWN_CHARS),
-    );
+    let to = text.floor_char_boundary(from + SHOWN_CHARS);
+    let from = text.floor_char_boundary(from);
+
     let dots = |is_cut| if is_cut { "…" } else { "" };
     format!(
         "{}{}{}",

@@ -14,10 +14,12 @@ use mainstay_chaos::{Fault, Journal, Mask, Note, Plan, Site, family};
 use mainstay_histories::History;
 use prost::Message;
 
+/// The name of the file with the plan.
 const PLAN: &str = "plan.json";
+/// The extension of a server's file of notes, which has one JSON object a line.
 const NOTES: &str = "notes";
 
-/// Prepares a directory for a run.
+/// Creates the directory of a run, and writes the plan there.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -30,39 +32,39 @@ pub fn create(directory: &Path, plan: &Plan) -> io::Result<()> {
 #[derive(Debug)]
 pub struct FileJournal {
     directory: PathBuf,
-    /// Their names sort as the servers started.
+    /// This server's file of notes. The names of these files sort in the order in which the servers started.
     notes: PathBuf,
 }
 
 impl FileJournal {
-    /// Answers the plan of the run, too.
+    /// Opens a new journal in a run's directory, and reads the plan of the run.
     ///
     /// # Errors
-    /// If the directory has none.
+    /// If the directory has no readable plan.
     pub fn open(directory: &Path) -> io::Result<(Plan, Self)> {
         let plan = serde_json::from_slice(&fs::read(directory.join(PLAN))?)?;
-        let started = SystemTime::UNIX_EPOCH
+
+        let started_ns = SystemTime::UNIX_EPOCH
             .elapsed()
             .unwrap_or_default()
             .as_nanos();
-        let notes = directory.join(format!("{started:024}-{}.{NOTES}", std::process::id()));
-        Ok((
-            plan,
-            Self {
-                directory: directory.into(),
-                notes,
-            },
-        ))
+        let notes = directory.join(format!("{started_ns:024}-{}.{NOTES}", std::process::id()));
+        let journal = Self {
+            directory: directory.into(),
+            notes,
+        };
+        Ok((plan, journal))
     }
 }
 
+/// Appends to a file, which is created if need be. A failure is only logged.
 fn append(path: &Path, bytes: &[u8]) {
-    if let Err(error) = File::options()
+    let written = File::options()
         .append(true)
         .create(true)
         .open(path)
-        .and_then(|mut file| file.write_all(bytes))
-    {
+        .and_then(|mut file| file.write_all(bytes));
+    if let Err(error) = written {
         tracing::error!(component = "chaos", path = %path.display(), %error, "the journal cannot be written");
     }
 }
@@ -71,24 +73,20 @@ fn history_file(directory: &Path, run_id: &str) -> PathBuf {
     directory.join(format!("{run_id}.history"))
 }
 
+/// Reads a history file of a journal. `None` if it is missing or does not decode.
 pub(crate) fn read_history(file: &Path) -> Option<History> {
-    History::new(
-        RawHistory::decode(Bytes::from(fs::read(file).ok()?))
-            .ok()?
-            .events,
-    )
-    .ok()
+    let bytes = Bytes::from(fs::read(file).ok()?);
+    let raw = RawHistory::decode(bytes).ok()?;
+    History::new(raw.events).ok()
 }
 
 impl Journal for FileJournal {
     fn note(&self, note: &Note) {
-        append(
-            &self.notes,
-            (serde_json::to_string(note).unwrap_or_default() + "\n").as_bytes(),
-        );
+        let line = serde_json::to_string(note).unwrap_or_default() + "\n";
+        append(&self.notes, line.as_bytes());
     }
 
-    /// Encoded histories, one after the other, are one history.
+    /// Protobuf merges concatenated messages, so the file always decodes as one history.
     fn events(&self, run_id: &str, events: Vec<Bytes>) {
         append(
             &history_file(&self.directory, run_id),
@@ -106,60 +104,78 @@ pub struct Workflow {
     pub workflow_id: String,
     /// Those of its arguments that are JSON.
     pub input: Vec<String>,
-    /// In their order.
+    /// The histories of its runs, oldest first.
     pub runs: Vec<History>,
-    /// The file with the last of them.
+    /// The file with the history of its last run.
     pub file: PathBuf,
     /// The faults that struck it.
     pub faults: Vec<(Fault, Site)>,
-    /// The first message of a worker that failed a task, and whether that is non-determinism, which comes first.
+    /// The message of a failed workflow task, and whether it reports non-determinism. It is the first one that does, or
+    /// else the first of all.
     pub failure: Option<(String, bool)>,
 }
 
 impl Workflow {
+    /// The attributes of the events of all runs, in order.
     pub(crate) fn events(&self) -> impl DoubleEndedIterator<Item = &Attributes> {
         self.runs
             .iter()
             .flat_map(History::events)
             .filter_map(|event| event.attributes.as_ref())
     }
+
+    /// Records a failed workflow task, unless an earlier failure is at least as telling.
+    fn record_failure(&mut self, message: String, is_nondeterminism: bool) {
+        let replaces = match &self.failure {
+            None => true,
+            Some((_, was_nondeterminism)) => is_nondeterminism && !was_nondeterminism,
+        };
+        if replaces {
+            self.failure = Some((message, is_nondeterminism));
+        }
+    }
 }
 
 /// Gives the workflows of one server the names that it would have given them with a mask.
 #[derive(Default)]
 struct Renamer {
+    /// The new name of each family, by its old one.
     families: BTreeMap<String, String>,
+    /// How many families have each masked name. The count tells them apart.
     counts: BTreeMap<String, usize>,
 }
 
 impl Renamer {
-    fn add(&mut self, name: &str, new: String) {
+    /// Names the family of the workflow `name` after `masked`, unless it has a new name already.
+    fn add(&mut self, name: &str, masked: String) {
         self.families.entry(family(name).into()).or_insert_with(|| {
-            let count = self.counts.entry(new.clone()).or_default();
+            let count = self.counts.entry(masked.clone()).or_default();
             *count += 1;
-            format!("{new} #{count}")
+            format!("{masked} #{count}")
         });
     }
 
+    /// The new name of a workflow, or its old one if its family was not added.
     fn apply(&self, name: &str) -> String {
-        self.families
-            .get(family(name))
-            .map_or_else(|| name.into(), |new| name.replacen(family(name), new, 1))
+        self.families.get(family(name)).map_or_else(
+            || name.into(),
+            |new_family| name.replacen(family(name), new_family, 1),
+        )
     }
 }
 
 /// What all servers of a run have noted.
 #[derive(Debug, Default)]
 pub struct Observation {
-    /// By name, and by how many servers had a workflow of that name before.
+    /// The workflows, by their name and the number of earlier servers that had a workflow of that name.
     pub workflows: BTreeMap<(String, usize), Workflow>,
-    /// Those that struck, by workflow and then by time. Shrinking prefers the first, whose places depend least on timing.
+    /// The faults that struck, by workflow and then by time. Shrinking prefers the first, whose places depend least on timing.
     pub faults: Vec<Fault>,
 }
 
 impl Observation {
-    /// Reads a directory. A server may have been killed within a write, so an end that cannot be read is left out.
-    /// `mask` renames the workflows of a run without faults.
+    /// Reads the directory of a run. A server may have been killed within a write, so an end that does not decode is
+    /// left out. With a `mask`, the workflows get the names that they would have had under it.
     ///
     /// # Errors
     /// If its files cannot be read.
@@ -167,72 +183,80 @@ impl Observation {
         let files = fs::read_dir(directory)?
             .map(|entry| Ok(entry?.path()))
             .collect::<io::Result<BTreeSet<_>>>()?;
-        let mut all = Self::default();
-        for file in files
+        let notes_files = files
             .iter()
-            .filter(|file| file.extension().is_some_and(|it| it == NOTES))
-        {
-            let mut workflows: BTreeMap<String, Workflow> = BTreeMap::new();
-            let mut renamer = Renamer::default();
-            for note in fs::read(file)?
-                .split(|byte| *byte == b'\n')
-                .filter_map(|line| serde_json::from_slice(line).ok())
-            {
-                match note {
-                    Note::Fault(fault, site) => {
-                        all.faults.push(fault.clone());
-                        workflows
-                            .entry(fault.workflow.clone())
-                            .or_default()
-                            .faults
-                            .push((fault, site));
+            .filter(|file| file.extension().is_some_and(|extension| extension == NOTES));
+
+        let mut observation = Self::default();
+        for file in notes_files {
+            observation.add_server(directory, &fs::read(file)?, mask);
+        }
+
+        // The sort is stable, so the faults of one workflow stay in the order of time.
+        let mut seen = BTreeSet::new();
+        observation
+            .faults
+            .retain(|fault| seen.insert(fault.clone()));
+        observation
+            .faults
+            .sort_by(|one, other| one.workflow.cmp(&other.workflow));
+        Ok(observation)
+    }
+
+    /// Adds the faults and workflows from one server's file of notes.
+    fn add_server(&mut self, directory: &Path, notes: &[u8], mask: Option<&Mask>) {
+        let notes = notes
+            .split(|byte| *byte == b'\n')
+            .filter_map(|line| serde_json::from_slice(line).ok());
+        let mut workflows: BTreeMap<String, Workflow> = BTreeMap::new();
+        let mut renamer = Renamer::default();
+
+        for note in notes {
+            match note {
+                Note::Fault(fault, site) => {
+                    self.faults.push(fault.clone());
+                    let workflow = workflows.entry(fault.workflow.clone()).or_default();
+                    workflow.faults.push((fault, site));
+                }
+                Note::Run {
+                    workflow: name,
+                    workflow_type,
+                    workflow_id,
+                    run_id,
+                    input,
+                } => {
+                    if let Some(mask) = mask {
+                        renamer.add(&name, mask.name(&workflow_type, &workflow_id, &input));
                     }
-                    Note::Run {
-                        workflow,
-                        workflow_type,
-                        workflow_id,
-                        run_id,
-                        input,
-                    } => {
-                        if let Some(mask) = mask {
-                            renamer.add(&workflow, mask.name(&workflow_type, &workflow_id, &input));
-                        }
-                        let known = workflows.entry(workflow).or_default();
-                        if known.workflow_id.is_empty() {
-                            (known.workflow_type, known.workflow_id, known.input) =
-                                (workflow_type, workflow_id, input);
-                        }
-                        known.file = history_file(directory, &run_id);
-                        known.runs.extend(read_history(&known.file));
+
+                    let workflow = workflows.entry(name).or_default();
+                    let is_first_run = workflow.workflow_id.is_empty();
+                    if is_first_run {
+                        workflow.workflow_type = workflow_type;
+                        workflow.workflow_id = workflow_id;
+                        workflow.input = input;
                     }
-                    Note::TaskFailed {
-                        workflow,
-                        message,
-                        is_nondeterminism,
-                    } => {
-                        let failure = &mut workflows.entry(workflow).or_default().failure;
-                        if failure
-                            .as_ref()
-                            .is_none_or(|(_, was)| is_nondeterminism && !was)
-                        {
-                            *failure = Some((message, is_nondeterminism));
-                        }
-                    }
+                    workflow.file = history_file(directory, &run_id);
+                    workflow.runs.extend(read_history(&workflow.file));
+                }
+                Note::TaskFailed {
+                    workflow: name,
+                    message,
+                    is_nondeterminism,
+                } => {
+                    let workflow = workflows.entry(name).or_default();
+                    workflow.record_failure(message, is_nondeterminism);
                 }
             }
-            for (name, workflow) in workflows {
-                let name = renamer.apply(&name);
-                let earlier = all
-                    .workflows
-                    .range((name.clone(), 0)..=(name.clone(), usize::MAX))
-                    .count();
-                all.workflows.insert((name, earlier), workflow);
-            }
         }
-        let mut known = BTreeSet::new();
-        all.faults.retain(|fault| known.insert(fault.clone()));
-        all.faults
-            .sort_by(|one, other| one.workflow.cmp(&other.workflow));
-        Ok(all)
+
+        for (name, workflow) in workflows {
+            let name = renamer.apply(&name);
+            let earlier_servers = self
+                .workflows
+                .range((name.clone(), 0)..=(name.clone(), usize::MAX))
+                .count();
+            self.workflows.insert((name, earlier_servers), workflow);
+        }
     }
 }

@@ -12,58 +12,49 @@ pub struct Case {
     pub name: String,
     /// How long that took.
     pub time: Duration,
-    /// A line that says what is wrong, and the whole report.
+    /// If it failed: a line that says what is wrong, and the whole report.
     pub failure: Option<(String, String)>,
 }
 
 /// A document with one suite.
 #[must_use]
 pub fn document(suite: &str, cases: &[Case]) -> String {
-    let (tests, failures) = (
-        cases.len(),
-        cases.iter().filter(|case| case.failure.is_some()).count(),
-    );
-    let (suite, time) = (
-        escaped(suite),
-        cases
-            .iter()
-            .map(|case| case.time)
-            .sum::<Duration>()
-            .as_secs_f64(),
-    );
+    let suite = escaped(suite);
+    let tests = cases.len();
+    let failures = cases.iter().filter(|case| case.failure.is_some()).count();
+    let time = cases
+        .iter()
+        .map(|case| case.time)
+        .sum::<Duration>()
+        .as_secs_f64();
     let mut xml = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
          <testsuite name=\"{suite}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" time=\"{time:.3}\">\n"
     );
-    for Case {
-        name,
-        time,
-        failure,
-    } in cases
-    {
-        let failure = failure.as_ref().map(|(line, text)| {
+
+    for case in cases {
+        let name = escaped(&case.name);
+        let time = case.time.as_secs_f64();
+        let failure = case.failure.as_ref().map(|(line, text)| {
             format!(
                 "<failure message=\"{}\">{}</failure>",
                 escaped(line),
                 escaped(text)
             )
         });
-        let (name, time, failure) = (
-            escaped(name),
-            time.as_secs_f64(),
-            failure.unwrap_or_default(),
-        );
+        let failure = failure.unwrap_or_default();
         let _ = writeln!(
             xml,
             "<testcase classname=\"{suite}\" name=\"{name}\" time=\"{time:.3}\">{failure}</testcase>"
         );
     }
+
     xml + "</testsuite>\n</testsuites>\n"
 }
 
-/// XML has no way to write most control characters.
+/// Escapes a text for XML. XML has no way to write most control characters, so they get Rust's escapes.
 fn escaped(text: &str) -> String {
-    let one = |c: char| match c {
+    let escape = |c: char| match c {
         '&' => "&amp;".into(),
         '<' => "&lt;".into(),
         '>' => "&gt;".into(),
@@ -74,7 +65,7 @@ fn escaped(text: &str) -> String {
         }
         _ => c.to_string(),
     };
-    text.chars().map(one).collect()
+    text.chars().map(escape).collect()
 }
 
 #[cfg(test)]

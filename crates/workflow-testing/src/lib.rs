@@ -1,4 +1,5 @@
-//! Testing users' workflows: the services of a test server, what `mainstay test` makes of a run, and the replay check.
+//! Testing users' workflows: the services of a test server, the analysis of runs for `mainstay test`, and the replay
+//! check.
 //!
 //! It starts no processes and prints nothing. (Rules: docs/internals/testing-workflows.md.)
 

@@ -2,6 +2,7 @@
 
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 
+/// A payload's encoding, such as `json/plain`. Empty if it names none.
 fn encoding(payload: &Payload) -> &[u8] {
     payload
         .metadata
@@ -9,19 +10,23 @@ fn encoding(payload: &Payload) -> &[u8] {
         .map_or(b"", |encoding| encoding)
 }
 
-/// Whether equal values have equal bytes, which encrypted ones need not.
+/// Whether all payloads are JSON or null. Only then do equal values have equal bytes, which encrypted ones need not.
 #[must_use]
 pub fn is_plain(payloads: Option<&Payloads>) -> bool {
     let is_plain = |payload: &Payload| {
         encoding(payload).starts_with(b"json/") || encoding(payload) == b"binary/null"
     };
-    payloads.iter().flat_map(|all| &all.payloads).all(is_plain)
+    payloads
+        .iter()
+        .flat_map(|list| &list.payloads)
+        .all(is_plain)
 }
 
-/// JSON as it is, with its keys in order; anything else by its encoding and bytes.
+/// Payloads as one line of text: JSON with its keys sorted, and anything else as its encoding and bytes.
 #[must_use]
 pub fn shown(payloads: Option<&Payloads>) -> String {
-    let one = |payload: &Payload| match serde_json::from_slice::<serde_json::Value>(&payload.data) {
+    let show = |payload: &Payload| match serde_json::from_slice::<serde_json::Value>(&payload.data)
+    {
         Ok(mut json) if encoding(payload).starts_with(b"json/") => {
             json.sort_all_objects();
             json.to_string()
@@ -33,14 +38,15 @@ pub fn shown(payloads: Option<&Payloads>) -> String {
             payload.data.escape_ascii()
         ),
     };
-    let all: Vec<String> = payloads
+
+    let texts: Vec<String> = payloads
         .iter()
-        .flat_map(|all| &all.payloads)
-        .map(one)
+        .flat_map(|list| &list.payloads)
+        .map(show)
         .collect();
-    if all.is_empty() {
+    if texts.is_empty() {
         "null".into()
     } else {
-        all.join(", ")
+        texts.join(", ")
     }
 }

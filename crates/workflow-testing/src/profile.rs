@@ -1,6 +1,6 @@
-//! What the servers of later runs learn from the two runs without faults.
+//! Derives the [`Profile`] from the two test runs without faults. The servers of later runs use it to place faults.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::temporal::history::v1::history_event::Attributes as A;
 use mainstay_chaos::{Mask, Profile};
@@ -10,48 +10,58 @@ use crate::journal::{Observation, Workflow};
 use crate::payloads::is_plain;
 use crate::verdict::calls;
 
-/// Hides the words of ids, inputs, signals and updates on which the runs disagree.
+/// The mask that hides generated values: those words of ids, inputs, signals and updates on which two runs disagree.
 #[must_use]
 pub fn mask(first: &Observation, second: &Observation) -> Mask {
-    let texts = |run: &Observation| -> Vec<String> {
-        let of_workflow =
-            |it: &Workflow| [vec![it.workflow_id.clone()], it.input.clone(), calls(it)].concat();
-        run.workflows.values().flat_map(of_workflow).collect()
-    };
     Mask::of(
-        texts(first).iter().map(String::as_str),
-        texts(second).iter().map(String::as_str),
+        texts_from_clients(first).iter().map(String::as_str),
+        texts_from_clients(second).iter().map(String::as_str),
     )
 }
 
-/// Of a run whose workflows have the names that `mask` gives. `unreplayed`: the types that `restart` spares.
+/// The id, the arguments and the calls of every workflow of a run.
+fn texts_from_clients(run: &Observation) -> Vec<String> {
+    let mut texts = Vec::new();
+    for workflow in run.workflows.values() {
+        texts.push(workflow.workflow_id.clone());
+        texts.extend(workflow.input.iter().cloned());
+        texts.extend(calls(workflow));
+    }
+    texts
+}
+
+/// The profile of a run whose workflows have the names that `mask` gives. The fault `restart` spares the workflow types
+/// in `unreplayed`.
 #[must_use]
 pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profile {
     let mut unsignalled: BTreeSet<String> =
         run.workflows.keys().map(|(name, _)| name.clone()).collect();
     for ((name, _), workflow) in &run.workflows {
-        if workflow
+        let is_signalled = workflow
             .events()
-            .any(|event| matches!(event, A::WorkflowExecutionSignaledEventAttributes(_)))
-        {
+            .any(|event| matches!(event, A::WorkflowExecutionSignaledEventAttributes(_)));
+        if is_signalled {
             unsignalled.remove(name);
         }
     }
+
     let retried = run
         .workflows
         .values()
-        .flat_map(|it| &it.runs)
-        .flat_map(retried)
+        .flat_map(|workflow| &workflow.runs)
+        .flat_map(retried_activity_types)
         .collect();
-    // Two servers may have one name for workflows of different code.
-    let replayed = run.workflows.iter().filter(|((name, _), it)| {
-        !run.workflows.contains_key(&(name.clone(), 1))
-            && !unreplayed.contains(&it.workflow_type)
-            && is_readable(it)
-    });
-    let histories = replayed
-        .map(|((name, _), it)| (name.clone(), it.file.clone()))
-        .collect();
+
+    let mut histories = BTreeMap::new();
+    for ((name, _), workflow) in &run.workflows {
+        // Two servers may have one name for workflows of different code.
+        let is_ambiguous = run.workflows.contains_key(&(name.clone(), 1));
+        let is_spared = unreplayed.contains(&workflow.workflow_type);
+        if !is_ambiguous && !is_spared && is_readable(workflow) {
+            histories.insert(name.clone(), workflow.file.clone());
+        }
+    }
+
     Profile {
         mask,
         unsignalled,
@@ -61,16 +71,15 @@ pub fn of(run: &Observation, mask: Mask, unreplayed: &BTreeSet<String>) -> Profi
     }
 }
 
-fn retried(history: &History) -> impl Iterator<Item = String> {
+/// The types of the activities that needed more than one attempt.
+fn retried_activity_types(history: &History) -> impl Iterator<Item = String> {
     history.events().iter().filter_map(|event| {
         let Some(A::ActivityTaskStartedEventAttributes(started)) = &event.attributes else {
             return None;
         };
-        match &history
-            .events()
-            .get(usize::try_from(started.scheduled_event_id - 1).ok()?)?
-            .attributes
-        {
+
+        let scheduled_index = usize::try_from(started.scheduled_event_id - 1).ok()?;
+        match &history.events().get(scheduled_index)?.attributes {
             Some(A::ActivityTaskScheduledEventAttributes(a)) if started.attempt > 1 => {
                 Some(a.activity_type.clone()?.name)
             }
@@ -79,7 +88,7 @@ fn retried(history: &History) -> impl Iterator<Item = String> {
     })
 }
 
-/// Whether another process can read its payloads: a test may make a new key each time.
+/// Whether another process can decode a workflow's payloads. A test that encrypts them may make a new key each time.
 fn is_readable(workflow: &Workflow) -> bool {
     workflow.events().all(|event| match event {
         A::WorkflowExecutionStartedEventAttributes(a) => is_plain(a.input.as_ref()),

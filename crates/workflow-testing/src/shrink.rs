@@ -6,13 +6,14 @@ use mainstay_chaos::{Fault, Kind, family};
 
 /// Runs the tests with some faults.
 pub trait Trial {
-    /// Whether the symptom shows with these. None ends the search.
+    /// Runs the tests with these faults, and returns whether the symptom shows. `None` ends the search.
     fn shows(&mut self, faults: &[Fault]) -> impl Future<Output = Option<bool>>;
-    /// A smaller set was found.
+    /// Reports that a smaller set, of `count` faults, still shows the symptom.
     fn shrunk(&mut self, count: usize);
 }
 
-/// `workflow`: the name of the one with the symptom, if there is one. The faults are in their order, so halves keep workflows together.
+/// Returns the smallest subset of `faults` that was found to show the symptom. `workflow` names the workflow with the
+/// symptom, if there is one. The faults must be sorted by workflow, so that a half keeps those of a workflow together.
 pub async fn shrink(
     mut faults: Vec<Fault>,
     workflow: Option<&str>,
@@ -22,45 +23,57 @@ pub async fn shrink(
     faults
 }
 
+/// Shrinks `faults` in place, from coarse steps to fine ones. Like each step, it returns `None` if the trial ended the search.
 async fn search(
     faults: &mut Vec<Fault>,
     workflow: Option<&str>,
     trial: &mut impl Trial,
 ) -> Option<()> {
     if let Some(workflow) = workflow {
-        let own = faults
+        let of_family = faults
             .iter()
             .filter(|fault| family(&fault.workflow) == family(workflow))
             .cloned()
             .collect();
-        adopt(faults, own, trial).await?;
+        adopt(faults, of_family, trial).await?;
     }
-    // Most bugs need one kind, and the kind alone says much about a bug, should the time run out.
+
+    shrink_by_kind(faults, trial).await?;
+    shrink_by_chunks(faults, trial).await
+}
+
+/// Halves the kinds of faults while one half suffices. Most bugs need one kind, and the kind alone says much about a
+/// bug, should the time run out.
+async fn shrink_by_kind(faults: &mut Vec<Fault>, trial: &mut impl Trial) -> Option<()> {
     loop {
-        let kinds = Vec::from_iter(
-            faults
-                .iter()
-                .map(|fault| fault.kind)
-                .collect::<BTreeSet<Kind>>(),
-        );
+        let kinds: BTreeSet<Kind> = faults.iter().map(|fault| fault.kind).collect();
+        let kinds = Vec::from_iter(kinds);
         let (one, other) = faults
             .iter()
             .cloned()
             .partition(|fault| kinds[..kinds.len() / 2].contains(&fault.kind));
+
         if !adopt(faults, one, trial).await? && !adopt(faults, other, trial).await? {
-            break;
+            return Some(());
         }
     }
+}
+
+/// Zeller's ddmin: tries each chunk alone, then all but each chunk, and then smaller chunks.
+async fn shrink_by_chunks(faults: &mut Vec<Fault>, trial: &mut impl Trial) -> Option<()> {
     let mut parts = 2;
     'smaller: while faults.len() > 1 {
         let size = faults.len().div_ceil(parts);
         let chunks: Vec<Vec<Fault>> = faults.chunks(size).map(<[Fault]>::to_vec).collect();
+
         for chunk in &chunks {
             if adopt(faults, chunk.clone(), trial).await? {
                 parts = 2;
                 continue 'smaller;
             }
         }
+
+        // Of two chunks, each is the other's complement and was tried above.
         for chunk in chunks.iter().filter(|_| chunks.len() > 2) {
             let rest = faults
                 .iter()
@@ -72,6 +85,7 @@ async fn search(
                 continue 'smaller;
             }
         }
+
         if size == 1 {
             break;
         }
@@ -80,12 +94,16 @@ async fn search(
     Some(())
 }
 
-/// Workers' threads do not repeat. A set counts if it fails twice within three runs, so that what is reported fails again for its reader.
+/// Replaces `faults` by `fewer` if those still show the symptom, and returns whether it did.
+///
+/// The timing of a worker's threads differs from run to run. So a set counts only if it fails at once and again within
+/// two more runs, which makes it likely that the user can reproduce the report.
 async fn adopt(faults: &mut Vec<Fault>, fewer: Vec<Fault>, trial: &mut impl Trial) -> Option<bool> {
     let is_smaller = !fewer.is_empty() && fewer.len() < faults.len();
     let fails = is_smaller
         && trial.shows(&fewer).await?
         && (trial.shows(&fewer).await? || trial.shows(&fewer).await?);
+
     if fails {
         trial.shrunk(fewer.len());
         *faults = fewer;

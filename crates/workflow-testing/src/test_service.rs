@@ -16,7 +16,7 @@ use tonic::Status;
 
 const SERVICE: &str = "temporal.api.testservice.v1.TestService";
 
-/// Answers the calls of that service.
+/// Answers the calls of that service with a test server's clock, and forwards all others.
 pub struct TestService(pub Arc<TestClock>);
 
 impl std::fmt::Debug for TestService {
@@ -41,12 +41,12 @@ impl TestService {
             "LockTimeSkipping" => self.0.lock(),
             "UnlockTimeSkipping" => self.0.unlock(),
             "Sleep" => {
-                self.sleep_until(self.end_of(call.request()?)?, false)
-                    .await?
+                let end = self.end_of(call.request()?)?;
+                self.sleep_until(end, false).await?;
             }
             "UnlockTimeSkippingWithSleep" => {
-                self.sleep_until(self.end_of(call.request()?)?, true)
-                    .await?
+                let end = self.end_of(call.request()?)?;
+                self.sleep_until(end, true).await?;
             }
             "SleepUntil" => {
                 let end = call
@@ -58,11 +58,10 @@ impl TestService {
             }
             "GetCurrentTime" => {
                 let (seconds, nanos) = self.0.now().to_parts();
-                return Ok(GetCurrentTimeResponse {
+                let response = GetCurrentTimeResponse {
                     time: Some(prost_types::Timestamp { seconds, nanos }),
-                }
-                .encode_to_vec()
-                .into());
+                };
+                return Ok(response.encode_to_vec().into());
             }
             other => {
                 return Err(Status::unimplemented(format!(
@@ -70,20 +69,25 @@ impl TestService {
                 )));
             }
         }
+
+        // The responses of all other methods are empty messages.
         Ok(Bytes::new())
     }
 
+    /// When a sleep that begins now ends, by the test clock.
     fn end_of(&self, request: SleepRequest) -> Result<Timestamp, Status> {
         let duration = request.duration.unwrap_or_default();
         let ns = Timestamp::from_parts(duration.seconds, duration.nanos).as_nanos();
         if ns < 0 {
             return Err(Status::invalid_argument("duration must not be negative"));
         }
+
         Ok(Timestamp::from_nanos(
             self.0.now().as_nanos().saturating_add(ns),
         ))
     }
 
+    /// Waits until the test clock reaches `end`. With `unlocked`, one lock on time skipping is lifted until then.
     async fn sleep_until(&self, end: Timestamp, unlocked: bool) -> Result<(), Status> {
         self.0
             .sleep_until(end, unlocked)

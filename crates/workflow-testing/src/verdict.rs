@@ -1,4 +1,4 @@
-//! What is wrong in a run with faults, compared with two runs without.
+//! Finds what is wrong in a test run with faults, by comparing it with two runs without faults. Those are called *calm*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::difference::Expected;
 use crate::journal::{Observation, Workflow};
 use crate::payloads::{is_plain, shown};
 
-/// The kinds of findings. Within a family of workflows the first one explains the others.
+/// The kinds of findings, the gravest first. Within a family of workflows the gravest one explains the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Symptom {
     /// The code does not fit its own history.
@@ -23,7 +23,7 @@ pub enum Symptom {
     Result,
     /// An update had another result.
     Update,
-    /// It waits, and did not without faults.
+    /// It is open and idle, although it closed without faults.
     LeftOpen,
 }
 
@@ -38,13 +38,15 @@ pub struct Finding {
     pub text: String,
 }
 
-/// How a workflow has ended, and what it was told from outside.
+/// How a workflow has ended, and which calls it got from outside.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     /// None while it is open.
     status: Option<&'static str>,
+    /// The result of a completed workflow, or the message of a failed one.
     result: String,
-    /// A fault may let a signal reach another run, or change the order of two. Then another end is no mistake.
+    /// The masked [`calls`]. A fault may let a signal reach another run, or reorder two, and then the workflow may rightly
+    /// end differently.
     inputs: Vec<String>,
     /// The name and the result of each completed update, by its number among the accepted ones.
     updates: BTreeMap<usize, (String, String)>,
@@ -71,6 +73,7 @@ impl Outcome {
             }
             _ => (None, String::new()),
         };
+
         let inputs = calls(workflow)
             .iter()
             .map(|call| mask.apply(call))
@@ -84,18 +87,18 @@ impl Outcome {
     }
 }
 
-/// What a workflow was told from outside, in order.
+/// The signals, updates, cancellations and terminations that a workflow got, in order, each as a text.
 pub(crate) fn calls(workflow: &Workflow) -> Vec<String> {
     let call = |name: &str, input| {
-        format!(
-            "{name} {}",
-            if is_plain(input) {
-                shown(input)
-            } else {
-                String::new()
-            }
-        )
+        // Encrypted arguments differ from run to run.
+        let arguments = if is_plain(input) {
+            shown(input)
+        } else {
+            String::new()
+        };
+        format!("{name} {arguments}")
     };
+
     let calls = workflow.events().filter_map(|event| match event {
         A::WorkflowExecutionSignaledEventAttributes(a) => {
             Some(call(&a.signal_name, a.input.as_ref()))
@@ -113,8 +116,11 @@ pub(crate) fn calls(workflow: &Workflow) -> Vec<String> {
     calls.collect()
 }
 
+/// The name and the result of each completed update, by its number among the accepted ones.
 fn updates(workflow: &Workflow) -> BTreeMap<usize, (String, String)> {
-    let (mut accepted, mut count) = (BTreeMap::new(), 0);
+    let mut accepted = BTreeMap::new();
+    let mut count = 0;
+
     let completed = workflow.events().filter_map(|event| match event {
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
             count += 1;
@@ -147,19 +153,24 @@ struct Agreement {
 }
 
 impl Agreement {
+    /// `None` if the workflow got different calls in the two runs, so that its outcomes cannot be compared.
     fn of(one: Outcome, other: &Outcome) -> Option<Self> {
+        if one.inputs != other.inputs {
+            return None;
+        }
+
         let status = one.status.filter(|_| one.status == other.status);
-        let updates = one.updates.iter().filter_map(|(number, (_, result))| {
-            Some((
-                *number,
-                Expected::of(result, &other.updates.get(number)?.1)?,
-            ))
-        });
-        let (updates, result) = (
-            updates.collect(),
-            status.and_then(|_| Expected::of(&one.result, &other.result)),
-        );
-        (one.inputs == other.inputs).then_some(Self {
+        let result = status.and_then(|_| Expected::of(&one.result, &other.result));
+        let updates = one
+            .updates
+            .iter()
+            .filter_map(|(number, (_, result))| {
+                let (_, other_result) = other.updates.get(number)?;
+                Some((*number, Expected::of(result, other_result)?))
+            })
+            .collect();
+
+        Some(Self {
             inputs: one.inputs,
             status,
             result,
@@ -167,9 +178,13 @@ impl Agreement {
         })
     }
 
-    fn symptom_of_end(&self, now: &Outcome, workflow: &Workflow) -> Option<(Symptom, String)> {
-        let (result, calm_status) = (&now.result, self.status?);
-        match now.status {
+    /// How the end of a workflow differs from the agreed one, if it does.
+    fn symptom_of_end(&self, actual: &Outcome, workflow: &Workflow) -> Option<(Symptom, String)> {
+        let calm_status = self.status?;
+        let result = &actual.result;
+
+        match actual.status {
+            // A workflow that still has work to do may only have been slowed down by the faults.
             None => workflow.runs.last()?.is_idle().then(|| {
                 (
                     Symptom::LeftOpen,
@@ -177,33 +192,34 @@ impl Agreement {
                 )
             }),
             Some(status) if status != calm_status => {
-                let how = if result.is_empty() {
+                let details = if result.is_empty() {
                     String::new()
                 } else {
                     format!(" ({result})")
                 };
                 Some((
                     Symptom::Status,
-                    format!("differing status: {status}{how}, without faults {calm_status}"),
+                    format!("differing status: {status}{details}, without faults {calm_status}"),
                 ))
             }
             Some(_) => {
-                let (now, calm) = self.result.as_ref()?.difference(result)?;
+                let (actual, calm) = self.result.as_ref()?.difference(result)?;
                 Some((
                     Symptom::Result,
-                    format!("differing result: {now}, without faults {calm}"),
+                    format!("differing result: {actual}, without faults {calm}"),
                 ))
             }
         }
     }
 
-    fn symptom_of_updates(&self, now: &Outcome) -> Option<(Symptom, String)> {
-        now.updates.iter().find_map(|(number, (name, result))| {
-            let (now, calm) = self.updates.get(number)?.difference(result)?;
+    /// The first update whose result differs from the agreed one, if any does.
+    fn symptom_of_updates(&self, actual: &Outcome) -> Option<(Symptom, String)> {
+        actual.updates.iter().find_map(|(number, (name, result))| {
+            let (actual, calm) = self.updates.get(number)?.difference(result)?;
             Some((
                 Symptom::Update,
                 format!(
-                    "differing result of update {name} #{number}: {now}, without faults {calm}"
+                    "differing result of update {name} #{number}: {actual}, without faults {calm}"
                 ),
             ))
         })
@@ -218,7 +234,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// `may_differ`: the types whose outcomes are not compared.
+    /// The baseline of two calm runs. The outcomes of the workflow types in `may_differ` are not compared.
     #[must_use]
     pub fn of(
         first: &Observation,
@@ -229,14 +245,13 @@ impl Baseline {
         let compared = first
             .workflows
             .iter()
-            .filter(|(_, it)| !may_differ.contains(&it.workflow_type));
+            .filter(|(_, workflow)| !may_differ.contains(&workflow.workflow_type));
         let agreed = compared.filter_map(|(key, workflow)| {
+            let one = Outcome::of(workflow, &mask);
             let other = Outcome::of(second.workflows.get(key)?, &mask);
-            Some((
-                key.clone(),
-                Agreement::of(Outcome::of(workflow, &mask), &other)?,
-            ))
+            Some((key.clone(), Agreement::of(one, &other)?))
         });
+
         Self {
             workflows: agreed.collect(),
             mask,
@@ -246,54 +261,64 @@ impl Baseline {
     /// How many results of a run are compared: of workflows, and of updates.
     #[must_use]
     pub fn compared(&self, run: &Observation) -> (usize, usize) {
-        let pairs = run
-            .workflows
-            .iter()
-            .filter_map(|(key, workflow)| self.pair(run, key, workflow));
-        pairs.fold((0, 0), |(workflows, updates), (calm, now)| {
-            let own = now
+        let mut results = 0;
+        let mut updates = 0;
+
+        for (key, workflow) in &run.workflows {
+            let Some((calm, actual)) = self.comparable(run, key, workflow) else {
+                continue;
+            };
+            results += usize::from(calm.result.is_some() && actual.status.is_some());
+            updates += actual
                 .updates
                 .keys()
                 .filter(|number| calm.updates.contains_key(number))
                 .count();
-            (
-                workflows + usize::from(calm.result.is_some() && now.status.is_some()),
-                updates + own,
-            )
-        })
+        }
+        (results, updates)
     }
 
-    /// None if the workflow may end otherwise than without faults. After `fail` any may, since they can share data.
-    fn pair(
+    /// A workflow's agreed outcome and its actual one. `None` if it may rightly end otherwise than without faults.
+    fn comparable(
         &self,
         run: &Observation,
         key: &(String, usize),
         workflow: &Workflow,
     ) -> Option<(&Agreement, Outcome)> {
-        let (calm, now) = (self.workflows.get(key)?, Outcome::of(workflow, &self.mask));
-        (calm.inputs == now.inputs && run.faults.iter().all(|fault| fault.kind != Kind::Fail))
-            .then_some((calm, now))
+        let calm = self.workflows.get(key)?;
+        let actual = Outcome::of(workflow, &self.mask);
+
+        // After the fault `fail` any workflow may end differently, since workflows can share data.
+        let has_injected_failure = run.faults.iter().any(|fault| fault.kind == Kind::Fail);
+        if has_injected_failure || calm.inputs != actual.inputs {
+            return None;
+        }
+        Some((calm, actual))
     }
 
-    /// At most one for each family of workflows, the gravest first.
+    /// What is wrong in a run: at most one finding for each family of workflows, the gravest first.
     #[must_use]
     pub fn findings(&self, run: &Observation) -> Vec<Finding> {
-        let found = run.workflows.iter().filter_map(|(key, workflow)| {
-            self.symptom(run, key, workflow)
-                .map(|(symptom, text)| Finding {
+        let mut findings = Vec::new();
+        for (key, workflow) in &run.workflows {
+            if let Some((symptom, text)) = self.symptom(run, key, workflow) {
+                findings.push(Finding {
                     symptom,
                     workflow: key.clone(),
                     text,
-                })
-        });
-        let mut found: Vec<Finding> = found.collect();
+                });
+            }
+        }
+
         // A child has the longer name, and its result explains its parent's.
-        found.sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
+        findings
+            .sort_by_key(|finding| (finding.symptom, std::cmp::Reverse(finding.workflow.0.len())));
         let mut families = BTreeSet::new();
-        found.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
-        found
+        findings.retain(|finding| families.insert(family(&finding.workflow.0).to_owned()));
+        findings
     }
 
+    /// The gravest symptom of one workflow, with its description.
     fn symptom(
         &self,
         run: &Observation,
@@ -315,9 +340,10 @@ impl Baseline {
             }
             None => {}
         }
-        let (calm, now) = self.pair(run, key, workflow)?;
-        calm.symptom_of_end(&now, workflow)
-            .or_else(|| calm.symptom_of_updates(&now))
+
+        let (calm, actual) = self.comparable(run, key, workflow)?;
+        calm.symptom_of_end(&actual, workflow)
+            .or_else(|| calm.symptom_of_updates(&actual))
     }
 }
 

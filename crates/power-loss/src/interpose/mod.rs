@@ -13,8 +13,8 @@ use mainstay_base::Prng;
 
 use crate::scheduler;
 
-/// A run takes a fraction of a second. One that hangs is ended by SIGALRM.
-const SECONDS_MAX: u32 = 300;
+/// The timeout of a run, which normally takes a fraction of a second. One that hangs is ended by SIGALRM.
+const TIMEOUT_S: u32 = 300;
 
 /// Runs `test` with its threads under the scheduler, and ends the process: with status 0, or 1 at a panic.
 ///
@@ -26,13 +26,14 @@ pub fn simulate(random: Prng, test: impl FnOnce()) -> ! {
         exit(1);
     }));
     // SAFETY: it only sets a timer.
-    unsafe { libc::alarm(SECONDS_MAX) };
+    unsafe { libc::alarm(TIMEOUT_S) };
+
     scheduler::start(random);
     test();
     exit(0)
 }
 
-/// Without the destructors of static objects, which would wait for threads that are not scheduled any more.
+/// Ends the process without the destructors of static objects, which would wait for threads that are not scheduled any more.
 fn exit(status: i32) -> ! {
     // SAFETY: it may be called at any time.
     unsafe { libc::_exit(status) }

@@ -21,7 +21,7 @@ type Create =
     unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Routine, *mut c_void) -> c_int;
 type Join = unsafe extern "C" fn(pthread_t, *mut *mut c_void) -> c_int;
 
-/// The scheduler's numbers of threads.
+/// The scheduler's number of each thread that can still be joined, by its handle.
 static NUMBERS: Mutex<BTreeMap<pthread_t, usize>> = Mutex::new(BTreeMap::new());
 
 /// The C library's own definition of a function.
@@ -32,12 +32,14 @@ fn original(name: &CStr) -> *mut c_void {
     function
 }
 
+/// What a new thread needs: its number, and the routine and argument that `pthread_create` was given.
 struct Start {
     thread: usize,
     routine: Routine,
     argument: *mut c_void,
 }
 
+/// A thread that a scheduled thread starts is scheduled too.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_create(
     handle: *mut pthread_t,
@@ -52,19 +54,16 @@ unsafe extern "C" fn pthread_create(
         if scheduler::this_thread().is_none() {
             return create(handle, attributes, routine, argument);
         }
+
         let thread = scheduler::add_thread();
-        let result = create(
-            handle,
-            attributes,
-            run,
-            Box::into_raw(Box::new(Start {
-                thread,
-                routine,
-                argument,
-            }))
-            .cast(),
-        );
+        let start = Box::new(Start {
+            thread,
+            routine,
+            argument,
+        });
+        let result = create(handle, attributes, run, Box::into_raw(start).cast());
         assert_eq!(result, 0, "no thread can be started");
+
         NUMBERS
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -73,7 +72,8 @@ unsafe extern "C" fn pthread_create(
     }
 }
 
-/// Its destructor takes a thread off the scheduler.
+/// A thread-specific key whose destructor, [`leave`], takes a thread off the scheduler. Its value counts the rounds of
+/// destructors.
 static LEAVE: LazyLock<pthread_key_t> = LazyLock::new(|| {
     let mut key = 0;
     // SAFETY: `key` can be written.
@@ -82,8 +82,10 @@ static LEAVE: LazyLock<pthread_key_t> = LazyLock::new(|| {
     key
 });
 
+/// The routine of every scheduled thread that is started: it waits for its turn, and then runs the caller's routine.
+///
 /// # Safety
-/// `start` is a `Box<Start>` that nobody else has.
+/// `start` comes from `Box::<Start>::into_raw`, and is used nowhere else.
 unsafe extern "C" fn run(start: *mut c_void) -> *mut c_void {
     // SAFETY: the caller's promise; routine and argument were given to `pthread_create` together.
     unsafe {
@@ -92,6 +94,7 @@ unsafe extern "C" fn run(start: *mut c_void) -> *mut c_void {
             routine,
             argument,
         } = *Box::from_raw(start.cast());
+
         scheduler::enter(thread);
         libc::pthread_setspecific(*LEAVE, ptr::without_provenance(1));
         routine(argument)
@@ -118,11 +121,12 @@ unsafe extern "C" fn pthread_join(handle: pthread_t, result: *mut *mut c_void) -
     if let Some(thread) = thread {
         scheduler::switch(Some(Wait::Join(thread)));
     }
+
     // SAFETY: `Join` is that function's signature, and the arguments are the caller's.
     unsafe { transmute::<*mut c_void, Join>(original(c"pthread_join"))(handle, result) }
 }
 
-/// Defines a function that takes a lock by trying it.
+/// Defines a function that takes a lock by trying it, and lets other threads run while it is taken.
 macro_rules! lock {
     ($name:ident, $try:ident, $type:ty) => {
         #[unsafe(no_mangle)]
@@ -150,7 +154,7 @@ lock!(
     pthread_rwlock_t
 );
 
-/// For a thread that is not scheduled it returns at once, which POSIX allows as a spurious wake-up.
+/// Waits in the scheduler. For a thread that is not scheduled it returns at once, which POSIX allows as a spurious wake-up.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_cond_wait(
     condition: *mut pthread_cond_t,
@@ -164,7 +168,7 @@ unsafe extern "C" fn pthread_cond_wait(
     }
 }
 
-/// No time limit is ever reached: only the timer of periodic tasks has one, of seconds.
+/// Never times out. Only the timer of RocksDB's periodic tasks waits with a timeout, which is seconds long.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_cond_timedwait(
     condition: *mut pthread_cond_t,
@@ -187,11 +191,12 @@ extern "C" fn pthread_cond_broadcast(condition: *mut pthread_cond_t) -> c_int {
     0
 }
 
-/// Time passes only by being read.
+/// A simulated clock, which advances by ten microseconds each time it is read.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, _zone: *mut c_void) -> c_int {
     const MILLION: i64 = 1_000_000;
     static MICROSECONDS: AtomicI64 = AtomicI64::new(1_700_000_000 * MILLION);
+
     let now = MICROSECONDS.fetch_add(10, Ordering::Relaxed);
     // SAFETY: the caller gives a `timeval` to write to.
     unsafe {

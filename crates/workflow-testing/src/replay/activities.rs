@@ -1,4 +1,5 @@
-//! Which activities a worker has. No call tells, but each SDK lists them when it refuses a task of an unknown type.
+//! Finds out which activities a worker has registered. No call reports that, but each SDK lists them when it refuses a
+//! task of an unknown type.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,25 +17,27 @@ use tokio::time::{Instant, sleep};
 
 use super::{Run, StandIn};
 
+/// The activity type of the probe, which no worker has. It also serves as the probe's ids and encoding.
 const PROBE: &str = "MainstayReplayProbe";
 const PYTHON: &str = "temporal-python";
-/// These decode a payload before they call a dynamic activity, so one that cannot be decoded keeps it from running.
-const GUARDED: [&str; 2] = [PYTHON, "temporal-typescript"];
-/// What precedes the list: in Python and TypeScript, in Go, and in Java.
-const LISTS: [&str; 3] = [
+/// These SDKs decode a payload before they call a dynamic activity, so one that cannot be decoded keeps it from running.
+const GUARDED_SDKS: [&str; 2] = [PYTHON, "temporal-typescript"];
+/// What precedes the list of activities in a refusal: in Python and TypeScript, in Go, and in Java.
+const LIST_PREFIXES: [&str; 3] = [
     "available activities: ",
     "Supported types: ",
     "Known types are: ",
 ];
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a worker has to answer the probe.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a worker has an activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Registration {
-    /// It has, or it takes every type.
+    /// It has registered the activity, or accepts every type.
     Present,
-    /// It has not.
+    /// It has not registered the activity.
     Missing,
     /// It polls no activities of that task queue, or did not answer.
     Unpolled,
@@ -42,11 +45,15 @@ pub enum Registration {
     Unasked,
 }
 
+/// The state of the one probe that a task queue gets.
 #[derive(Debug, Default)]
 struct Queue {
+    /// The client name of the worker's SDK.
     sdk: String,
-    asked: Option<Instant>,
+    /// When the check first asked about an activity of this queue. The probe is not sent before.
+    asked_at: Option<Instant>,
     is_sent: bool,
+    /// The message with which the worker failed the probe. Empty if it completed the probe.
     refusal: Option<String>,
 }
 
@@ -55,7 +62,7 @@ struct Queue {
 pub(super) struct Registry(Mutex<BTreeMap<String, Queue>>);
 
 impl Registry {
-    /// Waits until the probe is wanted.
+    /// Answers a poll with the queue's probe, once the check wants it. Only one poll gets it; the others never return.
     pub(super) async fn poll(
         &self,
         request: PollActivityTaskQueueRequest,
@@ -63,12 +70,14 @@ impl Registry {
     ) -> PollActivityTaskQueueResponse {
         let name = request.task_queue.unwrap_or_default().name;
         lock(&self.0).entry(name.clone()).or_default().sdk = sdk.into();
-        let takes = |queue: &mut Queue| {
-            queue.asked.is_some() && !std::mem::replace(&mut queue.is_sent, true)
+
+        let claim_probe = |queue: &mut Queue| {
+            queue.asked_at.is_some() && !std::mem::replace(&mut queue.is_sent, true)
         };
-        while !lock(&self.0).get_mut(&name).is_some_and(takes) {
-            sleep(LOOK_EVERY).await;
+        while !lock(&self.0).get_mut(&name).is_some_and(claim_probe) {
+            sleep(RECHECK_INTERVAL).await;
         }
+
         let payload = Payload {
             metadata: [("encoding".into(), PROBE.into())].into(),
             ..Payload::default()
@@ -76,10 +85,9 @@ impl Registry {
         let undecodable = Some(Payloads {
             payloads: vec![payload],
         });
-        let (now, limit) = (
-            Some(SystemTime::now().into()),
-            ANSWER_WITHIN.try_into().ok(),
-        );
+        let now = Some(SystemTime::now().into());
+        let timeout = ANSWER_TIMEOUT.try_into().ok();
+
         PollActivityTaskQueueResponse {
             task_token: name.into(),
             workflow_namespace: request.namespace,
@@ -97,19 +105,20 @@ impl Registry {
             scheduled_time: now,
             current_attempt_scheduled_time: now,
             started_time: now,
-            schedule_to_close_timeout: limit,
-            start_to_close_timeout: limit,
+            schedule_to_close_timeout: timeout,
+            start_to_close_timeout: timeout,
             ..Default::default()
         }
     }
 
+    /// Records the worker's response to a probe, whose task token is the name of its queue.
     pub(super) fn answered(&self, token: &[u8], message: &str) {
         if let Some(queue) = lock(&self.0).get_mut(&*String::from_utf8_lossy(token)) {
             queue.refusal = Some(message.into());
         }
     }
 
-    /// None while the answer is awaited.
+    /// Whether the queue's worker has an activity. The first call releases the probe. `None` while its answer is awaited.
     fn look_up(
         &self,
         task_queue: &str,
@@ -120,20 +129,23 @@ impl Registry {
         let Some(queue) = queues.get_mut(task_queue) else {
             return Some(Registration::Unpolled);
         };
-        if !asks_any_sdk && !GUARDED.contains(&queue.sdk.as_str()) {
+        if !asks_any_sdk && !GUARDED_SDKS.contains(&queue.sdk.as_str()) {
             return Some(Registration::Unasked);
         }
-        let waited = queue.asked.get_or_insert_with(Instant::now).elapsed();
+
+        let waited = queue.asked_at.get_or_insert_with(Instant::now).elapsed();
         let Some(refusal) = &queue.refusal else {
-            return (waited > ANSWER_WITHIN).then_some(Registration::Unpolled);
+            return (waited > ANSWER_TIMEOUT).then_some(Registration::Unpolled);
         };
+
+        // A response without a list comes from a dynamic activity, which accepts every type.
         let has = |list: &str| {
             list.split(',')
                 .any(|name| name.trim_matches([' ', '"', '[', ']']) == activity_type)
         };
-        let is_present = LISTS
+        let is_present = LIST_PREFIXES
             .iter()
-            .find_map(|before| refusal.split_once(before))
+            .find_map(|prefix| refusal.split_once(prefix))
             .is_none_or(|(_, list)| has(list));
         Some(if is_present {
             Registration::Present
@@ -144,7 +156,8 @@ impl Registry {
 }
 
 impl StandIn {
-    /// Asks the worker once for each task queue. `asks_any_sdk`: also if a dynamic activity would be called.
+    /// Whether the worker of a task queue has an activity. The worker is asked once for each queue. With `asks_any_sdk`
+    /// it is asked even if that would call its dynamic activity.
     pub async fn registration(
         &self,
         task_queue: &str,
@@ -152,33 +165,30 @@ impl StandIn {
         asks_any_sdk: bool,
     ) -> Registration {
         loop {
-            if let Some(known) = self
-                .activities
-                .look_up(task_queue, activity_type, asks_any_sdk)
+            if let Some(registration) =
+                self.activities
+                    .look_up(task_queue, activity_type, asks_any_sdk)
             {
-                return known;
+                return registration;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(RECHECK_INTERVAL).await;
         }
     }
 }
 
 impl Run {
-    /// Task queue and type of each activity by its Scheduled event, and whether the run still waits for it.
+    /// The run's activities by the id of their Scheduled event: the task queue, the type, and whether the run still waits for it.
     #[must_use]
     pub fn activities(&self) -> BTreeMap<i64, (String, String, bool)> {
-        let (mut all, is_open) = (
-            BTreeMap::new(),
-            !self.history.ends_run(self.history.events().len()),
-        );
+        let is_open = !self.history.ends_run(self.history.events().len());
+        let mut activities = BTreeMap::new();
+
         for event in self.history.events() {
-            let ended = match &event.attributes {
+            let scheduled_event_id = match &event.attributes {
                 Some(A::ActivityTaskScheduledEventAttributes(a)) => {
-                    let (queue, kind) = (
-                        a.task_queue.clone().unwrap_or_default(),
-                        a.activity_type.clone().unwrap_or_default(),
-                    );
-                    all.insert(event.event_id, (queue.name, kind.name, is_open));
+                    let queue = a.task_queue.clone().unwrap_or_default();
+                    let kind = a.activity_type.clone().unwrap_or_default();
+                    activities.insert(event.event_id, (queue.name, kind.name, is_open));
                     continue;
                 }
                 Some(A::ActivityTaskCompletedEventAttributes(a)) => a.scheduled_event_id,
@@ -187,9 +197,12 @@ impl Run {
                 Some(A::ActivityTaskCanceledEventAttributes(a)) => a.scheduled_event_id,
                 _ => continue,
             };
-            all.entry(ended)
+
+            // The event has ended an activity.
+            activities
+                .entry(scheduled_event_id)
                 .and_modify(|(.., is_pending)| *is_pending = false);
         }
-        all
+        activities
     }
 }

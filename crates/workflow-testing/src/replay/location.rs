@@ -6,16 +6,19 @@ use mainstay_histories::History;
 
 use super::{NoAnswer, Run, StandIn, name_of};
 
+/// How many events a location names. An ellipsis stands for the others.
 const EVENTS_SHOWN: usize = 4;
 
 impl StandIn {
-    /// Bisects the tasks of a run that does not replay. Answers what the first failing one saw and did.
+    /// Finds the first task of a run that does not replay, by bisection, and describes the events that it saw and wrote.
     ///
     /// # Errors
     /// If the worker does not answer.
     pub async fn locate(&self, run: &Run) -> Result<String, NoAnswer> {
         let tasks = run.history.completed_tasks();
-        let (mut passed, mut failing) = (0, tasks.len());
+
+        let mut passed = 0;
+        let mut failing = tasks.len();
         while passed < failing {
             let middle = passed.midpoint(failing);
             match self.replay_by_query(run, tasks[middle]).await? {
@@ -23,42 +26,46 @@ impl StandIn {
                 None => passed = middle + 1,
             }
         }
-        // What no query finds was found with the whole history.
+
+        // If every query passes, the mismatch showed only with the whole history, and its place is not known exactly.
         let prefix = if failing == tasks.len() {
             "at or before"
         } else {
             "at"
         };
         let failing = failing.min(tasks.len().saturating_sub(1));
+
         let from = failing
             .checked_sub(1)
-            .map_or(0, |before| tasks[before].last);
-        let events = run
-            .history
-            .events()
-            .get(from..tasks.get(failing).map_or(0, |task| task.last))
-            .unwrap_or_default();
-        let of_task = [
-            E::WorkflowTaskScheduled,
-            E::WorkflowTaskStarted,
-            E::WorkflowTaskCompleted,
-            E::ActivityTaskStarted,
-        ];
-        let events = events
-            .iter()
-            .filter(|it| !of_task.contains(&it.event_type()) || Some(*it) == events.last());
-        let mut named: Vec<String> = events
-            .take(EVENTS_SHOWN + 1)
-            .map(|event| describe(&run.history, event))
-            .collect();
-        named
-            .iter_mut()
-            .skip(EVENTS_SHOWN)
-            .for_each(|more| *more = "…".into());
-        Ok(format!("{prefix}: {}", named.join(", ")))
+            .map_or(0, |previous| tasks[previous].last);
+        let to = tasks.get(failing).map_or(0, |task| task.last);
+        let events = run.history.events().get(from..to).unwrap_or_default();
+        Ok(format!("{prefix}: {}", describe_all(&run.history, events)))
     }
 }
 
+/// Lists the first of these events, without the routine ones of tasks. The last event is listed whatever its type.
+fn describe_all(history: &History, events: &[HistoryEvent]) -> String {
+    let routine = [
+        E::WorkflowTaskScheduled,
+        E::WorkflowTaskStarted,
+        E::WorkflowTaskCompleted,
+        E::ActivityTaskStarted,
+    ];
+    let mut descriptions: Vec<String> = events
+        .iter()
+        .filter(|event| !routine.contains(&event.event_type()) || Some(*event) == events.last())
+        .take(EVENTS_SHOWN + 1)
+        .map(|event| describe(history, event))
+        .collect();
+
+    if let Some(excess) = descriptions.get_mut(EVENTS_SHOWN) {
+        *excess = "…".into();
+    }
+    descriptions.join(", ")
+}
+
+/// An event's id, type and subject.
 fn describe(history: &History, event: &HistoryEvent) -> String {
     let subject = subject(history, event)
         .map(|name| format!(" ({name})"))
@@ -70,6 +77,7 @@ fn describe(history: &History, event: &HistoryEvent) -> String {
     )
 }
 
+/// The activity type, signal, update or child workflow type that an event is about.
 fn subject<'a>(history: &'a History, event: &'a HistoryEvent) -> Option<&'a str> {
     Some(match event.attributes.as_ref()? {
         A::ActivityTaskScheduledEventAttributes(a) => &a.activity_type.as_ref()?.name,
@@ -77,16 +85,14 @@ fn subject<'a>(history: &'a History, event: &'a HistoryEvent) -> Option<&'a str>
             let scheduled = history
                 .events()
                 .iter()
-                .find(|it| it.event_id == a.scheduled_event_id);
-            subject(
-                history,
-                scheduled.filter(|it| {
+                .find(|event| event.event_id == a.scheduled_event_id)
+                .filter(|event| {
                     matches!(
-                        it.attributes,
+                        event.attributes,
                         Some(A::ActivityTaskScheduledEventAttributes(_))
                     )
-                })?,
-            )?
+                })?;
+            subject(history, scheduled)?
         }
         A::WorkflowExecutionSignaledEventAttributes(a) => &a.signal_name,
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {

@@ -1,6 +1,7 @@
 //! The replay check: an unmodified worker gets recorded histories as tasks, and its answers show whether its code fits them.
 //!
-//! `probes` makes the tasks, `stand_in` gives them to the worker instead of a server, and this module judges the answers.
+//! Such a task is called a *probe*. `probes` makes them, `stand_in` gives them to the worker in place of a server, and
+//! this module judges the answers.
 //!
 //! (Rules: docs/internals/testing-workflows.md, "Replay check".)
 
@@ -33,9 +34,9 @@ const STACK_TRACE: &str = "__stack_trace";
 /// A recorded run.
 #[derive(Debug)]
 pub struct Run {
-    /// Its ids, from which code may make others.
+    /// Its workflow id and run id, from which the workflow's code may derive other ids.
     pub execution: WorkflowExecution,
-    /// Files need not say it.
+    /// Its namespace, if that is known. A history file need not name it.
     pub namespace: Option<String>,
     /// The task queue of the worker to ask, if that is not the one of the history.
     pub task_queue: Option<String>,
@@ -43,14 +44,14 @@ pub struct Run {
     pub history: History,
 }
 
-/// What came of the check of a run.
+/// The result of the check of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The code fits.
+    /// The code fits the history.
     Replays,
-    /// It fits, and would have completed the run with the first result instead of the second.
+    /// The code fits, but would have completed the run with the first result instead of the second.
     OtherResult(String, String),
-    /// It does not, and why.
+    /// The code does not fit, for this reason.
     Fails(String),
     /// No worker has completed a task of the run, so any code fits.
     NotBegun,
@@ -59,7 +60,7 @@ pub enum Verdict {
 }
 
 impl Run {
-    /// The task queue whose workers get it.
+    /// The task queue whose workers get the run's probes.
     #[must_use]
     pub fn task_queue(&self) -> &str {
         let recorded = self
@@ -71,7 +72,7 @@ impl Run {
         self.task_queue.as_deref().unwrap_or(recorded)
     }
 
-    /// What runs have in common that took the same way through the code: their type and commands.
+    /// The run's workflow type and commands as a text. Runs that took the same path through the code have the same shape.
     #[must_use]
     pub fn shape(&self) -> String {
         let commands = self
@@ -85,6 +86,7 @@ impl Run {
             }
             _ => event.event_type.to_string(),
         });
+
         [self.history.workflow_type().to_owned()]
             .into_iter()
             .chain(words)
@@ -92,19 +94,22 @@ impl Run {
             .join(" ")
     }
 
-    /// The deployment and build that the run is pinned to.
+    /// The deployment and build that the run is pinned to, according to its last completed task.
     fn pinned(&self) -> Option<(&str, &str)> {
-        let last = self
-            .history
-            .events()
-            .iter()
-            .rev()
-            .find_map(|event| match &event.attributes {
-                Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => Some(a),
-                _ => None,
-            });
-        let version = last
-            .filter(|last| last.versioning_behavior() == VersioningBehavior::Pinned)?
+        let last_completion =
+            self.history
+                .events()
+                .iter()
+                .rev()
+                .find_map(|event| match &event.attributes {
+                    Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => Some(a),
+                    _ => None,
+                });
+
+        let version = last_completion
+            .filter(|last_completion| {
+                last_completion.versioning_behavior() == VersioningBehavior::Pinned
+            })?
             .deployment_version
             .as_ref()?;
         Some((&version.deployment_name, &version.build_id))
@@ -112,7 +117,8 @@ impl Run {
 }
 
 impl StandIn {
-    /// Sends the probes one after the other, until one fails. `queries_only`: just a query, with which no code can have effects.
+    /// Checks a run: sends its probes one after the other, until one fails. With `queries_only` the worker gets just a
+    /// query, in which workflow code can have no effects.
     ///
     /// # Errors
     /// If the worker does not answer.
@@ -121,32 +127,25 @@ impl StandIn {
         let Some(last) = tasks.last() else {
             return Ok(Verdict::NotBegun);
         };
-        if let (Some(pinned), Some(own)) = (run.pinned(), self.version_of(run.task_queue()))
-            && pinned != (&own.0, &own.1)
+
+        if let Some(pinned) = run.pinned()
+            && let Some((deployment, build_id)) = self.version_of(run.task_queue())
+            && pinned != (&deployment, &build_id)
         {
             return Ok(Verdict::Pinned);
         }
+
         // A query leaves the run in the worker's cache, so the only task that may follow it is one that goes on from there.
         let waiting = probes::last_waiting(&run.history, &tasks).filter(|_| !queries_only);
-        if let Some(task) = waiting {
-            if let Some(message) = self.replay_by_query(run, task).await? {
-                return Ok(Verdict::Fails(message));
-            }
-            match self.ask(run, probes::idle_task(run, task)).await? {
-                ProbeResponse::Failed(message) => return Ok(Verdict::Fails(message)),
-                ProbeResponse::Commands(commands, _) if !commands.is_empty() => {
-                    return Ok(Verdict::Fails(format!(
-                        "the code goes on with {} where the history does not",
-                        named(&commands)
-                    )));
-                }
-                _ => {}
-            }
+        if let Some(task) = waiting
+            && let Some(message) = self.check_waiting(run, task).await?
+        {
+            return Ok(Verdict::Fails(message));
         }
-        let (mut verdict, mut is_covered) = (
-            Verdict::Replays,
-            waiting.is_some_and(|task| task.last == last.last),
-        );
+
+        // The history is covered once the probes have compared all of its commands.
+        let mut is_covered = waiting.is_some_and(|task| task.last == last.last);
+        let mut verdict = Verdict::Replays;
         if let Some(probe) = probes::closing_task(run, &tasks).filter(|_| !queries_only) {
             verdict = match self.ask(run, probe).await? {
                 ProbeResponse::Failed(message) => Verdict::Fails(message),
@@ -159,23 +158,43 @@ impl StandIn {
                     // In a task that only closes the run, a replay has nothing more to compare.
                     let follows_waiting = tasks.iter().rev().nth(1).map(|task| task.last)
                         == waiting.map(|task| task.last);
-                    is_covered =
-                        follows_waiting && last.last == last.completed + 1 && commands.len() == 1;
+                    let only_closes = last.last == last.completed + 1 && commands.len() == 1;
+                    is_covered = follows_waiting && only_closes;
                     compare(&run.history, *last, &commands)
                 }
                 ProbeResponse::Result(_) => Verdict::Replays,
             };
         }
+
         if is_covered || matches!(verdict, Verdict::Fails(_)) {
             return Ok(verdict);
         }
-        Ok(self
-            .replay_by_query(run, *last)
-            .await?
-            .map_or(verdict, Verdict::Fails))
+
+        let failure = self.replay_by_query(run, *last).await?;
+        Ok(failure.map_or(verdict, Verdict::Fails))
     }
 
-    /// Answers why the history up to a task does not replay, if it does not.
+    /// Checks that the history replays up to a task, and that the code then waits as the run did. Returns why not.
+    async fn check_waiting(
+        &self,
+        run: &Run,
+        task: CompletedTask,
+    ) -> Result<Option<String>, NoAnswer> {
+        if let Some(message) = self.replay_by_query(run, task).await? {
+            return Ok(Some(message));
+        }
+
+        Ok(match self.ask(run, probes::idle_task(run, task)).await? {
+            ProbeResponse::Failed(message) => Some(message),
+            ProbeResponse::Commands(commands, _) if !commands.is_empty() => Some(format!(
+                "the code goes on with {} where the history does not",
+                describe_commands(&commands)
+            )),
+            _ => None,
+        })
+    }
+
+    /// Returns why the history up to a task does not replay, if it does not.
     async fn replay_by_query(
         &self,
         run: &Run,
@@ -191,6 +210,7 @@ impl StandIn {
                 },
             )
         };
+
         let mut failure = ask().await?.err();
         // The worker still had a longer history of this run from another file, and has dropped it now.
         if failure
@@ -199,16 +219,18 @@ impl StandIn {
         {
             failure = ask().await?.err();
         }
-        Ok(failure.filter(|message| {
-            is_nondeterminism(message)
-                || !message
-                    .to_lowercase()
-                    .replace('_', " ")
-                    .contains("stack trace")
-        }))
+
+        // An SDK whose stack trace query is switched off says so only after a successful replay.
+        let is_about_query = |message: &str| {
+            message
+                .to_lowercase()
+                .replace('_', " ")
+                .contains("stack trace")
+        };
+        Ok(failure.filter(|message| is_nondeterminism(message) || !is_about_query(message)))
     }
 
-    /// Asks a query of the run as it was behind a task. The inner error is the worker's.
+    /// Sends a query to the run as it was after a task. The inner error is the worker's message.
     ///
     /// # Errors
     /// If the worker does not answer.
@@ -218,19 +240,16 @@ impl StandIn {
         task: CompletedTask,
         query: WorkflowQuery,
     ) -> Result<Result<Option<Payloads>, String>, NoAnswer> {
-        Ok(
-            match self.ask(run, probes::query(run, task, query)).await? {
-                ProbeResponse::Result(result) => Ok(result),
-                ProbeResponse::Failed(message) => Err(message),
-                ProbeResponse::Commands(..) => {
-                    Err("the worker answered a query with commands".into())
-                }
-            },
-        )
+        let response = self.ask(run, probes::query(run, task, query)).await?;
+        Ok(match response {
+            ProbeResponse::Result(result) => Ok(result),
+            ProbeResponse::Failed(message) => Err(message),
+            ProbeResponse::Commands(..) => Err("the worker answered a query with commands".into()),
+        })
     }
 }
 
-/// The event that a command writes. None for those that workers add by themselves.
+/// The type of the event that a command writes. `None` for the commands that SDKs add by themselves.
 fn event_of(command: &Command) -> Option<EventType> {
     use {CommandType as C, EventType as E};
     Some(match command.command_type() {
@@ -255,11 +274,13 @@ fn event_of(command: &Command) -> Option<EventType> {
     })
 }
 
+/// An event type as Temporal's tools print it, such as `TimerStarted`.
 fn name_of(kind: EventType) -> String {
     mainstay_api::camel(kind.as_str_name().trim_start_matches("EVENT_TYPE_"))
 }
 
-fn named(commands: &[Command]) -> String {
+/// Lists commands for a message: activities by their type, and all others by the type of the command.
+fn describe_commands(commands: &[Command]) -> String {
     let name = |command: &Command| match &command.attributes {
         Some(Commanded::ScheduleActivityTaskCommandAttributes(a)) => {
             format!(
@@ -274,6 +295,7 @@ fn named(commands: &[Command]) -> String {
                 .trim_start_matches("COMMAND_TYPE_"),
         ),
     };
+
     if commands.is_empty() {
         "no command".into()
     } else {
@@ -281,7 +303,8 @@ fn named(commands: &[Command]) -> String {
     }
 }
 
-/// A task that is not replayed takes the new branch of a patch, and follows the flags of today's SDK. A replay would follow the history.
+/// Whether the commands of a repeated task may rightly differ from the history. A task that is not replayed takes the
+/// new branch of a patch, which records a marker, and follows the flags of today's SDK. A replay would follow the history.
 fn took_other_branch(
     history: &History,
     task: CompletedTask,
@@ -298,25 +321,27 @@ fn took_other_branch(
         }
         _ => WorkflowTaskCompletedMetadata::default(),
     };
+
     let differ = |now: &[u32], then: &[u32]| BTreeSet::from_iter(now) != BTreeSet::from_iter(then);
-    commands
+    let has_marker = commands
         .iter()
-        .any(|command| command.command_type() == CommandType::RecordMarker)
+        .any(|command| command.command_type() == CommandType::RecordMarker);
+    has_marker
         || differ(&flags.lang_used_flags, &recorded.lang_used_flags)
         || differ(&flags.core_used_flags, &recorded.core_used_flags)
 }
 
 /// Compares the commands of a run's last task with the events that it had written.
 fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verdict {
-    let recorded = (task.completed + 1..=task.last).map(|id| history.kind(id));
-    let recorded: Vec<EventType> = recorded
+    let recorded: Vec<EventType> = (task.completed + 1..=task.last)
+        .map(|id| history.kind(id))
         .filter(|kind| *kind != EventType::WorkflowExecutionUpdateCompleted)
         .collect();
-    if !commands
+    let fits = commands
         .iter()
         .filter_map(event_of)
-        .eq(recorded.iter().copied())
-    {
+        .eq(recorded.iter().copied());
+    if !fits {
         let recorded = recorded
             .into_iter()
             .map(name_of)
@@ -324,27 +349,26 @@ fn compare(history: &History, task: CompletedTask, commands: &[Command]) -> Verd
             .join(", ");
         return Verdict::Fails(format!(
             "the code's last task has {} where the history has {recorded}",
-            named(commands)
+            describe_commands(commands)
         ));
     }
-    let then = history
+
+    let last_event = history
         .events()
         .get(task.last - 1)
         .and_then(|event| event.attributes.as_ref());
-    match (
-        then,
-        commands
-            .last()
-            .and_then(|command| command.attributes.as_ref()),
-    ) {
-        (
-            Some(Attributes::WorkflowExecutionCompletedEventAttributes(then)),
-            Some(Commanded::CompleteWorkflowExecutionCommandAttributes(now)),
-        ) if is_plain(then.result.as_ref())
-            && shown(then.result.as_ref()) != shown(now.result.as_ref()) =>
-        {
-            Verdict::OtherResult(shown(now.result.as_ref()), shown(then.result.as_ref()))
+    let last_command = commands
+        .last()
+        .and_then(|command| command.attributes.as_ref());
+    if let Some(Attributes::WorkflowExecutionCompletedEventAttributes(event)) = last_event
+        && let Some(Commanded::CompleteWorkflowExecutionCommandAttributes(command)) = last_command
+        && is_plain(event.result.as_ref())
+    {
+        let recorded_result = shown(event.result.as_ref());
+        let replayed_result = shown(command.result.as_ref());
+        if replayed_result != recorded_result {
+            return Verdict::OtherResult(replayed_result, recorded_result);
         }
-        _ => Verdict::Replays,
     }
+    Verdict::Replays
 }

@@ -23,11 +23,12 @@ use super::{Run, StandIn, Verdict};
 use crate::difference::{self, Expected};
 use crate::journal::read_history;
 
-/// The first task has started, and must not time out meanwhile.
-const REPLAY_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How long a replay may take. The workflow's first task has started already, and must not time out meanwhile.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a poll that waits for a probe checks whether a first task was released.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The interceptor, in front of [`Chaos`].
+/// The interceptor that injects this fault. It stands in front of [`Chaos`].
 pub struct Restart<R> {
     chaos: Arc<Chaos<R>>,
     stand_in: Arc<StandIn>,
@@ -35,20 +36,22 @@ pub struct Restart<R> {
     queues: Mutex<BTreeMap<(String, String), Queue>>,
 }
 
+/// The replays on one task queue.
 #[derive(Default)]
 struct Queue {
+    /// How many replays are in progress. Meanwhile, polls get their probes and no new tasks.
     replaying: usize,
-    /// The first tasks whose replays are over.
+    /// The encoded first tasks whose replays are over, and which the next polls get.
     released: Vec<Bytes>,
 }
 
 impl<R: Runtime> Restart<R> {
-    /// `chaos` decides where it strikes.
+    /// `chaos` decides which workflows the fault strikes.
     #[must_use]
     pub fn new(chaos: Arc<Chaos<R>>) -> Self {
         Self {
             chaos,
-            stand_in: Arc::new(StandIn::new(REPLAY_WITHIN)),
+            stand_in: Arc::new(StandIn::new(REPLAY_TIMEOUT)),
             queues: Mutex::default(),
         }
     }
@@ -57,27 +60,33 @@ impl<R: Runtime> Restart<R> {
         change(lock(&self.queues).entry(key.clone()).or_default())
     }
 
+    /// Answers a poll with a released first task, with a probe of a replay in progress, or else with the server's next task.
     async fn poll(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let request: PollWorkflowTaskQueueRequest = call.request()?;
         let key = (
             request.namespace.clone(),
             request.task_queue.clone().unwrap_or_default().name,
         );
+
         loop {
             match self.with_queue(&key, |queue| (queue.released.pop(), queue.replaying)) {
                 (Some(task), _) => return Ok(task),
                 (None, 0) => break,
                 (None, _) => {}
             }
-            if let Ok(probe) = timeout(LOOK_EVERY, self.stand_in.poll(request.clone(), &next)).await
-            {
+
+            let probe = self.stand_in.poll(request.clone(), &next);
+            if let Ok(probe) = timeout(RECHECK_INTERVAL, probe).await {
                 return Ok(probe.encode_to_vec().into());
             }
         }
+
         let task = next.forward(call).await?;
         let Some((workflow, run)) = self.earlier_run(&task, &key.1) else {
             return Ok(task);
         };
+
+        // Hold the task back until the replay is over. The empty response makes the worker poll again, for the probes.
         self.with_queue(&key, |queue| queue.replaying += 1);
         R::spawn_supervised("replay in a new process", async move {
             if let Some(message) = self.replay(&run).await {
@@ -95,41 +104,44 @@ impl<R: Runtime> Restart<R> {
         Ok(Bytes::new())
     }
 
+    /// If the fault strikes this task: the name of its workflow, and that workflow's run from the test run without
+    /// faults. Only first tasks are struck.
     fn earlier_run(&self, task: &Bytes, task_queue: &str) -> Option<(String, Run)> {
         let task = PollWorkflowTaskQueueResponse::decode(task.clone())
             .ok()
-            .filter(|it| it.previous_started_event_id == 0)?;
+            .filter(|task| task.previous_started_event_id == 0)?;
         let (workflow, file) = self.chaos.restart(&task.workflow_execution?.run_id)?;
         let history = read_history(file)?;
+
         let execution = WorkflowExecution {
             workflow_id: history.started().workflow_id.clone(),
             run_id: history.run_id().into(),
         };
-        Some((
-            workflow,
-            Run {
-                execution,
-                namespace: None,
-                task_queue: Some(task_queue.into()),
-                history,
-            },
-        ))
+        let run = Run {
+            execution,
+            namespace: None,
+            task_queue: Some(task_queue.into()),
+            history,
+        };
+        Some((workflow, run))
     }
 
-    /// Answers what is wrong. A result may name the worker's task queue, which tests often generate.
+    /// Replays a run at the worker, and returns what is wrong. A replay that times out shows nothing.
     async fn replay(&self, run: &Run) -> Option<String> {
-        match timeout(REPLAY_WITHIN, self.stand_in.check(run, false))
-            .await
-            .ok()?
-            .ok()?
-        {
+        let check = self.stand_in.check(run, false);
+        let verdict = timeout(REPLAY_TIMEOUT, check).await.ok()?.ok()?;
+
+        match verdict {
             Verdict::Fails(message) if !is_deadlock(&message) => {
                 Some(format!("in a new process: {message}"))
             }
-            Verdict::OtherResult(now, then) if Expected::of(&then, &now).is_none() => {
-                let (now, then) = difference::between(&now, &then)?;
+            // Results may differ in ids: one may name the worker's task queue, which tests often generate.
+            Verdict::OtherResult(replayed, recorded)
+                if Expected::of(&recorded, &replayed).is_none() =>
+            {
+                let (replayed, recorded) = difference::between(&replayed, &recorded)?;
                 Some(format!(
-                    "in a new process the history replays to {now}, instead of {then}"
+                    "in a new process the history replays to {replayed}, instead of {recorded}"
                 ))
             }
             _ => None,

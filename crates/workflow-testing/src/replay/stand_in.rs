@@ -24,18 +24,22 @@ use tonic::Status;
 use super::activities::Registry;
 use super::{Run, probes};
 
+/// The task tokens of probes begin with this, which tells them from the server's.
 const TOKEN_PREFIX: &str = "replay check ";
-const POLL_MAX: Duration = Duration::from_secs(60);
+const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// A worker may give up a poll just as it is answered, and counts on a server to send the task again. The wait doubles.
+/// How long a probe may be unanswered before it is offered again; the wait doubles each time. A worker may give up a
+/// poll just as it is answered, and counts on a server to send the task again.
 const REDELIVER_AFTER: Duration = Duration::from_secs(1);
 
-/// What a worker said to a probe.
+/// A worker's response to a probe.
 #[derive(Debug)]
 pub(super) enum ProbeResponse {
+    /// The result of a query.
     Result(Option<Payloads>),
-    /// With the SDK's flags that it has used for the first time in the run.
+    /// The commands of a completed task, with the SDK's flags that it has used for the first time in the run.
     Commands(Vec<Command>, WorkflowTaskCompletedMetadata),
+    /// The message of a failed query or task.
     Failed(String),
 }
 
@@ -46,26 +50,29 @@ pub struct NoAnswer;
 /// The interceptor of a replay check.
 #[derive(Debug)]
 pub struct StandIn {
-    answer_within: Duration,
+    answer_timeout: Duration,
     state: Mutex<State>,
     pub(super) activities: Registry,
 }
 
 #[derive(Debug, Default)]
 struct State {
+    /// By the name of the task queue.
     queues: BTreeMap<String, Queue>,
-    /// By token.
+    /// The unanswered probes, by their task token.
     probes: BTreeMap<Bytes, Probe>,
     last_token: u64,
 }
 
 #[derive(Debug)]
 struct Queue {
-    /// The tokens of the probes that wait, and a permit for each.
+    /// The tokens of the probes that wait for a poll, the oldest last.
     waiting: Vec<Bytes>,
+    /// One permit for each waiting probe.
     permits: Arc<Semaphore>,
-    /// Of its worker, once that has polled.
+    /// The worker's namespace, once it has polled.
     namespace: Option<String>,
+    /// The worker's deployment and build, if it is versioned.
     version: Option<(String, String)>,
 }
 
@@ -76,6 +83,7 @@ struct Probe {
 }
 
 impl Queue {
+    /// Lets a probe wait for the next poll, unless it waits already.
     fn offer(&mut self, token: &Bytes) {
         if !self.waiting.contains(token) {
             self.waiting.insert(0, token.clone());
@@ -85,6 +93,7 @@ impl Queue {
 }
 
 impl State {
+    /// The queue of this name, which is created at its first use.
     fn queue(&mut self, name: &str) -> &mut Queue {
         let new = || Queue {
             waiting: Vec::new(),
@@ -97,11 +106,11 @@ impl State {
 }
 
 impl StandIn {
-    /// A probe is given up after this time.
+    /// A probe that the worker has not answered after `answer_timeout` is given up.
     #[must_use]
-    pub fn new(answer_within: Duration) -> Self {
+    pub fn new(answer_timeout: Duration) -> Self {
         Self {
-            answer_within,
+            answer_timeout,
             state: Mutex::default(),
             activities: Registry::default(),
         }
@@ -123,6 +132,7 @@ impl StandIn {
         lock(&self.state).queue(queue).version.clone()
     }
 
+    /// Gives a probe to the worker of the run's task queue, and waits for its response.
     pub(super) async fn ask(
         &self,
         run: &Run,
@@ -133,6 +143,7 @@ impl StandIn {
         if let Some(namespace) = namespace {
             probes::move_to_namespace(&mut task, run, &namespace);
         }
+
         let (answer, mut answered) = oneshot::channel();
         let token = {
             let mut state = lock(&self.state);
@@ -142,6 +153,7 @@ impl StandIn {
             state.probes.insert(token.clone(), Probe { task, answer });
             token
         };
+
         let delivering = async {
             let mut backoff = Backoff::new(REDELIVER_AFTER, Duration::MAX);
             loop {
@@ -151,28 +163,25 @@ impl StandIn {
                 }
             }
         };
-        timeout(self.answer_within, delivering)
+        timeout(self.answer_timeout, delivering)
             .await
             .map_err(|_| NoAnswer)?
             .map_err(|_| NoAnswer)
     }
 
+    /// Handles a worker's call. What concerns no probe and is no poll goes on to the server.
     async fn answer(self: Arc<Self>, call: RawCall, next: Next) -> Result<Bytes, Status> {
         let (token, answer) = match call.workflow_method().unwrap_or_default() {
             "PollWorkflowTaskQueue" => {
-                return Ok(self
-                    .poll(call.request()?, &next)
-                    .await
-                    .encode_to_vec()
-                    .into());
+                let task = self.poll(call.request()?, &next).await;
+                return Ok(task.encode_to_vec().into());
             }
             "PollActivityTaskQueue" => {
                 let task = self.activities.poll(call.request()?, next.client_name());
-                return Ok(timeout(next.poll_timeout(POLL_MAX), task)
+                let task = timeout(next.poll_timeout(POLL_TIMEOUT_MAX), task)
                     .await
-                    .unwrap_or_default()
-                    .encode_to_vec()
-                    .into());
+                    .unwrap_or_default();
+                return Ok(task.encode_to_vec().into());
             }
             "RespondActivityTaskFailed" => {
                 let request: RespondActivityTaskFailedRequest = call.request()?;
@@ -183,26 +192,21 @@ impl StandIn {
                 return Ok(Bytes::new());
             }
             "RespondActivityTaskCompleted" => {
-                self.activities.answered(
-                    &call
-                        .request::<RespondActivityTaskCompletedRequest>()?
-                        .task_token,
-                    "",
-                );
+                let request: RespondActivityTaskCompletedRequest = call.request()?;
+                self.activities.answered(&request.task_token, "");
                 return Ok(Bytes::new());
             }
             "PollNexusTaskQueue" => {
-                sleep(next.poll_timeout(POLL_MAX)).await;
+                sleep(next.poll_timeout(POLL_TIMEOUT_MAX)).await;
                 return Ok(Bytes::new());
             }
             "GetWorkflowExecutionHistory" => match self.history(&call.request()?) {
                 Some(history) => {
-                    return Ok(GetWorkflowExecutionHistoryResponse {
+                    let response = GetWorkflowExecutionHistoryResponse {
                         history: Some(history),
                         ..Default::default()
-                    }
-                    .encode_to_vec()
-                    .into());
+                    };
+                    return Ok(response.encode_to_vec().into());
                 }
                 None => return next.forward(call).await,
             },
@@ -211,45 +215,50 @@ impl StandIn {
                 None => return next.forward(call).await,
             },
         };
+
         if !token.starts_with(TOKEN_PREFIX.as_bytes()) {
             return next.forward(call).await;
         }
+
         if let Some(probe) = lock(&self.state).probes.remove(&token) {
             let _given_up = probe.answer.send(answer);
         }
+
         // This makes SDKs drop the run from their cache, so that they replay it for the next probe.
         Err(Status::not_found("Workflow task not found."))
     }
 
+    /// Answers a poll for workflow tasks with the oldest waiting probe, or with no task when the poll's time is up.
     pub(super) async fn poll(
         &self,
         request: PollWorkflowTaskQueueRequest,
         next: &Next,
     ) -> PollWorkflowTaskQueueResponse {
-        let (queue, wait) = (
-            request.task_queue.unwrap_or_default(),
-            next.poll_timeout(POLL_MAX),
-        );
+        let queue = request.task_queue.unwrap_or_default();
+        let wait = next.poll_timeout(POLL_TIMEOUT_MAX);
         if queue.kind() == TaskQueueKind::Sticky {
             sleep(wait).await;
             return PollWorkflowTaskQueueResponse::default();
         }
+
         let permits = {
             let mut state = lock(&self.state);
-            let own = state.queue(&queue.name);
-            let options = request
+            let polled = state.queue(&queue.name);
+            polled.namespace = Some(request.namespace);
+            polled.version = request
                 .deployment_options
-                .filter(|it| it.worker_versioning_mode() == WorkerVersioningMode::Versioned);
-            (own.namespace, own.version) = (
-                Some(request.namespace),
-                options.map(|it| (it.deployment_name, it.build_id)),
-            );
-            Arc::clone(&own.permits)
+                .filter(|options| {
+                    options.worker_versioning_mode() == WorkerVersioningMode::Versioned
+                })
+                .map(|options| (options.deployment_name, options.build_id));
+            Arc::clone(&polled.permits)
         };
+
         let Ok(Ok(permit)) = timeout(wait, permits.acquire()).await else {
             return PollWorkflowTaskQueueResponse::default();
         };
         permit.forget();
+
         let mut state = lock(&self.state);
         let token = state.queue(&queue.name).waiting.pop().unwrap_or_default();
         state
@@ -259,7 +268,7 @@ impl StandIn {
             .unwrap_or_default()
     }
 
-    /// A worker may ask for the history of a task that it has.
+    /// The history of an unanswered probe, which a worker may ask for again.
     fn history(&self, request: &GetWorkflowExecutionHistoryRequest) -> Option<RawHistory> {
         let state = lock(&self.state);
         state
@@ -272,7 +281,7 @@ impl StandIn {
     }
 }
 
-/// The token and the content of an answer to a workflow task or a query.
+/// The task token and the content of a response to a workflow task or a query. `None` for any other call.
 fn response_of(call: &RawCall) -> Result<Option<(Bytes, ProbeResponse)>, Status> {
     Ok(Some(match call.workflow_method().unwrap_or_default() {
         "RespondQueryTaskCompleted" => {
@@ -304,6 +313,7 @@ fn response_of(call: &RawCall) -> Result<Option<(Bytes, ProbeResponse)>, Status>
     }))
 }
 
+/// A failure's message, followed by those of its causes.
 fn with_causes(failure: &Failure) -> String {
     let causes =
         std::iter::successors(failure.cause.as_deref(), |failure| failure.cause.as_deref());
