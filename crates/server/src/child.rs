@@ -1,4 +1,5 @@
-//! A user's command that runs against a server of ours: in a process group of its own, so that nothing of it is left behind.
+//! Runs a user's command, such as a test suite or a worker, against a server that this process has started. The command
+//! gets its own process group, so that everything it starts can be killed with it.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,11 +12,21 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(1);
+/// How often to check whether the process has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time between SIGTERM and SIGKILL.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The most bytes of output that an error message quotes.
 const TAIL_BYTES: u64 = 8 << 10;
+/// The most lines of output that an error message quotes.
 const TAIL_LINES: usize = 20;
+/// The prefixes of the variables that configure the connection to another server.
+const CONNECTION_VARIABLES: [&str; 4] = [
+    "TEMPORAL_API_KEY",
+    "TEMPORAL_TLS",
+    "TEMPORAL_PROFILE",
+    "TEMPORAL_GRPC_META",
+];
 
 /// Why the user's command did not start.
 #[derive(Debug, thiserror::Error)]
@@ -28,29 +39,25 @@ pub enum SpawnError {
     Failed { program: String, source: io::Error },
 }
 
-/// Dropping it ends the process and all that it has started.
+/// A running command. Dropping it kills its process group, and blocks for up to [`GRACE_PERIOD`].
 pub struct Child {
     process: process::Child,
+    /// The file that receives stdout and stderr.
     output: File,
 }
 
-/// The command, told of this server alone: credentials and profiles that are meant for another are taken out of its environment.
+/// Prepares the command `words` to connect to `server`. Credentials and profiles for other servers are removed from its
+/// environment.
 pub fn command(words: &[OsString], server: SocketAddr) -> Command {
     let mut command = Command::new(words.first().cloned().unwrap_or_default());
-    let of_connection = [
-        "TEMPORAL_API_KEY",
-        "TEMPORAL_TLS",
-        "TEMPORAL_PROFILE",
-        "TEMPORAL_GRPC_META",
-    ];
+
     for (name, _) in std::env::vars_os() {
-        if of_connection
-            .iter()
-            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
-        {
+        let has_prefix = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        if CONNECTION_VARIABLES.iter().any(has_prefix) {
             command.env_remove(name);
         }
     }
+
     command
         .args(words.iter().skip(1))
         .env("TEMPORAL_ADDRESS", server.to_string())
@@ -58,9 +65,9 @@ pub fn command(words: &[OsString], server: SocketAddr) -> Command {
     command
 }
 
-/// Words as a shell takes them.
+/// Joins words into a command line that a shell splits into the same words.
 pub fn quoted(words: &[OsString]) -> String {
-    let one = |word: &OsString| {
+    let quote = |word: &OsString| {
         let word = word.to_string_lossy();
         let is_plain = !word.is_empty()
             && word
@@ -72,11 +79,12 @@ pub fn quoted(words: &[OsString]) -> String {
             format!("'{}'", word.replace('\'', r"'\''"))
         }
     };
-    words.iter().map(one).collect::<Vec<_>>().join(" ")
+
+    words.iter().map(quote).collect::<Vec<_>>().join(" ")
 }
 
 impl Child {
-    /// `output` gets stdout and stderr, and must be readable.
+    /// Starts the command. Its stdout and stderr go to `output`, which must also be open for reading.
     pub fn spawn(command: &mut Command, output: File) -> Result<Self, SpawnError> {
         let mut spawn = || {
             command
@@ -86,50 +94,54 @@ impl Child {
                 .process_group(0)
                 .spawn()
         };
+
         match spawn() {
             Ok(process) => Ok(Self { process, output }),
             Err(error) => Err(not_started(command, error)),
         }
     }
 
-    /// Waits for the process itself.
+    /// Waits until the process exits. Processes that it has started may still run.
     pub async fn ended(&mut self) -> ExitStatus {
         loop {
             if let Ok(Some(status)) = self.process.try_wait() {
                 return status;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The end of its output, without colors.
+    /// The last `bytes_max` bytes of the output, without color codes.
     pub fn output(&self, bytes_max: u64) -> String {
-        let length = self.output.metadata().map_or(0, |it| it.len());
+        let length = self.output.metadata().map_or(0, |metadata| metadata.len());
         let mut bytes = vec![0; length.min(bytes_max) as usize];
         let _unreadable = self
             .output
             .read_exact_at(&mut bytes, length.saturating_sub(bytes_max));
+
         without_colors(&String::from_utf8_lossy(&bytes))
     }
 
-    /// The end of its output, for a message.
+    /// The last lines of the output, as a clause to append to an error message.
     pub fn tail(&self) -> String {
         let text = self.output(TAIL_BYTES);
         let lines: Vec<&str> = text.lines().collect();
-        let last: String = lines[lines.len().saturating_sub(TAIL_LINES)..]
+        let last_lines: String = lines[lines.len().saturating_sub(TAIL_LINES)..]
             .iter()
             .map(|line| format!("\n    {line}"))
             .collect();
-        if last.is_empty() {
+
+        if last_lines.is_empty() {
             "; it printed nothing".into()
         } else {
-            format!("; its last output:{last}")
+            format!("; its last output:{last_lines}")
         }
     }
 }
 
-/// Some SDKs color their log also in a file.
+/// Removes ANSI escape sequences. Some SDKs color their log even when it goes to a file.
 fn without_colors(text: &str) -> String {
+    // A sequence begins with `ESC [` and ends with the first letter.
     let mut parts = text.split("\x1b[");
     let first = parts.next().unwrap_or_default();
     let rest = parts.map(|part| {
@@ -149,18 +161,23 @@ fn not_started(command: &Command, source: io::Error) -> SpawnError {
 
 impl Drop for Child {
     fn drop(&mut self) {
+        // The results of all signals are ignored, since the processes may have exited already.
         let group = Pid::from_child(&self.process);
-        let (_may_be_gone, began) = (kill_process_group(group, Signal::TERM), Instant::now());
-        while (self.process.try_wait().is_ok_and(|status| status.is_none())
-            || test_kill_process_group(group).is_ok())
-            && began.elapsed() < GRACE
-        {
-            std::thread::sleep(LOOK_EVERY);
+        let _ = kill_process_group(group, Signal::TERM);
+
+        let signalled_at = Instant::now();
+        loop {
+            let is_running = self.process.try_wait().is_ok_and(|status| status.is_none())
+                || test_kill_process_group(group).is_ok();
+            if !is_running || signalled_at.elapsed() >= GRACE_PERIOD {
+                break;
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        let _may_be_gone = (
-            kill_process_group(group, Signal::KILL),
-            self.process.kill(),
-            self.process.wait(),
-        );
+
+        // The process itself is killed too, in case it has left its group.
+        let _ = kill_process_group(group, Signal::KILL);
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }

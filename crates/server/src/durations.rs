@@ -1,4 +1,5 @@
-//! Durations in flags, variables and files, in the units that their settings have. The grammar is `mainstay_calendar`'s.
+//! Parses durations in flags, variables and files into the units of their settings. The grammar is `mainstay_calendar`'s.
+//! The errors are text, because clap and the configuration file quote them.
 
 use std::time::Duration;
 
@@ -9,36 +10,33 @@ use mainstay_calendar::rfc3339;
 pub const DAY_S: u64 = DAY.as_secs();
 pub const DAY_NS: i64 = DAY.as_nanos() as i64;
 
-/// Seconds of a text such as `90d`.
+/// Parses a duration such as `90d` into whole seconds.
 pub fn seconds(text: &str) -> Result<u64, String> {
     parse(text).and_then(whole_seconds)
 }
 
-/// The same for a flag whose bare number is seconds.
+/// Like [`seconds`], but a bare number means seconds.
 pub fn seconds_or_number(text: &str) -> Result<u64, String> {
     parse_or_number(text, Duration::from_secs(1)).and_then(whole_seconds)
 }
 
-fn whole_seconds(span: Duration) -> Result<u64, String> {
-    if span.subsec_nanos() == 0 {
-        Ok(span.as_secs())
+fn whole_seconds(duration: Duration) -> Result<u64, String> {
+    if duration.subsec_nanos() == 0 {
+        Ok(duration.as_secs())
     } else {
         Err("it must be whole seconds".into())
     }
 }
 
-/// A span that is not empty.
+/// Like [`seconds`], but rejects zero.
 pub fn some_seconds(text: &str) -> Result<u64, String> {
-    seconds(text).and_then(|span| {
-        if span == 0 {
-            Err("it must be greater than zero".to_owned())
-        } else {
-            Ok(span)
-        }
-    })
+    match seconds(text)? {
+        0 => Err("it must be greater than zero".to_owned()),
+        seconds => Ok(seconds),
+    }
 }
 
-/// A time for people: `2027-12-20 01:24 UTC`.
+/// Formats nanoseconds since 1970 to the minute: `2027-12-20 01:24 UTC`.
 pub fn shown(nanos: i64) -> String {
     let text = rfc3339(Timestamp::from_nanos(nanos));
     format!("{} UTC", text.get(..16).unwrap_or(&text).replace('T', " "))

@@ -4,19 +4,22 @@ use clap::{Command, CommandFactory};
 
 use crate::cli::Cli;
 
-/// The first line that begins with a command's words is its example.
+/// A command's example is the first line that begins with the command's words.
 const EXAMPLES: &str = include_str!("examples.txt");
 
+/// The definition of the command line, with an example in the help of each command.
 pub fn documented_cli() -> Command {
     Cli::command().mut_subcommands(|command| with_examples(command, ""))
 }
 
+/// Adds the examples to a command and its subcommands. `parents` are the words before it, each followed by a space.
 fn with_examples(command: Command, parents: &str) -> Command {
     let words = format!("{parents}{} ", command.get_name());
-    let command = match EXAMPLES
+    let example = EXAMPLES
         .lines()
-        .find(|line| line.starts_with(&words) || *line == words.trim_end())
-    {
+        .find(|line| line.starts_with(&words) || *line == words.trim_end());
+
+    let command = match example {
         Some(line) => command.after_help(format!("Example:\n  mainstay {line}")),
         None => command,
     };

@@ -1,8 +1,8 @@
-//! What `mainstay` says to somebody who types nothing else, or a command at the wrong place.
+//! Help for new users: what `mainstay` prints without arguments, and for a subcommand in the wrong place.
 
 use clap::Command;
 
-/// The commands that come first, and what they do.
+/// The text for `mainstay` without arguments: the commands that a new user needs first.
 pub const FIRST_WORDS: &str = "\
 Mainstay runs durable workflows: code that goes on where it was when its machine stopped.
 
@@ -12,8 +12,8 @@ Mainstay runs durable workflows: code that goes on where it was when its machine
   mainstay --help                shows all commands
 ";
 
-/// Commands of the `temporal` program that people know.
-const OF_TEMPORAL: [&str; 8] = [
+/// Commands of the `temporal` CLI that users may try here.
+const TEMPORAL_COMMANDS: [&str; 8] = [
     "activity",
     "batch",
     "env",
@@ -24,21 +24,28 @@ const OF_TEMPORAL: [&str; 8] = [
     "workflow",
 ];
 
-/// Where the command is that somebody looks for by this word.
+/// A tip on where to find the unknown subcommand `word`: in the `temporal` CLI, or below another command.
 pub fn tip(commands: &Command, word: &str) -> Option<String> {
-    let inner = commands.get_subcommands().flat_map(|outer| {
-        let found = outer
-            .get_subcommands()
-            .filter(move |inner| inner.get_name() == word);
-        found.map(move |inner| format!("`mainstay {} {}`", outer.get_name(), inner.get_name()))
-    });
-    let found: Vec<String> = inner.collect();
-    if OF_TEMPORAL.contains(&word) {
+    if TEMPORAL_COMMANDS.contains(&word) {
         return Some(format!(
             "  tip: `temporal {word}` does that; Temporal's command line works with this server"
         ));
     }
-    (!found.is_empty()).then(|| format!("  tip: there is {}", found.join(" and ")))
+
+    let mut candidates = Vec::new();
+    for parent in commands.get_subcommands() {
+        if parent
+            .get_subcommands()
+            .any(|inner| inner.get_name() == word)
+        {
+            candidates.push(format!("`mainstay {} {}`", parent.get_name(), word));
+        }
+    }
+
+    if candidates.is_empty() {
+        return None;
+    }
+    Some(format!("  tip: there is {}", candidates.join(" and ")))
 }
 
 #[cfg(test)]

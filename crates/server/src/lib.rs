@@ -1,6 +1,7 @@
-//! The `mainstay` command: flags in, a running server out. It wires the crates below it and holds no logic of theirs.
+//! The `mainstay` command: it parses the command line, and runs a server or one of the operator's commands. It connects
+//! the crates below it, and contains none of their logic.
 //!
-//! Exit codes: 0 after a clean stop, 1 when something is wrong that one line on stderr explains, 2 for wrong usage.
+//! Exit codes: 0 on success, 1 for an error that a line on stderr explains, 2 for wrong usage.
 
 #![deny(
     clippy::print_stdout,
@@ -49,50 +50,41 @@ use telemetry::{LogFlags, LogLevel};
 /// What stops a command, as the sentence to print: what is wrong, and how to fix it.
 type Failure = String;
 
-/// The exit code of a command that a sentence on stderr explains. `query` has more of them.
+/// The exit code for an error that a line on stderr explains. Some commands, such as `query`, have further codes.
 const FAILED: u8 = 1;
-/// The exit code of a command line that says too little, as clap has it.
+/// The exit code for wrong usage, as clap has it.
 const USAGE: u8 = 2;
 
-/// Does what the command line says.
+/// Runs the command that the process's command line names, and returns its exit code.
 pub fn main() -> ExitCode {
-    let mut typed: Vec<OsString> = std::env::args_os().collect();
-    // How the SDKs start their time-skipping server.
-    if typed
-        .get(1)
-        .and_then(|word| word.to_str())
-        .is_some_and(|word| word.parse::<u16>().is_ok())
-    {
-        typed.splice(1..1, ["server", "start-test", "--port"].map(OsString::from));
-    }
+    let typed = expand_bare_port(std::env::args_os().collect());
     if typed.len() < 2 {
         output::tell(first_words::FIRST_WORDS.trim_end());
         return ExitCode::from(USAGE);
     }
+
     let (cli, sources) = match parse(typed.clone(), config::of_process()) {
-        Ok(read) => read,
-        Err(refused) => return refused.print(&Cli::command()),
+        Ok(parsed) => parsed,
+        Err(error) => return error.print(&Cli::command()),
     };
-    // A restore writes on one thread, so glibc keeps little. Mapping each buffer anew would cost it a fifth more time.
+
+    // The tuning makes glibc map large buffers anew, which would slow a restore by a fifth. A restore does not need it:
+    // it writes on one thread, so glibc retains little memory.
     if !matches!(cli.command, Command::Backup { .. }) {
         mainstay_storage_rocksdb::tune_allocator();
     }
-    if let Command::Query(flags) = &cli.command {
-        return query::run(&cli.global, flags);
+
+    // These commands print their own errors and choose their own exit codes.
+    match &cli.command {
+        Command::Query(flags) => return query::run(&cli.global, flags),
+        Command::Test(flags) => return commands::test::run(flags),
+        Command::Replay(flags) => return commands::replay::run(flags),
+        Command::Doctor(flags) => return doctor::run(&Cli::command(), &cli.global, flags),
+        Command::Data { command } => return data::run(&cli.global, command),
+        _ => {}
     }
-    if let Command::Test(flags) = &cli.command {
-        return commands::test::run(flags);
-    }
-    if let Command::Replay(flags) = &cli.command {
-        return commands::replay::run(flags);
-    }
-    if let Command::Doctor(flags) = &cli.command {
-        return doctor::run(&Cli::command(), &cli.global, flags);
-    }
-    if let Command::Data { command } = &cli.command {
-        return data::run(&cli.global, command);
-    }
-    // Service managers restart after status 1, and not after 2.
+
+    // Service managers restart after status 1 and not after 2, and a failed preflight is not worth a retry.
     let is_preflight = matches!(
         cli.command,
         Command::Config {
@@ -101,23 +93,30 @@ pub fn main() -> ExitCode {
     );
     match run(cli, sources, &typed) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(sentence) => {
-            tell(format_args!("mainstay: {sentence}"));
+        Err(error) => {
+            tell(format_args!("mainstay: {error}"));
             ExitCode::from(if is_preflight { USAGE } else { FAILED })
         }
     }
 }
 
+/// Rewrites `mainstay PORT …` as `mainstay server start-test --port PORT …`. The former is how the SDKs start their
+/// time-skipping test server.
+fn expand_bare_port(mut typed: Vec<OsString>) -> Vec<OsString> {
+    let first_word = typed.get(1).and_then(|word| word.to_str());
+    if first_word.is_some_and(|word| word.parse::<u16>().is_ok()) {
+        typed.splice(1..1, ["server", "start-test", "--port"].map(OsString::from));
+    }
+    typed
+}
+
 /// Parses a command line, completed by the configuration file and the environment.
 fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), CommandLineError> {
     let (matches, sources) = Sources::read(&examples::documented_cli(), typed, variables)?;
-    let cli = Cli::from_arg_matches(&matches);
-    Ok((
-        cli.map_err(|error| {
-            CommandLineError::Usage(error.format(&mut Cli::command()), String::new())
-        })?,
-        sources,
-    ))
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| {
+        CommandLineError::Usage(error.format(&mut Cli::command()), String::new())
+    })?;
+    Ok((cli, sources))
 }
 
 fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
@@ -170,7 +169,7 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Man(flags) => {
             shell::man(examples::documented_cli(), &flags).map_err(|error| error.to_string())
         }
-        // They say themselves how they end, see `main`.
+        // `main` runs these itself.
         Command::Query(_)
         | Command::Test(_)
         | Command::Replay(_)
@@ -179,11 +178,11 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     }
 }
 
-/// Reads a command line as [`main`] does, and starts nothing: for whoever tries what can be typed. Host names are
-/// looked up.
+/// Validates a command line as [`main`] does, without running the command. It is for tests and fuzzers. Host names are
+/// resolved.
 ///
 /// # Errors
-/// What would be printed.
+/// The message that the command would print.
 pub fn check<T: Into<OsString> + Clone>(
     arguments: impl IntoIterator<Item = T>,
 ) -> Result<(), String> {
@@ -201,18 +200,21 @@ pub fn check<T: Into<OsString> + Clone>(
     }
 }
 
-/// Reads a file with settings as `mainstay config check` does, without asking whether a server would start with it.
+/// Validates each value of a configuration file as `mainstay config check` does, but not whether they fit together.
 ///
 /// # Errors
-/// What is wrong in it.
+/// The file's mistakes, in one line.
 pub fn check_file(content: &[u8]) -> Result<(), String> {
-    config::check_content(&Cli::command(), content)
+    config::check_content(&Cli::command(), content).map_err(|mistakes| {
+        let messages: Vec<String> = mistakes.into_iter().map(|mistake| mistake.what).collect();
+        messages.join("; ")
+    })
 }
 
-/// Reads the environment's settings as [`main`] does; `value` tells what a variable holds.
+/// Reads the variables for logging and tracing as a server does. `value` returns the value of a variable.
 ///
 /// # Errors
-/// What would be printed.
+/// The message that the server would print.
 pub fn check_environment(value: impl Fn(&str) -> Option<String>) -> Result<(), String> {
     LogFlags::default()
         .settings_in(LogLevel::Warn, value)

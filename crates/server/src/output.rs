@@ -1,5 +1,5 @@
-//! What commands print. Whoever reads it may go away before the end, as `head` does. Then nobody is left to tell, and
-//! the command goes on as if it had been read. `println!` would panic.
+//! Printing for commands. The reader of a pipe may exit early, as `head` does. `println!` would then panic; these
+//! functions drop the output, and the command continues.
 
 mod json;
 
@@ -14,15 +14,15 @@ pub use mainstay_base::escape::{
     is_unprintable, printable, printable_json, printable_lines, printable_record,
 };
 
-/// How often a long command says how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+/// How often a long command reports its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The value of `-o` is no format that the command has.
+/// The value of `-o` is not a known format.
 #[derive(Debug, thiserror::Error)]
 #[error("-o {0} is not table or json")]
 pub struct UnknownFormat(String);
 
-/// Whether programs read the output: `-o json`.
+/// Whether `-o json` was given.
 pub fn wants_json(global: &Global) -> Result<bool, UnknownFormat> {
     match global.ignored.output.as_deref() {
         None | Some("table" | "text") => Ok(false),
@@ -31,49 +31,53 @@ pub fn wants_json(global: &Global) -> Result<bool, UnknownFormat> {
     }
 }
 
-/// Writes a text to stdout, for whoever wants to know whether that went well.
+/// Writes a text to stdout, for a caller that handles a failure itself.
 pub fn write(text: impl Display) -> io::Result<()> {
     let mut out = io::stdout().lock();
     write!(out, "{text}")?;
     out.flush()
 }
 
-/// Prints a text. If it cannot be written, as on a full disk, the command ends: it may be a key that is shown only
-/// once.
+/// Prints a text on stdout. Any failure but a closed pipe, such as a full disk, ends the process with an error: the text
+/// may be an API key that is shown only once.
 pub fn print(text: impl Display) {
-    match write(text) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            tell(format_args!(
-                "mainstay: the output cannot be written: {error}"
-            ));
-            std::process::exit(i32::from(FAILED));
-        }
-        _ => {}
+    if let Err(error) = write(text)
+        && error.kind() != ErrorKind::BrokenPipe
+    {
+        tell(format_args!(
+            "mainstay: the output cannot be written: {error}"
+        ));
+        std::process::exit(i32::from(FAILED));
     }
 }
 
-/// Prints a line.
+/// Prints a line on stdout.
 pub fn say(line: impl Display) {
     print(format_args!("{line}\n"));
 }
 
-/// A line for people, on stderr. Errors quote what users and servers say, so it is escaped.
+/// Prints a line on stderr. Control characters are escaped, since errors quote text from users and servers.
 pub fn tell(line: impl Display) {
     let _unread = writeln!(io::stderr(), "{}", printable_lines(&line.to_string()));
 }
 
-/// Says now and then how far a long command is.
-pub struct Progress(Instant);
+/// Reports the progress of a long command on stderr, at most once in [`PROGRESS_INTERVAL`].
+pub struct Progress {
+    last_report: Instant,
+}
 
 impl Progress {
     pub fn new() -> Self {
-        Self(Instant::now())
+        Self {
+            last_report: Instant::now(),
+        }
     }
 
-    pub fn tell(&mut self, how_far: impl FnOnce() -> String) {
-        if self.0.elapsed() >= TELL_EVERY {
-            self.0 = Instant::now();
-            tell(how_far());
+    /// Prints the line that `describe` returns, if a report is due.
+    pub fn tell(&mut self, describe: impl FnOnce() -> String) {
+        if self.last_report.elapsed() >= PROGRESS_INTERVAL {
+            self.last_report = Instant::now();
+            tell(describe());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which processes of this machine are servers, and what they were started with.
+//! Finds the servers among this machine's processes, and what they were started with.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,42 +6,41 @@ use std::net::SocketAddr;
 
 pub use mainstay_platform::{Listener, Process, listeners};
 
-/// Environment variables by name; an error for those that are not UTF-8.
+/// Environment variables by name. A value that is not UTF-8 is an `Err`.
 pub type Variables = BTreeMap<String, Result<String, OsString>>;
 
+/// The usual name of the server's process.
 const NAME: &str = "mainstay";
 
-/// Who listens at an address, for a sentence.
+/// Names the process that listens at an address, for an error message.
 pub fn holder(address: SocketAddr) -> String {
     let holder = listeners()
         .into_iter()
-        .find(|known| known.is_in_the_way(address))
-        .and_then(|known| known.process);
+        .find(|listener| listener.is_in_the_way(address))
+        .and_then(|listener| listener.process);
+
     match holder {
         Some(Process { id, name }) => format!("{name} (process {id})"),
         None => "another program".into(),
     }
 }
 
-/// Whether it is one of ours, also if the binary was renamed.
+/// Whether a process is Mainstay. It also recognizes a renamed binary, if this process has the same name.
 pub fn is_server(process: &Process) -> bool {
-    process.name == NAME || Process::own().is_some_and(|own| own.name == process.name)
+    process.name == NAME || Process::own().is_some_and(|this| this.name == process.name)
 }
 
-/// Its variables that may be settings.
+/// A process's variables whose names begin with `MAINSTAY_`.
 pub fn variables(process: &Process) -> Variables {
-    let texts = process
-        .environment()
-        .into_iter()
-        .filter_map(|pair| pair.into_string().ok());
-    let pairs = texts.filter_map(|pair| {
-        pair.split_once('=')
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-    });
-    pairs
-        .filter(|(name, _)| name.starts_with("MAINSTAY_"))
-        .map(|(name, value)| (name, Ok(value)))
-        .collect()
+    let mut variables = Variables::new();
+    for entry in process.environment() {
+        if let Some((name, value)) = entry.to_str().and_then(|entry| entry.split_once('='))
+            && name.starts_with("MAINSTAY_")
+        {
+            variables.insert(name.to_owned(), Ok(value.to_owned()));
+        }
+    }
+    variables
 }
 
 #[cfg(test)]

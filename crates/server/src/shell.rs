@@ -1,4 +1,4 @@
-//! `mainstay completion` and `mainstay man`: what shells and `man` know of the commands, made from their definition.
+//! `mainstay completion` and `mainstay man`: generates completion scripts and man pages from the command line's definition.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -34,15 +34,16 @@ pub struct ManFlags {
     pub directory: PathBuf,
 }
 
-/// Prints the script for a shell.
+/// Prints the completion script for a shell.
 pub fn completion(mut cli: Command, flags: &CompletionFlags) {
     let mut script = Vec::new();
     clap_complete::generate(flags.shell, &mut cli, "mainstay", &mut script);
+
     // The reader may have closed the pipe, as `head` does.
     drop(std::io::stdout().write_all(&script));
 }
 
-/// Writes a page for each command.
+/// Writes a man page for each command.
 pub fn man(cli: Command, flags: &ManFlags) -> Result<(), ManError> {
     let directory: &Path = &flags.directory;
     let written =

@@ -1,4 +1,4 @@
-//! The one grammar of points in time in flags.
+//! Parses points in time. All flags that take one share this grammar.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZoneDatabase;
@@ -29,68 +29,75 @@ pub enum TimeError {
     OutOfRange,
 }
 
-/// A time as RFC 3339 has it, or with a blank before its offset or zone, or `now`, or a duration and `ago`. Without an
-/// offset or a zone it is UTC, whatever the machine's zone is. The error says what to write, and does not repeat the text.
+/// Parses a time in RFC 3339, optionally with a space before its offset or with a zone's name; or `now`; or a duration
+/// followed by `ago`. A time without an offset or a zone is UTC, whatever the machine's zone is.
 pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let is =
-        |word: &str, any_of: &[&str]| any_of.iter().any(|known| word.eq_ignore_ascii_case(known));
+    let is_one_of = |word: &str, keywords: &[&str]| {
+        keywords
+            .iter()
+            .any(|keyword| word.eq_ignore_ascii_case(keyword))
+    };
     let is_offset = |word: &str| word.starts_with(['+', '-']);
+
     match words.as_slice() {
-        [word] if is(word, &["now"]) => Ok(now),
-        [span @ .., last] if is(last, &["ago"]) => {
-            let span = durations::parse(&span.join(" "))
+        [word] if is_one_of(word, &["now"]) => Ok(now),
+        [duration @ .., last] if is_one_of(last, &["ago"]) => {
+            let duration = durations::parse(&duration.join(" "))
                 .map_err(|reason| TimeError::InvalidDuration { reason })?;
-            in_range(i128::from(now.as_nanos()) - span.as_nanos().cast_signed())
+            in_range(i128::from(now.as_nanos()) - duration.as_nanos().cast_signed())
         }
-        // Go prints the zone's abbreviation behind the offset.
+        // Go prints the zone's abbreviation after the offset.
         [date, clock, offset] | [date, clock, offset, _]
-            if is_offset(offset) && has_no_more(&words[3..]) =>
+            if is_offset(offset) && is_zone_abbreviation(&words[3..]) =>
         {
-            exact(&format!("{date} {clock}{offset}"))
+            with_offset(&format!("{date} {clock}{offset}"))
         }
-        [time, offset] if is_offset(offset) => exact(&format!("{time}{offset}")),
-        [time @ .., zone] if is(zone, &["UTC", "GMT", "Z"]) => in_zone(&time.join(" "), "UTC"),
+        [time, offset] if is_offset(offset) => with_offset(&format!("{time}{offset}")),
+        [time @ .., zone] if is_one_of(zone, &["UTC", "GMT", "Z"]) => {
+            in_zone(&time.join(" "), "UTC")
+        }
         [time @ .., zone] if !time.is_empty() && zone.contains('/') && !zone.contains('[') => {
             in_zone(&time.join(" "), zone)
         }
-        _ => {
-            let text = words.join(" ");
-            match text.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
-                // `read_time` would pass over the zone.
-                Some((time, zone)) if !zone.contains('=') => {
-                    exact(&text).or_else(|_| in_zone(time.trim(), zone))
-                }
-                _ => read_time(&text).ok_or(TimeError::Malformed),
-            }
-        }
+        _ => parse_compact(&words.join(" ")),
     }
 }
 
-/// Whether nothing but a zone's abbreviation follows.
-fn has_no_more(rest: &[&str]) -> bool {
+/// Parses a time whose offset or zone, if it has one, is not a separate word.
+fn parse_compact(text: &str) -> Result<Timestamp, TimeError> {
+    match text.strip_suffix(']').and_then(|rest| rest.split_once('[')) {
+        // `read_time` would ignore a zone in brackets. Brackets with `=` hold another annotation of RFC 9557.
+        Some((time, zone)) if !zone.contains('=') => {
+            with_offset(text).or_else(|_| in_zone(time.trim(), zone))
+        }
+        _ => read_time(text).ok_or(TimeError::Malformed),
+    }
+}
+
+/// Whether the remaining words, if there are any, look like a zone's abbreviation, such as `CET`.
+fn is_zone_abbreviation(rest: &[&str]) -> bool {
     rest.iter()
         .all(|word| word.len() >= 3 && word.chars().all(|c| c.is_ascii_uppercase()))
 }
 
-/// A time with an offset.
-fn exact(text: &str) -> Result<Timestamp, TimeError> {
-    in_range(
-        text.parse::<jiff::Timestamp>()
-            .map_err(|_| TimeError::Malformed)?
-            .as_nanosecond(),
-    )
+/// Parses a time with an offset.
+fn with_offset(text: &str) -> Result<Timestamp, TimeError> {
+    let time: jiff::Timestamp = text.parse().map_err(|_| TimeError::Malformed)?;
+    in_range(time.as_nanosecond())
 }
 
-/// What the clocks of a zone showed.
+/// Parses a local time in the zone `name`. It fails if a change of the zone's offset has skipped or repeated that time.
 fn in_zone(text: &str, name: &str) -> Result<Timestamp, TimeError> {
-    if exact(text).is_ok() {
+    if with_offset(text).is_ok() {
         return Err(TimeError::OffsetAndZone);
     }
+
     let time: DateTime = text.parse().map_err(|_| TimeError::Malformed)?;
     let zone = TimeZoneDatabase::bundled()
         .get(name)
         .map_err(|_| TimeError::UnknownZone { zone: name.into() })?;
+
     let time = zone
         .to_ambiguous_timestamp(time)
         .unambiguous()
@@ -98,6 +105,7 @@ fn in_zone(text: &str, name: &str) -> Result<Timestamp, TimeError> {
     in_range(time.as_nanosecond())
 }
 
+/// Converts nanoseconds since 1970, if a [`Timestamp`] can hold them.
 fn in_range(nanos: i128) -> Result<Timestamp, TimeError> {
     i64::try_from(nanos)
         .map(Timestamp::from_nanos)

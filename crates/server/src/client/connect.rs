@@ -1,4 +1,4 @@
-//! Connections to a server, and a sentence for each refusal.
+//! Connects to a server, and turns failed calls into errors that say what to do.
 
 use std::error::Error;
 use std::future::Future;
@@ -26,29 +26,35 @@ use super::error::{CallError, ClientError, Diagnosis};
 use super::target::{Address, Target, Way};
 use super::{pages, socket};
 
-/// For the connection and, with TLS, the handshake.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// For a call of an operator.
-const ANSWER_WITHIN: Duration = Duration::from_secs(12);
+/// The timeout of a TCP connection, and again of its TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a call to the admin service.
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 /// The server's message for a denied call. The reason may follow.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
-/// A connection, whatever carries it.
+/// A byte stream to a server: TCP, TLS or a Unix socket.
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 impl Target {
-    /// Connects, and sees that the other side answers. Each call may take as long as `within` says.
-    pub async fn connect(&self, within: Option<Duration>) -> Result<Connection, ClientError> {
-        let connection =
-            InterceptedService::new(self.channel(within).await?.into(), self.headers.clone());
-        self.greet(connection.clone(), within.unwrap_or(ANSWER_WITHIN))
+    /// Connects, and checks that the server speaks gRPC. `call_timeout` limits each call on the connection.
+    pub async fn connect(&self, call_timeout: Option<Duration>) -> Result<Connection, ClientError> {
+        let connection = InterceptedService::new(
+            self.channel(call_timeout).await?.into(),
+            self.headers.clone(),
+        );
+        self.greet(connection.clone(), call_timeout.unwrap_or(CALL_TIMEOUT))
             .await?;
+
         Ok(connection)
     }
 
-    /// A connection that speaks HTTP/2, and adds no credentials.
-    pub(super) async fn channel(&self, within: Option<Duration>) -> Result<Channel, Diagnosis> {
+    /// Opens an HTTP/2 channel, which sends no credentials in its headers.
+    pub(super) async fn channel(
+        &self,
+        call_timeout: Option<Duration>,
+    ) -> Result<Channel, Diagnosis> {
         let (authority, scheme) = match &self.way {
             Way::Network(address, secure) => (
                 address.to_string(),
@@ -56,59 +62,64 @@ impl Target {
             ),
             Way::Socket(_) => ("localhost".to_owned(), "http"),
         };
-        let called = if self.authority.is_empty() {
+        let server_name = if self.authority.is_empty() {
             &authority
         } else {
             &self.authority
         };
+
         let invalid_name = || Diagnosis::InvalidServerName {
-            name: called.clone(),
+            name: server_name.clone(),
         };
-        // The connector encrypts by itself, so the library sees no TLS.
+
+        // `Dialer` does the TLS, so tonic must see a plain endpoint. Only the origin has the true scheme.
         let endpoint =
             Endpoint::from_shared(format!("http://{authority}")).map_err(|_| invalid_name())?;
-        let origin: Uri = format!("{scheme}://{called}")
+        let origin: Uri = format!("{scheme}://{server_name}")
             .parse()
             .map_err(|_| invalid_name())?;
-        let endpoint = endpoint.origin(origin);
-        let endpoint = if let Some(within) = within {
-            endpoint.timeout(within)
-        } else {
-            endpoint
-        };
+        let mut endpoint = endpoint.origin(origin);
+        if let Some(call_timeout) = call_timeout {
+            endpoint = endpoint.timeout(call_timeout);
+        }
+
         let Ok(channel) = endpoint.connect_with_connector(Dialer(self.clone())).await else {
             return Err(self.diagnose().await);
         };
         Ok(channel)
     }
 
-    /// Makes a call that everybody may make. A connection alone says little: the wrong protocol shows only now.
-    async fn greet(&self, connection: Connection, within: Duration) -> Result<(), ClientError> {
+    /// Makes a call that needs no role. A wrong protocol shows only in a call, not when the connection is made.
+    async fn greet(
+        &self,
+        connection: Connection,
+        call_timeout: Duration,
+    ) -> Result<(), ClientError> {
         let mut request = Request::new(GetSystemInfoRequest::default());
-        request.set_timeout(within);
+        request.set_timeout(call_timeout);
+
         match WorkflowServiceClient::new(connection)
             .get_system_info(request)
             .await
         {
-            Err(status) if is_late(&status) => {
+            Err(status) if is_timeout(&status) => {
                 Err(ClientError::GreetingTimedOut(self.classify(&status)))
             }
-            // Only what happened on the way has a source. Whatever the server itself says, it answers.
+            // Only errors of the transport have a source. Any status from the server itself shows that it is reachable.
             Err(status) if status.source().is_some() => Err(self.diagnose().await.into()),
-            // A proxy may keep this one call from a server that it lets others reach.
-            Err(status) if pages::http_status(&status).is_some() => self
-                .wrong_port()
-                .await
-                .map_or(Ok(()), |diagnosis| Err(diagnosis.into())),
+            // A proxy may block this one call and pass the others, so only a recognized port is an error.
+            Err(status) if pages::http_status(&status).is_some() => match self.wrong_port().await {
+                Some(diagnosis) => Err(diagnosis.into()),
+                None => Ok(()),
+            },
             _ => Ok(()),
         }
     }
 
-    /// Connects to the service for operators.
+    /// Connects to the admin service.
     pub async fn admin(&self) -> Result<Admin, ClientError> {
-        Ok(AdminServiceClient::new(
-            self.connect(Some(ANSWER_WITHIN)).await?,
-        ))
+        let connection = self.connect(Some(CALL_TIMEOUT)).await?;
+        Ok(AdminServiceClient::new(connection))
     }
 
     /// The error to report for a call that failed with `status`.
@@ -142,7 +153,7 @@ impl Target {
                     None => CallError::Denied { reason },
                 }
             }
-            _ if is_late(status) => CallError::TimedOut { server },
+            _ if is_timeout(status) => CallError::TimedOut { server },
             Code::Unimplemented => CallError::Unimplemented { server },
             _ if status.source().is_some() => CallError::ConnectionBroke { server, reason },
             code if reason.is_empty() => CallError::RefusedWithoutReason { server, code },
@@ -155,7 +166,7 @@ impl Target {
         let server = self.to_string();
         let has_certificate = matches!(
         &self.way,
-        Way::Network(_, Some(secure)) if !secure.said.client_cert_path.is_empty()
+        Way::Network(_, Some(secure)) if !secure.settings.client_cert_path.is_empty()
         );
 
         match &self.authorization {
@@ -168,43 +179,47 @@ impl Target {
         }
     }
 
-    /// A connection with all that the flags ask for.
+    /// Opens a byte stream to the server, with TLS if the target uses it.
     pub(super) async fn dial(&self) -> io::Result<Box<dyn Io>> {
         match &self.way {
             Way::Socket(directory) => Ok(Box::new(socket::connect(directory).await?)),
             Way::Network(address, None) => Ok(Box::new(address.open().await?)),
             Way::Network(address, Some(secure)) => {
                 let stream = address.open().await?;
-                let shaken =
-                    timeout(CONNECT_WITHIN, secure.client.connect(&address.host, stream)).await;
-                Ok(Box::new(
-                    shaken.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??,
-                ))
+                let handshake = timeout(
+                    CONNECT_TIMEOUT,
+                    secure.client.connect(&address.host, stream),
+                )
+                .await;
+                let stream = handshake.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+                Ok(Box::new(stream))
             }
         }
     }
 }
 
-/// Whether a call took longer than it may. The library calls that cancelled, as it calls broken connections.
-fn is_late(status: &Status) -> bool {
+/// Whether a call timed out. tonic reports its own timeout as `Cancelled`, like a broken connection, so the causes decide.
+fn is_timeout(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
     status.code() == Code::DeadlineExceeded || causes.any(|cause| cause.is::<TimeoutExpired>())
 }
 
 impl Address {
+    /// Opens a TCP connection.
     pub(super) async fn open(&self) -> io::Result<TcpStream> {
         let opened = timeout(
-            CONNECT_WITHIN,
+            CONNECT_TIMEOUT,
             TcpStream::connect((self.host.as_str(), self.port)),
         )
         .await;
         let stream = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+
         stream.set_nodelay(true)?;
         Ok(stream)
     }
 }
 
-/// Connects for the gRPC library, also when it does so again by itself.
+/// tonic's connector. It also makes the connections with which tonic replaces a broken one.
 struct Dialer(Target);
 
 impl tower_service::Service<Uri> for Dialer {
@@ -222,10 +237,10 @@ impl tower_service::Service<Uri> for Dialer {
     }
 }
 
-/// For the load generator.
+/// Lets the load generator connect as every other command does.
 impl Reach for Target {
     fn connect(&self) -> ConnectFuture<'_, Connection> {
-        // Polls wait for long.
+        // Long polls must not time out.
         Box::pin(async {
             Self::connect(self, None)
                 .await
@@ -235,16 +250,17 @@ impl Reach for Target {
 
     fn open<'a>(&'a self, address: &'a str) -> ConnectFuture<'a, Stream<TcpStream>> {
         Box::pin(async move {
-            let broken = |error: io::Error| format!("{address}: {error}");
-            let place = Address::parse(address).map_err(|error| error.to_string())?;
-            let stream = place.open().await.map_err(broken)?;
+            let failed = |error: io::Error| format!("{address}: {error}");
+            let endpoint = Address::parse(address).map_err(|error| error.to_string())?;
+            let stream = endpoint.open().await.map_err(failed)?;
+
             match &self.way {
                 Way::Network(_, Some(secure)) => {
                     let client = secure
-                        .said
+                        .settings
                         .client(Verify::All, HTTP_1)
                         .map_err(|error| error.to_string())?;
-                    client.connect(&place.host, stream).await.map_err(broken)
+                    client.connect(&endpoint.host, stream).await.map_err(failed)
                 }
                 _ => Ok(stream.into()),
             }

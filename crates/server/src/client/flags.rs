@@ -56,8 +56,8 @@ pub struct ClientFlags {
     pub connect: ConnectFlags,
 }
 
-/// The text of a flag, and whether somebody typed it: a default that the help names counts less than the environment
-/// and a profile.
+/// A flag's value, and whether the user typed it. A default that exists only for `--help` must rank below the
+/// environment and the profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FlagValue {
     text: String,
@@ -65,7 +65,7 @@ pub struct FlagValue {
 }
 
 impl FlagValue {
-    /// The text of another flag that stands for this one.
+    /// A value that counts as typed, for a flag that stands in for this one.
     pub fn of(text: &str) -> Self {
         Self {
             text: text.into(),
@@ -87,7 +87,7 @@ impl ValueParserFactory for FlagValue {
     }
 }
 
-/// Reads a [`FlagValue`].
+/// clap's parser of a [`FlagValue`].
 #[derive(Clone)]
 pub struct FlagValueParser;
 

@@ -1,14 +1,16 @@
-//! The way of every command to a running server: over the network with or without TLS, or over a socket on the server's
-//! own machine.
+//! How commands connect to a running server: over the network with or without TLS, or over the admin socket on the
+//! server's own machine.
 //!
 //! ```text
-//! flags     what is typed; the names are those of the `temporal` command
-//! profile   what the environment and a file of profiles say, as for `temporal` and the SDKs
-//! target    all of them together: where the server is, and how it is spoken to
-//! connect   a connection, and a sentence for each refusal
-//! pages     plain HTTP: metrics from the socket, and which port was named by mistake
+//! flags     the connection flags, named as in the `temporal` command
+//! profile   the environment variables and the file of profiles, as for `temporal` and the SDKs
+//! target    flags, variables and profile combined: the server's address, TLS and credentials
+//! connect   makes the connection, and explains failed calls
+//! reason    probes the server to find out why a connection has failed
+//! pages     plain HTTP: metrics from the admin socket, and which port was named by mistake
 //! socket    the admin socket in a data directory
-//! reason    why there is no connection: a second look at the server
+//! pem       inline certificates and keys
+//! error     the errors of all of these
 //! ```
 
 mod connect;
@@ -30,10 +32,10 @@ pub use error::ClientError;
 pub use flags::{ClientFlags, ConnectFlags, FlagValue};
 pub use target::Target;
 
-/// A client of the service for operators.
+/// A client of the admin service.
 pub type Admin = AdminServiceClient<Connection>;
 
-/// Where a server listens if nobody says anything.
+/// The default address of a server.
 pub const LOCAL: &str = "127.0.0.1:7233";
 /// The namespace that every server has.
 pub const LOCAL_NAMESPACE: &str = "default";

@@ -1,5 +1,5 @@
-//! Plain HTTP on the way to a server: the metrics of the admin socket, and which of a server's ports was taken for that
-//! of gRPC.
+//! Plain HTTP requests to a server: they fetch the metrics from the admin socket, and recognize a port that the user
+//! has mistaken for the gRPC port.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -17,35 +17,39 @@ use super::error::Diagnosis;
 use super::socket;
 use super::target::{Target, Way};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// What the gRPC library says before the status of an answer that is not gRPC. It has no other way to tell.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// What tonic's error messages say before the HTTP status of a response that is not gRPC. tonic reports that status in no
+/// other way.
 const NOT_GRPC: [&str; 2] = [
     "while receiving response with status: ",
     "mapped from HTTP status code ",
 ];
 
-/// The HTTP status of an answer that was not gRPC.
+/// The HTTP status of the response behind `status`, if that response was not gRPC.
 pub(super) fn http_status(status: &Status) -> Option<&str> {
     let text = status.message();
-    let is_of_library =
+    let is_from_tonic =
         text.starts_with("protocol error: ") || text.starts_with("grpc-status header missing");
+
     NOT_GRPC
         .iter()
         .find_map(|words| Some(text.split_once(words)?.1))
-        .filter(|_| is_of_library)
+        .filter(|_| is_from_tonic)
 }
 
 impl Target {
-    /// The metrics, if the way is the admin socket and the server records some.
+    /// Fetches the page of metrics. Returns `None` unless the target is an admin socket whose server records metrics.
     pub async fn local_metrics(&self) -> Option<String> {
         let Way::Socket(_) = self.way else {
             return None;
         };
+
         let mut body = self
             .get(socket::METRICS)
             .await
-            .filter(|answer| answer.status() == StatusCode::OK)?
+            .filter(|response| response.status() == StatusCode::OK)?
             .into_body();
+
         let read = async {
             let mut page = Vec::new();
             while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await
@@ -54,37 +58,40 @@ impl Target {
             }
             String::from_utf8(page).ok()
         };
-        timeout(ANSWER_WITHIN, read).await.ok()?
+        timeout(RESPONSE_TIMEOUT, read).await.ok()?
     }
 
-    /// A sentence if what answers there looks like another port of a server.
+    /// Recognizes the server's other ports by their front pages. Returns `None` if the target looks like none of them.
     pub(super) async fn wrong_port(&self) -> Option<Diagnosis> {
-        let front = self
+        let front_page = self
             .get("/")
             .await
-            .filter(|answer| !answer.status().is_server_error())?;
-        let kind = front
+            .filter(|response| !response.status().is_server_error())?;
+        let content_type = front_page
             .headers()
             .get(CONTENT_TYPE)
-            .and_then(|kind| kind.to_str().ok())
+            .and_then(|content_type| content_type.to_str().ok())
             .unwrap_or_default();
-        let port = if kind.starts_with("application/json") {
+
+        let service = if content_type.starts_with("application/json") {
             "the HTTP API"
-        } else if front.headers().contains_key(CONTENT_SECURITY_POLICY) {
+        } else if front_page.headers().contains_key(CONTENT_SECURITY_POLICY) {
             "the web interface"
         } else if self.get("/livez").await?.status() == StatusCode::OK {
             "metrics and probes"
         } else {
             return None;
         };
+
         Some(Diagnosis::WrongPort {
             server: self.to_string(),
-            service: port,
+            service,
         })
     }
 
+    /// Sends a GET request over a new connection, without credentials.
     async fn get(&self, path: &'static str) -> Option<Response<Body>> {
-        let mut channel = self.channel(Some(ANSWER_WITHIN)).await.ok()?;
+        let mut channel = self.channel(Some(RESPONSE_TIMEOUT)).await.ok()?;
         let request = Request::get(path).body(Body::empty()).ok()?;
         poll_fn(|context| channel.poll_ready(context)).await.ok()?;
         channel.call(request).await.ok()

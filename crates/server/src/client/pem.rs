@@ -1,47 +1,53 @@
-//! Certificates and keys that were given as text, for code that reads files. No key touches a disk for it.
+//! Passes inline certificates and keys to code that reads files. A pipe stands in for the file, so no key touches a disk.
 
 use std::io::{self, PipeReader, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-/// A file, or a text that can be read like one, once.
+/// The path of a PEM file, or of a pipe that yields inline PEM text once.
 pub struct Pem {
     path: PathBuf,
-    /// What stands for the path in a sentence.
+    /// What error messages call it: the path of a file, or a description of inline text.
     name: String,
-    _text: Option<PipeReader>,
+    /// Keeps the pipe open, so that `path` stays valid.
+    _pipe: Option<PipeReader>,
 }
 
 impl Pem {
-    /// Of a path and a text, at most one of which is given. `what` the text is, for a sentence.
-    pub fn new(path: &str, text: &str, what: &str) -> io::Result<Option<Self>> {
+    /// Uses `text` if it is not empty, otherwise `path`, and returns `None` if both are empty. `description` names
+    /// inline text in error messages.
+    pub fn new(path: &str, text: &str, description: &str) -> io::Result<Option<Self>> {
+        if text.is_empty() && path.is_empty() {
+            return Ok(None);
+        }
         if text.is_empty() {
-            let file = || Self {
+            return Ok(Some(Self {
                 path: path.into(),
                 name: path.to_owned(),
-                _text: None,
-            };
-            return Ok((!path.is_empty()).then(file));
+                _pipe: None,
+            }));
         }
+
+        // The text may exceed the pipe's buffer, so a thread writes it. If the text is never read, the write fails
+        // when the reader is dropped, and the thread ends.
         let (reader, mut writer) = io::pipe()?;
         let text = text.to_owned();
-        // A pipe holds little; if nobody reads, the writer ends with the reader.
         thread::spawn(move || drop(writer.write_all(text.as_bytes())));
-        let path = format!("/dev/fd/{}", reader.as_raw_fd()).into();
+
         Ok(Some(Self {
-            path,
-            name: what.to_owned(),
-            _text: Some(reader),
+            path: format!("/dev/fd/{}", reader.as_raw_fd()).into(),
+            name: description.to_owned(),
+            _pipe: Some(reader),
         }))
     }
 
-    /// Where to read it.
+    /// The path from which to read it.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A sentence that names the path, for people.
+    /// Replaces the path in an error message by its name, since `/dev/fd/5` means nothing to a user.
     pub fn named(&self, sentence: &str) -> String {
         sentence.replace(&*self.path.to_string_lossy(), &self.name)
     }

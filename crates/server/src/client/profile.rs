@@ -1,5 +1,5 @@
-//! What is said about servers outside of the command line: a file with profiles and variables of the environment. Names
-//! and order are those of the `temporal` command and the SDKs, so that what was written for them works here.
+//! Connection settings from outside the command line: a file of profiles, and environment variables. Names and
+//! precedence are those of the `temporal` command and the SDKs, so their configuration works here.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use serde::Deserialize;
 use super::error::{ClientError, ProfileError};
 use super::flags::ConnectFlags;
 
-/// Variables and their values.
+/// Environment variables by name.
 pub type Environment = BTreeMap<String, String>;
 
-/// A profile that is used if none is named.
+/// The profile that is used if none is named.
 const DEFAULT: &str = "default";
 pub const PROFILE: &str = "TEMPORAL_PROFILE";
 pub const CONFIG_FILE: &str = "TEMPORAL_CONFIG_FILE";
@@ -20,25 +20,25 @@ pub const ADDRESS: &str = "TEMPORAL_ADDRESS";
 pub const NAMESPACE: &str = "TEMPORAL_NAMESPACE";
 /// Where a server on this machine keeps its data.
 pub const DATA_DIR: &str = "MAINSTAY_DATA_DIR";
-/// Variables that begin so are headers.
-const HEADER: &str = "TEMPORAL_GRPC_META_";
+/// A variable with this prefix sets the header that the rest of its name spells.
+const HEADER_PREFIX: &str = "TEMPORAL_GRPC_META_";
 
-/// Everything that can be said about a server. What is empty was not said.
+/// The settings for connecting to one server. An empty field is not set.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Profile {
     pub address: String,
     pub namespace: String,
     pub api_key: String,
-    /// The name of the server that each call carries, if not the address.
+    /// The `:authority` of calls, if it differs from the address.
     pub authority: String,
-    /// Headers of each call.
+    /// Headers to add to every call.
     pub grpc_meta: BTreeMap<String, String>,
-    /// With this, TLS is on unless it says otherwise.
+    /// If this is present, TLS is on unless [`Tls::disabled`] is set.
     pub tls: Option<Tls>,
 }
 
-/// The TLS settings of a profile.
+/// The TLS settings of a profile. Each certificate and key is either a `…_path` or inline PEM `…_data`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Tls {
@@ -53,15 +53,17 @@ pub struct Tls {
     pub client_key_data: String,
 }
 
+/// The contents of `temporal.toml`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct File {
     profile: BTreeMap<String, Profile>,
 }
 
+/// Applies a variable's value to a profile.
 type Set = fn(&mut Profile, String);
 
-/// Variables, and what they set. Those at the end are older names, which win.
+/// The variables that override a profile, in the order in which they are applied. The last six are older names, which win.
 pub const VARIABLES: [(&str, Set); 19] = [
     (ADDRESS, |profile, value| profile.address = value),
     (NAMESPACE, |profile, value| profile.namespace = value),
@@ -119,7 +121,7 @@ pub const VARIABLES: [(&str, Set); 19] = [
     }),
 ];
 
-/// Sets something if a text says yes or no; what says neither is passed over, as everywhere.
+/// Calls `set` if `text` is a boolean. Any other value is ignored.
 fn set_switch(text: &str, set: impl FnOnce(bool)) {
     match text.to_ascii_lowercase().as_str() {
         "1" | "true" => set(true),
@@ -131,80 +133,93 @@ fn set_switch(text: &str, set: impl FnOnce(bool)) {
 impl Tls {
     /// Trusts only the CAs in this file.
     pub fn trust_file(&mut self, path: String) {
-        (self.server_ca_cert_path, self.server_ca_cert_data) = (path, String::new());
+        self.server_ca_cert_path = path;
+        self.server_ca_cert_data.clear();
     }
 
     fn trust_text(&mut self, text: String) {
-        (self.server_ca_cert_path, self.server_ca_cert_data) = (String::new(), text);
+        self.server_ca_cert_path.clear();
+        self.server_ca_cert_data = text;
     }
 
     /// Presents the client certificate in this file.
     pub fn set_cert_file(&mut self, path: String) {
-        (self.client_cert_path, self.client_cert_data) = (path, String::new());
+        self.client_cert_path = path;
+        self.client_cert_data.clear();
     }
 
     fn set_cert_text(&mut self, text: String) {
-        (self.client_cert_path, self.client_cert_data) = (String::new(), text);
+        self.client_cert_path.clear();
+        self.client_cert_data = text;
     }
 
     /// Uses the private key in this file.
     pub fn set_key_file(&mut self, path: String) {
-        (self.client_key_path, self.client_key_data) = (path, String::new());
+        self.client_key_path = path;
+        self.client_key_data.clear();
     }
 
     fn set_key_text(&mut self, text: String) {
-        (self.client_key_path, self.client_key_data) = (String::new(), text);
+        self.client_key_path.clear();
+        self.client_key_data = text;
     }
 }
 
 impl Profile {
-    /// What is said about TLS, for whoever says more.
+    /// The TLS settings, to change them. If the profile has none, this creates them, which turns TLS on.
     pub fn tls(&mut self) -> &mut Tls {
         self.tls.get_or_insert_default()
     }
 
-    /// The profile that the flags or the environment choose, or the default one if there is one; and over it the
-    /// environment.
+    /// Loads the profile that the flags or the environment name, or else the default profile if it exists, and applies the
+    /// environment's variables to it.
     ///
     /// # Errors
     /// If the file cannot be read, or has no such profile.
     pub fn load(flags: &ConnectFlags, environment: &Environment) -> Result<Self, ClientError> {
-        let chosen = chosen(flags, environment);
-        let named = flags
+        // The default file is used only if no other is named, and if this user can open it.
+        let named_path = flags
             .config_file
             .clone()
             .or_else(|| said(environment, CONFIG_FILE).map(PathBuf::from));
-        let usual = default_file(environment)
-            .filter(|path| named.is_none() && std::fs::File::open(path).is_ok());
-        let path = named.or(usual);
+        let path = named_path
+            .or_else(|| default_file(environment).filter(|path| std::fs::File::open(path).is_ok()));
         let mut file = match &path {
             Some(path) => read(path, flags.config_file.is_some())?,
             None => File::default(),
         };
+
+        let chosen = chosen(flags, environment);
         let mut profile = match (file.profile.remove(chosen.unwrap_or(DEFAULT)), chosen) {
             (Some(profile), _) => profile,
             (None, None) => Self::default(),
             (None, Some(name)) => return Err(no_profile(name, path, file).into()),
         };
+
         profile.apply(environment);
         Ok(profile)
     }
 
+    /// Overrides the profile with the environment's variables.
     fn apply(&mut self, environment: &Environment) {
         for (name, set) in VARIABLES {
-            // An empty variable takes something away, but does not turn TLS on.
-            let about_tls = name.starts_with("TEMPORAL_TLS");
-            if let Some(value) = environment
-                .get(name)
-                .filter(|value| !value.is_empty() || !about_tls)
-            {
-                set(self, value.clone());
-            }
-        }
-        for (name, value) in environment {
-            let Some(name) = name.strip_prefix(HEADER) else {
+            let Some(value) = environment.get(name) else {
                 continue;
             };
+
+            // An empty variable clears its setting. An empty TLS variable is ignored, since it would turn TLS on.
+            if value.is_empty() && name.starts_with("TEMPORAL_TLS") {
+                continue;
+            }
+            set(self, value.clone());
+        }
+
+        for (name, value) in environment {
+            let Some(name) = name.strip_prefix(HEADER_PREFIX) else {
+                continue;
+            };
+
+            // The variable replaces every spelling of the header, and removes it if it is empty.
             self.grpc_meta
                 .retain(|known, _| header(known) != header(name));
             if !value.is_empty() {
@@ -214,12 +229,12 @@ impl Profile {
     }
 }
 
-/// The name of a header, as it goes over the wire.
+/// Normalizes a header's name to the form in which it is sent.
 pub fn header(name: &str) -> String {
     name.to_ascii_lowercase().replace('_', "-")
 }
 
-/// The profile that somebody chose, if anybody did.
+/// The name of the profile that a flag or a variable selects.
 pub fn chosen<'a>(flags: &'a ConnectFlags, environment: &'a Environment) -> Option<&'a str> {
     flags
         .profile
@@ -227,7 +242,7 @@ pub fn chosen<'a>(flags: &'a ConnectFlags, environment: &'a Environment) -> Opti
         .or_else(|| said(environment, PROFILE))
 }
 
-/// The value of a variable that is not empty.
+/// The value of a variable, unless it is unset or empty.
 pub fn said<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
     environment
         .get(name)
@@ -235,7 +250,7 @@ pub fn said<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
         .filter(|value| !value.is_empty())
 }
 
-/// Where `temporal config` writes.
+/// The file that `temporal config` writes by default.
 fn default_file(environment: &Environment) -> Option<PathBuf> {
     let home = || said(environment, "HOME").map(PathBuf::from);
     let folder = if cfg!(target_os = "macos") {
@@ -248,6 +263,7 @@ fn default_file(environment: &Environment) -> Option<PathBuf> {
     Some(folder.join("temporalio/temporal.toml"))
 }
 
+/// Reads a file of profiles. A missing file counts as empty, unless it `must_exist`.
 fn read(path: &Path, must_exist: bool) -> Result<File, ProfileError> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
@@ -261,6 +277,7 @@ fn read(path: &Path, must_exist: bool) -> Result<File, ProfileError> {
             });
         }
     };
+
     toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(1, |span| {
             text[..span.start.min(text.len())].lines().count().max(1)

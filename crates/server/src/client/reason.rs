@@ -17,15 +17,17 @@ use super::error::{Diagnosis, TrustedCa};
 use super::profile::Tls;
 use super::target::{Address, Secure, Target, Way};
 
-const LOOK_WITHIN: Duration = Duration::from_secs(3);
-/// What a client of HTTP/2 says first, with empty settings behind it.
+/// The timeout of a probe's TLS handshake, and of its HTTP/2 greeting.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The connection preface of an HTTP/2 client, followed by an empty SETTINGS frame.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The kind of frame that answers, and the length of a frame's head, which holds the kind behind three bytes of length.
-const SETTINGS: u8 = 4;
-const FRAME_HEAD: usize = 9;
+/// The type of the frame with which an HTTP/2 server responds.
+const SETTINGS_FRAME: u8 = 4;
+/// The size of a frame's header. The frame's type follows three bytes of length.
+const FRAME_HEADER_BYTES: usize = 9;
 
 impl Target {
-    /// Whether TLS is spoken there, whatever the flags say.
+    /// Whether the server uses TLS, whatever the flags say.
     pub async fn speaks_tls(&self) -> bool {
         match &self.way {
             Way::Socket(_) => false,
@@ -107,7 +109,7 @@ impl Target {
 
         match tls_error {
             Some(TlsError::InvalidCertificate(problem)) => {
-                diagnose_certificate(server, &secure.said, problem).await
+                diagnose_certificate(server, &secure.settings, problem).await
             }
             Some(TlsError::AlertReceived(AlertDescription::CertificateRequired)) => {
                 Diagnosis::ClientCertificateRequired { address }
@@ -116,10 +118,12 @@ impl Target {
                 address,
                 has_key: self.authorization.is_some(),
             },
-            Some(TlsError::AlertReceived(alert)) if !secure.said.client_cert_path.is_empty() => {
+            Some(TlsError::AlertReceived(alert))
+                if !secure.settings.client_cert_path.is_empty() =>
+            {
                 Diagnosis::ClientCertificateRejected {
                     address,
-                    path: secure.said.client_cert_path.clone(),
+                    path: secure.settings.client_cert_path.clone(),
                     alert: *alert,
                 }
             }
@@ -230,37 +234,41 @@ fn wrong_name(address: String, expected: &str, leaf: Certificate) -> Diagnosis {
     }
 }
 
-/// The certificates that an address presents, unverified.
+/// Fetches the certificate chain that a server presents, without verifying it.
 async fn presented(address: &Address) -> Option<Chain> {
     let client = Tls::default().client(Verify::Nothing, HTTP_2).ok()?;
     let stream = address.open().await.ok()?;
-    let stream = timeout(LOOK_WITHIN, client.connect(&address.host, stream))
+    let stream = timeout(PROBE_TIMEOUT, client.connect(&address.host, stream))
         .await
         .ok()?
         .ok()?;
+
     Chain::new(stream.peer_certificates())
 }
 
-/// Whether TLS is spoken at an address.
+/// Whether a TLS handshake with this address succeeds.
 async fn speaks_tls(address: &Address) -> bool {
     presented(address).await.is_some()
 }
 
+/// Whether the server at this address speaks HTTP/2 without TLS.
 async fn speaks_plain(address: &Address) -> bool {
     let Ok(mut stream) = address.open().await else {
         return false;
     };
-    greet(&mut stream).await.is_ok_and(|answered| answered)
+    greet(&mut stream).await.is_ok_and(|is_http_2| is_http_2)
 }
 
-/// Whether the other side speaks HTTP/2.
+/// Sends the HTTP/2 preface, and returns whether the peer responds as an HTTP/2 server does in time.
 async fn greet(stream: &mut (impl Io + ?Sized)) -> io::Result<bool> {
-    let talk = async {
+    let exchange = async {
         stream.write_all(GREETING).await?;
         stream.flush().await?;
-        let mut head = [0; FRAME_HEAD];
-        stream.read_exact(&mut head).await?;
-        Ok(head[3] == SETTINGS)
+        let mut header = [0; FRAME_HEADER_BYTES];
+
+        stream.read_exact(&mut header).await?;
+        Ok(header[3] == SETTINGS_FRAME)
     };
-    timeout(LOOK_WITHIN, talk).await.unwrap_or(Ok(false))
+
+    timeout(PROBE_TIMEOUT, exchange).await.unwrap_or(Ok(false))
 }

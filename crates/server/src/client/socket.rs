@@ -1,4 +1,4 @@
-//! Where the admin socket of a data directory is, and the client's side of it.
+//! The path of a data directory's admin socket, and how a client connects to it.
 
 use std::io;
 use std::path::Path;
@@ -7,9 +7,9 @@ use tokio::net::UnixStream;
 
 /// The socket's name in the data directory.
 pub const NAME: &str = "admin.sock";
-/// Where the socket serves the metrics, beside gRPC.
+/// The HTTP path at which the socket serves the metrics, beside gRPC.
 pub const METRICS: &str = "/metrics";
-/// The kernel takes no longer paths of sockets; Linux has room for a few bytes more.
+/// The longest socket path that is used as it is. Kernels take only a few bytes more.
 const PATH_MAX_BYTES: usize = 100;
 
 /// Connects to the server that keeps its data in a directory of this machine.
@@ -21,7 +21,7 @@ pub async fn connect(directory: &Path) -> io::Result<UnixStream> {
     UnixStream::from_std(stream)
 }
 
-/// Uses the socket's path. If it is too long for the kernel, a shorter one leads to the same file.
+/// Calls `use_path` with the socket's path, or with a shorter path to the same file if that is too long for the kernel.
 pub fn with_short_path<T>(
     directory: &Path,
     use_path: impl FnOnce(&Path) -> io::Result<T>,
@@ -30,5 +30,6 @@ pub fn with_short_path<T>(
     if path.as_os_str().len() <= PATH_MAX_BYTES {
         return use_path(&path);
     }
+
     mainstay_platform::with_short_path(directory, |short| use_path(&short.join(NAME)))
 }

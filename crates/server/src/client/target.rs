@@ -1,4 +1,4 @@
-//! Flags, environment and profile together: where a server is, and how it is spoken to.
+//! Combines flags, environment and profile into a server's address, its TLS settings and the credentials for it.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,57 +14,63 @@ use super::pem::Pem;
 use super::profile::{self, Environment, Profile, Tls};
 use super::{LOCAL, LOCAL_NAMESPACE};
 
-const PORT: u16 = 7233;
+/// The port of an address that names none.
+const DEFAULT_PORT: u16 = 7233;
 
-/// A server, and the way to it.
+/// A server to connect to, with all that a connection needs.
 #[derive(Clone)]
 pub struct Target {
     pub(super) way: Way,
+    /// The headers that are added to every call.
     pub(super) headers: Headers,
     /// The value of the `authorization` header.
     pub(super) authorization: Option<String>,
-    /// How the server is called, if not by its address.
+    /// The `:authority` of calls. If it is empty, the address is used.
     pub(super) authority: String,
     namespace: String,
 }
 
+/// The transport to a server.
 #[derive(Clone)]
 pub(super) enum Way {
     /// The socket in a data directory on this machine.
     Socket(PathBuf),
+    /// TCP, with TLS or without.
     Network(Address, Option<Box<Secure>>),
 }
 
+/// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    /// Without brackets.
+    /// A name or an IP address. An IPv6 address has no brackets here.
     pub host: String,
     pub port: u16,
 }
 
-/// TLS, and what it was made of.
+/// A TLS client, and the settings from which it was built. Error messages quote them.
 #[derive(Clone)]
 pub(super) struct Secure {
     pub client: Client,
-    pub said: Tls,
+    pub settings: Tls,
 }
 
 impl Target {
-    /// From what was typed, what the environment says, and a profile. `namespace` is the one that was typed.
+    /// The server that the flags, the environment and a profile name, in this order of precedence. `namespace` is the
+    /// one from the command line.
     ///
     /// # Errors
-    /// A sentence about what cannot be used.
+    /// If the profile, the address, the API key, a header or a TLS file cannot be used.
     pub fn new(flags: &ConnectFlags, namespace: Option<&str>) -> Result<Self, ClientError> {
-        let texts = std::env::vars_os().filter_map(|(name, value)| {
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        Self::of(flags, namespace, &texts.collect())
+        Self::of(flags, namespace, &variables.collect())
     }
 
     /// A server that listens at an address without TLS and asks for no credentials.
     ///
     /// # Errors
-    /// If it is no address.
+    /// If the address is malformed.
     pub fn plain(address: &str) -> Result<Self, ClientError> {
         Ok(Self::over(
             Way::Network(Address::parse(address)?, None),
@@ -72,10 +78,10 @@ impl Target {
         ))
     }
 
-    /// The server of a profile alone, whatever flags and variables say of another; and the namespace that the profile names.
+    /// The server and the namespace of the profile `name`, ignoring the flags and variables that describe another server.
     ///
     /// # Errors
-    /// A sentence about what cannot be used.
+    /// As for [`Self::new`].
     pub fn of_profile(
         flags: &ConnectFlags,
         name: &str,
@@ -86,27 +92,27 @@ impl Target {
             ..ConnectFlags::default()
         };
         let environment = profile_variables();
+
         let namespace = Some(Profile::load(&flags, &environment)?.namespace)
             .filter(|namespace| !namespace.is_empty());
         Ok((Self::of(&flags, None, &environment)?, namespace))
     }
 
-    /// A second server of a command. It gets no credentials from the variables or the default profile, which are for the first.
+    /// A command's second server. It gets no credentials from the environment or the default profile, which are meant
+    /// for the first.
     ///
     /// # Errors
-    /// A sentence about what cannot be used.
+    /// As for [`Self::new`].
     pub fn second(flags: &ConnectFlags) -> Result<Self, ClientError> {
-        Self::of(
-            flags,
-            None,
-            &if flags.profile.is_some() {
-                profile_variables()
-            } else {
-                Environment::default()
-            },
-        )
+        let environment = if flags.profile.is_some() {
+            profile_variables()
+        } else {
+            Environment::default()
+        };
+        Self::of(flags, None, &environment)
     }
 
+    /// A target without credentials or headers.
     fn over(way: Way, namespace: String) -> Self {
         Self {
             way,
@@ -117,47 +123,43 @@ impl Target {
         }
     }
 
+    /// [`Self::new`] in a given environment.
     pub(super) fn of(
         flags: &ConnectFlags,
         namespace: Option<&str>,
         environment: &Environment,
     ) -> Result<Self, ClientError> {
         let profile = Profile::load(flags, environment)?;
-        let typed = flags.address.as_ref().and_then(FlagValue::typed);
-        let namespace = namespace.unwrap_or(&profile.namespace);
-        let namespace = if namespace.is_empty() {
-            LOCAL_NAMESPACE
-        } else {
-            namespace
-        }
-        .to_owned();
-        let has_address = typed.is_some()
-            || profile::said(environment, profile::ADDRESS).is_some()
-            || profile::chosen(flags, environment).is_some() && !profile.address.is_empty();
-        let near = profile::said(environment, profile::DATA_DIR)
-            .filter(|_| !has_address)
-            .map(PathBuf::from);
-        if let Some(directory) = flags.data_dir.clone().or(near) {
+        let namespace = match namespace.unwrap_or(&profile.namespace) {
+            "" => LOCAL_NAMESPACE.to_owned(),
+            namespace => namespace.to_owned(),
+        };
+
+        if let Some(directory) = socket_directory(flags, &profile, environment) {
             return Ok(Self::over(Way::Socket(directory), namespace));
         }
-        let address = [typed.unwrap_or_default(), &profile.address, LOCAL]
+
+        let typed_address = flags.address.as_ref().and_then(FlagValue::typed);
+        let address = [typed_address.unwrap_or_default(), &profile.address]
             .into_iter()
-            .find(|text| !text.is_empty());
-        let address =
-            Address::parse(&address.unwrap_or(LOCAL).replace("${namespace}", &namespace))?;
+            .find(|text| !text.is_empty())
+            .unwrap_or(LOCAL);
+        let address = Address::parse(&address.replace("${namespace}", &namespace))?;
+
         let key = flags
             .api_key
             .as_ref()
             .unwrap_or(&profile.api_key)
             .trim()
             .to_owned();
-        let secure = match tls(flags, &profile, !key.is_empty()) {
-            Some(said) => Some(Box::new(Secure {
-                client: said.client(Verify::All, HTTP_2)?,
-                said,
+        let secure = match tls_settings(flags, &profile, !key.is_empty()) {
+            Some(settings) => Some(Box::new(Secure {
+                client: settings.client(Verify::All, HTTP_2)?,
+                settings,
             })),
             None => None,
         };
+
         let mut target = Self {
             authority: profile.authority,
             ..Self::over(Way::Network(address, secure), namespace)
@@ -171,10 +173,13 @@ impl Target {
         Ok(target)
     }
 
+    /// Sends an API key or a JWT as the bearer token of every call.
     fn add_key(&mut self, key: &str) -> Result<(), ClientError> {
+        // A Mainstay key that was copied wrongly is recognized here, so the user learns more than that it is unknown.
         if is_api_key(key) {
             ApiKey::parse(key).map_err(ClientError::MalformedKey)?;
         }
+
         let value = format!("Bearer {key}");
         self.add_header("authorization", &value)?;
         self.authorization = Some(value);
@@ -182,25 +187,26 @@ impl Target {
     }
 
     fn add_header(&mut self, name: &str, value: &str) -> Result<(), ClientError> {
-        let parsed = AsciiMetadataKey::from_bytes(name.as_bytes());
-        let parsed = parsed.map_err(|_| ClientError::InvalidHeaderName {
+        let key = AsciiMetadataKey::from_bytes(name.as_bytes());
+        let key = key.map_err(|_| ClientError::InvalidHeaderName {
             name: name.to_owned(),
         })?;
         let mut value =
             AsciiMetadataValue::try_from(value).map_err(|_| ClientError::InvalidHeaderValue {
                 name: name.to_owned(),
             })?;
+
         value.set_sensitive(true);
-        self.headers.add(parsed, value);
+        self.headers.add(key, value);
         Ok(())
     }
 
-    /// The namespace that was named somewhere, or `default`.
+    /// The namespace from the command line, the environment or the profile; otherwise `default`.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// The address over the network, and whether TLS is spoken there; none for a socket on this machine.
+    /// The server's network address, and whether the target uses TLS. Returns `None` for an admin socket.
     pub fn address(&self) -> Option<(String, bool)> {
         match &self.way {
             Way::Network(address, secure) => Some((address.to_string(), secure.is_some())),
@@ -209,73 +215,99 @@ impl Target {
     }
 }
 
-/// Those that say where the file of profiles is.
+/// The data directory through whose admin socket to connect, if any.
+///
+/// `--data-dir` always counts. `MAINSTAY_DATA_DIR` yields to an address that the user has given, but not to the address
+/// of the default profile.
+fn socket_directory(
+    flags: &ConnectFlags,
+    profile: &Profile,
+    environment: &Environment,
+) -> Option<PathBuf> {
+    if let Some(directory) = &flags.data_dir {
+        return Some(directory.clone());
+    }
+
+    let is_in_flag = flags.address.as_ref().and_then(FlagValue::typed).is_some();
+    let is_in_variable = profile::said(environment, profile::ADDRESS).is_some();
+    let is_in_chosen_profile =
+        profile::chosen(flags, environment).is_some() && !profile.address.is_empty();
+    if is_in_flag || is_in_variable || is_in_chosen_profile {
+        return None;
+    }
+
+    profile::said(environment, profile::DATA_DIR).map(PathBuf::from)
+}
+
+/// The part of the environment that locates the file of profiles.
 fn profile_variables() -> Environment {
-    let kept = ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"];
-    kept.into_iter()
+    ["HOME", "XDG_CONFIG_HOME", "TEMPORAL_CONFIG_FILE"]
+        .into_iter()
         .filter_map(|name| Some((name.to_owned(), std::env::var(name).ok()?)))
         .collect()
 }
 
-/// How TLS is spoken, if it is. What was typed counts more than the profile; a key turns TLS on.
-fn tls(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
-    let mut all = Profile {
-        tls: profile.tls.clone(),
-        ..Profile::default()
-    };
+/// The profile's TLS settings with the flags applied to them, or `None` if TLS is off.
+fn tls_settings(flags: &ConnectFlags, profile: &Profile, has_key: bool) -> Option<Tls> {
     type SetText = fn(&mut Tls, String);
-    let texts: [(&Option<String>, SetText); 4] = [
+
+    let mut settings = profile.tls.clone();
+
+    // Each of these flags turns TLS on, even if the profile has disabled it.
+    let text_flags: [(&Option<String>, SetText); 4] = [
         (&flags.tls_ca_path, Tls::trust_file),
         (&flags.tls_cert_path, Tls::set_cert_file),
         (&flags.tls_key_path, Tls::set_key_file),
         (&flags.tls_server_name, |tls, name| tls.server_name = name),
     ];
-    let typed = texts
-        .iter()
-        .filter_map(|(text, set)| Some(((*text).clone()?, set)));
-    for (text, set) in typed {
-        set(all.tls(), text);
-        all.tls().disabled = false;
+    for (text, set) in text_flags {
+        if let Some(text) = text {
+            let tls = settings.get_or_insert_default();
+            set(tls, text.clone());
+            tls.disabled = false;
+        }
     }
     if flags.tls_disable_host_verification {
-        all.tls().disable_host_verification = true;
+        settings.get_or_insert_default().disable_host_verification = true;
     }
+
+    // `--tls` has the last word. Without it, an API key turns TLS on unless the profile has disabled it.
     match flags.tls {
-        Some(on) => all.tls().disabled = !on,
-        None if has_key => drop(all.tls()),
+        Some(is_on) => settings.get_or_insert_default().disabled = !is_on,
+        None if has_key && settings.is_none() => settings = Some(Tls::default()),
         None => {}
     }
-    all.tls.filter(|tls| !tls.disabled)
+
+    settings.filter(|tls| !tls.disabled)
 }
 
 impl Tls {
-    /// A client that speaks so. `verify` may ask for less than the profile does.
+    /// Builds a TLS client for the ALPN `protocol`. It verifies the server as `verify` says, unless these settings
+    /// disable verification.
     pub(super) fn client(
         &self,
         verify: Verify,
         protocol: &'static [u8],
     ) -> Result<Client, ClientError> {
-        let failed = ClientError::PemPipe;
-        let authorities = Pem::new(
+        let pem = |path, text, description| {
+            Pem::new(path, text, description).map_err(ClientError::PemPipe)
+        };
+        let authorities = pem(
             &self.server_ca_cert_path,
             &self.server_ca_cert_data,
             "the CA certificate",
-        );
-        let certificate = Pem::new(
+        )?;
+        let certificate = pem(
             &self.client_cert_path,
             &self.client_cert_data,
             "your certificate",
-        );
-        let key = Pem::new(
+        )?;
+        let key = pem(
             &self.client_key_path,
             &self.client_key_data,
             "the key of your certificate",
-        );
-        let (authorities, certificate, key) = (
-            authorities.map_err(failed)?,
-            certificate.map_err(failed)?,
-            key.map_err(failed)?,
-        );
+        )?;
+
         let pair = match (&certificate, &key) {
             (Some(certificate), Some(key)) => Some(Pair {
                 certificate: certificate.path().into(),
@@ -296,29 +328,34 @@ impl Tls {
             },
             protocols: vec![protocol],
         };
+
         Client::new(&options).map_err(|problem| {
-            let given = [authorities, certificate, key].into_iter().flatten();
-            let reason = given.fold(problem, |sentence, pem| pem.named(&sentence));
+            let pems = [authorities, certificate, key].into_iter().flatten();
+            let reason = pems.fold(problem, |sentence, pem| pem.named(&sentence));
             ClientError::InvalidTlsFiles { reason }
         })
     }
 }
 
 impl Address {
+    /// Parses `HOST:PORT`, `[IPV6]:PORT`, or a host alone.
     pub fn parse(text: &str) -> Result<Self, ClientError> {
-        let wrong = || ClientError::InvalidAddress {
+        let invalid = || ClientError::InvalidAddress {
             text: text.to_owned(),
         };
+
         let (host, port) = match text.rsplit_once(':') {
+            // The last colon of an IPv6 address without brackets does not begin a port.
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
-                (host, port.parse().map_err(|_| wrong())?)
+                (host, port.parse().map_err(|_| invalid())?)
             }
-            _ => (text, PORT),
+            _ => (text, DEFAULT_PORT),
         };
+
         let host = host.trim_matches(['[', ']']);
-        let is_host = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
-        if host.is_empty() || !host.chars().all(is_host) {
-            return Err(wrong());
+        let is_host_character = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
+        if host.is_empty() || !host.chars().all(is_host_character) {
+            return Err(invalid());
         }
         Ok(Self {
             host: host.to_owned(),

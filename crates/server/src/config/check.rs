@@ -1,4 +1,4 @@
-//! `mainstay config check`: all that is wrong in a file, before a server meets it.
+//! `mainstay config check`: reports every mistake in a configuration file before a server starts with it.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -7,7 +7,7 @@ use clap::Command;
 use clap::error::ErrorKind;
 
 use super::ConfigError;
-use super::completed::{complete, settings};
+use super::completed::{Effective, EffectiveConfig, complete, settings};
 use super::definitions::{Definitions, Which};
 use super::file::{self, Mistake};
 use super::layers::{Layers, Origin, SettingValue};
@@ -16,8 +16,9 @@ use crate::processes::Variables;
 use crate::serve::addresses;
 use crate::serve::dynamic_config::file::DynamicFile;
 
-/// Says what is wrong, and how many values are fine if nothing is. Of `variables` only the names count: the server may
-/// get other values.
+/// Checks a configuration file or a dynamic configuration file, and returns the report for a valid one.
+///
+/// Of `variables` only the names are checked, since the server may get other values.
 pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, ConfigError> {
     let name = path.display();
     let content = file::read(path).map_err(ConfigError::serve)?;
@@ -26,6 +27,7 @@ pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, 
         mistakes,
         insecure,
     };
+
     if is_dynamic(path, &content) {
         let file =
             DynamicFile::parse(&content).map_err(|mistakes| findings(mistakes, Vec::new()))?;
@@ -34,12 +36,15 @@ pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, 
             file.report(&[]).text()
         ));
     }
-    let mut of_variables = Layers::default();
-    of_variables.add_variables(&Definitions::of(cli, Which::Start), variables, None);
-    let insecure = of_variables.insecure;
-    match layers(cli, &content) {
+
+    // A variable that looks like a misspelled security setting fails the check, as such a line of the file does.
+    let mut variable_layers = Layers::default();
+    variable_layers.add_variables(&Definitions::of(cli, Which::Start), variables, None);
+    let insecure = variable_layers.insecure;
+
+    match parse_file(cli, &content) {
         Ok(layers) if insecure.is_empty() => {
-            let more = together(cli, path, &layers)?;
+            let more = check_as_whole(cli, path, &layers)?;
             Ok(format!(
                 "{name} is fine; settings in it: {}{more}",
                 layers.given.len()
@@ -52,17 +57,19 @@ pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, 
 
 /// Whether a file is meant as Temporal's dynamic configuration.
 pub fn is_dynamic(path: &Path, content: &[u8]) -> bool {
-    let is_named_so = path
-        .extension()
-        .is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"));
+    let has_yaml_name = path.extension().is_some_and(|extension| {
+        extension.eq_ignore_ascii_case("yaml") || extension.eq_ignore_ascii_case("yml")
+    });
+
+    // Valid TOML is a configuration file, unless it is empty and has the name of a YAML file.
     match file::entries(content) {
-        Ok(entries) => is_named_so && entries.is_empty(),
-        Err(_) => is_named_so || DynamicFile::parse(content).is_ok_and(|file| !file.is_empty()),
+        Ok(entries) => has_yaml_name && entries.is_empty(),
+        Err(_) => has_yaml_name || DynamicFile::parse(content).is_ok_and(|file| !file.is_empty()),
     }
 }
 
-/// The values of a file, or all that is wrong with single ones.
-pub fn layers(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
+/// Parses a configuration file and checks each value by itself. Unlike a start, it also rejects unknown names.
+pub fn parse_file(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
     let mut layers = Layers::default();
     let home = std::env::var("HOME").ok();
     layers.add_file(
@@ -70,6 +77,7 @@ pub fn layers(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
         file::entries(content)?,
         home.as_deref(),
     );
+
     let mistakes = mistakes(&layers);
     if mistakes.is_empty() {
         Ok(layers)
@@ -78,84 +86,113 @@ pub fn layers(cli: &Command, content: &[u8]) -> Result<Layers, Vec<Mistake>> {
     }
 }
 
+/// The invalid values and the unknown names of a file, in the order of its lines.
 fn mistakes(layers: &Layers) -> Vec<Mistake> {
-    let line = |origin: &Origin| {
-        if let Origin::File(line) = origin {
-            *line
-        } else {
-            0
-        }
-    };
-    let all = layers
+    let remarks = layers
         .wrong
         .iter()
         .chain(&layers.unknown)
         .chain(&layers.insecure);
-    let mut all: Vec<_> = all
+    let mut mistakes: Vec<_> = remarks
         .map(|remark| Mistake {
-            line: line(&remark.origin),
+            line: match remark.origin {
+                Origin::File(line) => line,
+                _ => 0,
+            },
             what: remark.what.clone(),
         })
         .collect();
-    all.sort_by_key(|mistake| mistake.line);
-    all
+
+    mistakes.sort_by_key(|mistake| mistake.line);
+    mistakes
 }
 
-/// Whether a server would start with the file. Returns further lines, each beginning with a new line: what it needs
-/// besides, which may come from flags or variables, and what there is to say about the files that it names.
-fn together(cli: &Command, path: &Path, layers: &Layers) -> Result<String, ConfigError> {
-    let definitions = Definitions::of(cli, Which::Start);
-    let which = |given: &SettingValue| definitions.find(&given.name).map(|setting| setting.which);
-    let is_for_dev = layers
-        .given
-        .values()
-        .any(|given| which(given) == Some(Which::Dev));
-    let which = if is_for_dev { Which::Dev } else { Which::Start };
+/// Checks that the file's settings fit together, and that the files which they name are valid.
+///
+/// Returns further lines of the report, each preceded by a newline: the flags that a start needs besides, and notes on
+/// the named files.
+fn check_as_whole(cli: &Command, path: &Path, layers: &Layers) -> Result<String, ConfigError> {
+    let which = intended_command(cli, layers);
     let mut arguments: Vec<OsString> = ["mainstay", "server", which.word(), "--config"]
         .map(OsString::from)
         .into();
     arguments.push(path.into());
     let completed = complete(cli, &arguments, &Variables::new())?;
-    let given = completed.effective();
-    let command = cli
-        .find_subcommand("server")
-        .and_then(|server| server.find_subcommand(which.word()));
-    let needed = command
-        .into_iter()
-        .flat_map(Command::get_arguments)
-        .filter(|arg| arg.is_required_set());
-    let needed = needed.filter_map(clap::Arg::get_long);
-    let missing = needed.filter(|name| {
-        given
-            .iter()
-            .any(|setting| setting.name == *name && setting.values.is_none())
-    });
-    let missing = missing.map(|name| OsString::from(format!("--{name}=…")));
-    let arguments: Vec<_> = completed.arguments.iter().cloned().chain(missing).collect();
-    let needs = match cli.clone().try_get_matches_from(arguments) {
-        Ok(matches) => settings(&matches)
-            .transpose()
-            .map(|_| String::new())
-            .map_err(|wrong| completed.located(wrong))?,
-        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
-            let places = completed.places(&error.to_string());
-            format!("\n{}", ConfigError::Usage { error, places })
-        }
-        Err(error) => return Err(completed.located(error.into())),
-    };
-    // These are checked also in a file that the nodes of a cluster share, which lacks what is each node's own.
-    let join = layers
+
+    let mut report = check_settings(cli, which, &completed)?;
+
+    // `join` is checked separately: a file that all nodes share lacks each node's own flags, so the check above stops early.
+    let join_lists = layers
         .given
         .get("join")
         .into_iter()
         .flat_map(|given| &given.values);
-    if let Some(wrong) = addresses::unreachable_of(join.flat_map(|list| list.split(',')))
-        .into_iter()
-        .next()
-    {
-        return Err(completed.located(ConfigError::serve(wrong)));
+    let peers = join_lists.flat_map(|list| list.split(','));
+    if let Some(error) = addresses::unreachable_of(peers).into_iter().next() {
+        return Err(completed.located(ConfigError::serve(error)));
     }
-    Ok(needs + &named_files::check(&completed).map_err(|wrong| completed.located(wrong))?)
+
+    report += &named_files::check(&completed).map_err(|error| completed.located(error))?;
+    Ok(report)
+}
+
+/// The command that a file is meant for: `start-dev` if it has a setting that only that command takes.
+fn intended_command(cli: &Command, layers: &Layers) -> Which {
+    let definitions = Definitions::of(cli, Which::Start);
+    let is_dev_only = |given: &SettingValue| {
+        definitions
+            .find(&given.name)
+            .is_some_and(|setting| setting.which == Which::Dev)
+    };
+
+    if layers.given.values().any(is_dev_only) {
+        Which::Dev
+    } else {
+        Which::Start
+    }
+}
+
+/// Builds the server's settings as a start does. If that needs further flags, returns a line that names them.
+fn check_settings(
+    cli: &Command,
+    which: Which,
+    completed: &EffectiveConfig,
+) -> Result<String, ConfigError> {
+    let placeholders = placeholders(cli, which, &completed.effective());
+    let arguments = completed.arguments.iter().cloned().chain(placeholders);
+
+    match cli.clone().try_get_matches_from(arguments) {
+        Ok(matches) => match settings(&matches) {
+            Some(Err(error)) => Err(completed.located(error)),
+            _ => Ok(String::new()),
+        },
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
+            let places = completed.places(&error.to_string());
+            Ok(format!("\n{}", ConfigError::Usage { error, places }))
+        }
+        Err(error) => Err(completed.located(error.into())),
+    }
+}
+
+/// Dummy values for the flags that every start requires and the file does not set, so that the rest can be checked.
+fn placeholders(cli: &Command, which: Which, settings: &[Effective]) -> Vec<OsString> {
+    let command = cli
+        .find_subcommand("server")
+        .and_then(|server| server.find_subcommand(which.word()));
+    let is_unset = |name: &&str| {
+        settings
+            .iter()
+            .any(|setting| setting.name == *name && setting.values.is_none())
+    };
+
+    command
+        .into_iter()
+        .flat_map(Command::get_arguments)
+        .filter(|arg| arg.is_required_set())
+        .filter_map(clap::Arg::get_long)
+        .filter(is_unset)
+        .map(|name| OsString::from(format!("--{name}=…")))
+        .collect()
 }
 
 #[cfg(test)]
@@ -185,7 +222,7 @@ mod tests {
             check("port = 7233\nnamespace = ['a']\n"),
             Ok("F is fine; settings in it: 2".into())
         );
-        let wanted = "F is fine; settings in it: 1\n\
+        let wanted = "F is fine; settings in extension: 1\n\
                       a start also needs --peer-listen <ADDRESS:PORT> (--node-name is set in F, line 1)";
         assert_eq!(check("node-name = 'a'\n"), Ok(wanted.into()));
         let wanted = "F, line 1: data-directory is not a setting; did you mean data-dir?\n\

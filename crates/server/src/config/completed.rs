@@ -1,5 +1,5 @@
-//! A command line, completed by what file and variables say: their values stand in front of clap as flags that nobody
-//! typed, so all sources are judged by the same rules.
+//! Completes a command line with the values of the configuration file and the variables. They are passed to clap as
+//! additional flags, so all three sources are validated by the same rules.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,32 +18,37 @@ use crate::processes::Variables;
 use crate::serve::flags::ServerCommand;
 use crate::serve::settings::Settings;
 
-/// What a server would be started with.
+/// The id that clap has for `--dynamic-config-value`.
+const DYNAMIC_ID: &str = "dynamic_config_value";
+
+/// A completed command line: everything that a server would start with.
 pub struct EffectiveConfig {
     /// The definition of the command line.
     pub cli: Command,
+    /// The typed arguments, and the flags that stand for the file and the variables.
     pub arguments: Vec<OsString>,
+    /// The configuration file, if there is one.
     pub file: Option<PathBuf>,
-    /// What the file holds.
+    /// The file's bytes.
     pub content: Vec<u8>,
-    /// What file and variables say, without what flags replace; by slot.
+    /// The values of the file and the variables that no typed flag overrides, by [`SettingValue::slot`].
     given: BTreeMap<String, SettingValue>,
-    /// What was odd and is no reason not to start.
+    /// Problems that do not stop the start.
     pub warnings: Vec<String>,
-    /// Unknown names that resemble a security setting. A start goes on: a newer release may know them.
+    /// Unknown names that resemble a security setting. They do not stop the start, since a newer release may know them.
     pub insecure: Vec<String>,
-    /// What is worth a line for those who wonder.
+    /// Messages for the info log, about variables that have no effect.
     pub notes: Vec<String>,
 }
 
 /// The value of a setting that a server would start with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effective {
-    /// As the file has it.
+    /// The setting's name in the file, such as `http.port`.
     pub key: String,
-    /// The flag without dashes.
+    /// The flag's name without the leading dashes.
     pub name: String,
-    /// None if it has none, and the server does without it or finds its own.
+    /// `None` if the setting is not set and has no default.
     pub values: Option<Vec<String>>,
     pub origin: Origin,
     pub is_switch: bool,
@@ -51,13 +56,14 @@ pub struct Effective {
     pub is_secret: bool,
 }
 
-/// Completes a command line. Those that start no server stay as they are.
+/// Completes a command line with the file that it or `MAINSTAY_CONFIG` names, and with the variables. The command line of
+/// a command that starts no server stays as it is.
 pub fn complete(
     cli: &Command,
     arguments: &[OsString],
     variables: &Variables,
 ) -> Result<EffectiveConfig, ConfigError> {
-    let unchanged = EffectiveConfig {
+    let mut config = EffectiveConfig {
         cli: cli.clone(),
         arguments: arguments.to_vec(),
         file: None,
@@ -69,95 +75,78 @@ pub fn complete(
     };
     let matches = lenient(cli, arguments);
     let Some((which, flags)) = matches.as_ref().and_then(start) else {
-        return Ok(unchanged);
+        return Ok(config);
     };
-    let variable = variables
-        .get(variables::CONFIG)
-        .and_then(|value| value.as_ref().ok());
-    let file = flags.get_one::<PathBuf>("config").cloned();
-    let file = file.or_else(|| {
-        variable
-            .filter(|name| !name.trim().is_empty())
-            .map(PathBuf::from)
-    });
+
+    // The file is read only once, since it may be a pipe.
+    config.file = config_file(flags, variables);
+    if let Some(path) = &config.file {
+        config.content = file::read(path).map_err(ConfigError::serve)?;
+    }
+
+    let file = config.file.as_deref();
     let definitions = Definitions::of(cli, which);
-    // It is read once: it may be a pipe.
-    let content = file
-        .as_deref()
-        .map(file::read)
-        .transpose()
-        .map_err(ConfigError::serve)?
-        .unwrap_or_default();
-    let layers = layers(&definitions, file.as_deref(), &content, variables)?;
-    let mut given = layers.given;
-    given.retain(|_, given| {
+    let layers = layers(&definitions, file, &config.content, variables)?;
+
+    let sentences = |remarks: &[Remark]| -> Vec<String> {
+        remarks.iter().map(|remark| remark.sentence(file)).collect()
+    };
+    config.warnings = sentences(&layers.unknown);
+    config.notes = sentences(&layers.foreign);
+    config.insecure = sentences(&layers.insecure);
+
+    config.given = without_overridden(layers.given, &definitions, flags);
+    config.append_given(&definitions, which);
+    Ok(config)
+}
+
+/// The configuration file that `--config` names, or else `MAINSTAY_CONFIG`.
+fn config_file(flags: &ArgMatches, variables: &Variables) -> Option<PathBuf> {
+    if let Some(path) = flags.get_one::<PathBuf>("config") {
+        return Some(path.clone());
+    }
+
+    match variables.get(variables::CONFIG) {
+        Some(Ok(path)) if !path.trim().is_empty() => Some(PathBuf::from(path)),
+        _ => None,
+    }
+}
+
+/// Removes the values of the file and the variables that typed flags override.
+fn without_overridden(
+    mut given: BTreeMap<String, SettingValue>,
+    definitions: &Definitions,
+    flags: &ArgMatches,
+) -> BTreeMap<String, SettingValue> {
+    given.retain(|_, value| {
         definitions
-            .find(&given.name)
-            .is_some_and(|setting| !is_typed(flags, setting))
+            .find(&value.name)
+            .is_some_and(|setting| !is_overridden(flags, setting))
     });
+
     for pair in flags.get_many::<String>(DYNAMIC_ID).into_iter().flatten() {
         given.remove(&dynamic_slot(pair));
     }
-    let sentences = |remarks: &[Remark]| {
-        remarks
-            .iter()
-            .map(|remark| remark.sentence(file.as_deref()))
-            .collect::<Vec<_>>()
-    };
-    let (mut warnings, mut notes) = (sentences(&layers.unknown), sentences(&layers.foreign));
-    let insecure = sentences(&layers.insecure);
-    let mut more = Vec::new();
-    for given in given.values() {
-        let Some(setting) = definitions.find(&given.name) else {
-            continue;
-        };
-        if setting.which == which {
-            more.extend(typed(setting, given));
-        } else {
-            let called = if let Origin::Variable(name) = &given.origin {
-                name
-            } else {
-                &setting.key
-            };
-            let what = format!(
-                "{called} is a setting of `server {}` and has no effect here",
-                setting.which.word()
-            );
-            let said = Remark {
-                origin: given.origin.clone(),
-                what,
-            }
-            .sentence(file.as_deref());
-            // Client commands have variables of the same names.
-            if matches!(given.origin, Origin::Variable(_)) {
-                notes.push(said)
-            } else {
-                warnings.push(said)
-            }
-        }
-    }
-    // What stands behind `--` is no flag.
-    let end = arguments
-        .iter()
-        .position(|argument| argument == "--")
-        .unwrap_or(arguments.len());
-    let arguments = [&arguments[..end], &more, &arguments[end..]].concat();
-    Ok(EffectiveConfig {
-        cli: unchanged.cli,
-        arguments,
-        file,
-        content,
-        given,
-        warnings,
-        insecure,
-        notes,
-    })
+    given
 }
 
-/// The name that clap has for the flag of the dynamic configuration.
-const DYNAMIC_ID: &str = "dynamic_config_value";
+/// The remark on a value that only the other start command takes.
+fn without_effect(setting: &Setting, origin: &Origin) -> Remark {
+    let called = match origin {
+        Origin::Variable(name) => name,
+        _ => &setting.key,
+    };
 
-/// What can be read of a command line, though flags may be missing or wrong; none if it asks for help.
+    Remark {
+        origin: origin.clone(),
+        what: format!(
+            "{called} is a setting of `server {}` and has no effect here",
+            setting.which.word()
+        ),
+    }
+}
+
+/// Parses as much of a command line as is valid. Returns `None` if it asks for the help or the version.
 pub fn lenient(cli: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
     cli.clone()
         .ignore_errors(true)
@@ -165,7 +154,7 @@ pub fn lenient(cli: &Command, arguments: &[OsString]) -> Option<ArgMatches> {
         .ok()
 }
 
-/// The start command of a command line, and its flags.
+/// The start command of a parsed command line, and its flags. Returns `None` for any other command.
 pub fn start(matches: &ArgMatches) -> Option<(Which, &ArgMatches)> {
     let ("server", server) = matches.subcommand()? else {
         return None;
@@ -177,18 +166,19 @@ pub fn start(matches: &ArgMatches) -> Option<(Which, &ArgMatches)> {
     Some((which, flags))
 }
 
-fn is_typed(flags: &ArgMatches, setting: &Setting) -> bool {
-    // Values of the dynamic configuration are replaced one by one.
+/// Whether a typed flag replaces the setting as a whole. Values of the dynamic configuration are replaced key by key.
+fn is_overridden(flags: &ArgMatches, setting: &Setting) -> bool {
     setting.name != DYNAMIC && source(flags, setting) == Some(ValueSource::CommandLine)
 }
 
-/// None if the command does not have the flag.
+/// Where clap has got a flag's value from. Returns `None` if the flag has no value, or the command has no such flag.
 fn source(flags: &ArgMatches, setting: &Setting) -> Option<ValueSource> {
     let id = setting.arg.get_id().as_str();
     flags.try_contains_id(id).ok()?;
     flags.value_source(id)
 }
 
+/// Reads the file's values and then the variables, which override them. It fails at the first invalid value.
 fn layers(
     definitions: &Definitions,
     file: Option<&Path>,
@@ -198,6 +188,7 @@ fn layers(
     let home = std::env::var("HOME")
         .ok()
         .filter(|home| home.starts_with('/'));
+
     let mut layers = Layers::default();
     if let Some(path) = file {
         let entries = file::entries(content).map_err(|mistakes| ConfigError::Syntax {
@@ -207,6 +198,7 @@ fn layers(
         layers.add_file(definitions, entries, home.as_deref());
     }
     layers.add_variables(definitions, variables, home.as_deref());
+
     match layers.wrong.first() {
         Some(remark) => Err(ConfigError::InvalidValue {
             remark: remark.clone(),
@@ -216,13 +208,15 @@ fn layers(
     }
 }
 
-/// A value as it would be typed.
-fn typed(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
+/// The command-line arguments that give a setting this value.
+fn as_arguments(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
+    // Logging reads this variable itself, and tolerates an invalid value, which it would not in the flag.
     let is_read_elsewhere =
         matches!(&given.origin, Origin::Variable(name) if name == variables::LOG_FILTER);
     if is_read_elsewhere {
         return Vec::new();
     }
+
     let name = format!("--{}", setting.name);
     if setting.is_switch() {
         return given
@@ -232,6 +226,7 @@ fn typed(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
             .map(|_| OsString::from(&name))
             .collect();
     }
+
     given
         .values
         .iter()
@@ -239,19 +234,49 @@ fn typed(setting: &Setting, given: &SettingValue) -> Vec<OsString> {
         .collect()
 }
 
-/// The settings of a parsed command line; none if it starts no server.
+/// Builds a server's settings from a parsed command line. Returns `None` if it is no `server` command.
 pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, ConfigError>> {
-    let command = ServerCommand::from_arg_matches(matches.subcommand_matches("server")?);
-    let both = command.and_then(|command| Ok((Global::from_arg_matches(matches)?, command)));
-    Some(
-        both.map_err(ConfigError::Flags)
-            .and_then(|(global, command)| {
-                Settings::of(&global, command).map_err(ConfigError::serve)
-            }),
-    )
+    let server_matches = matches.subcommand_matches("server")?;
+    let build = || {
+        let command = ServerCommand::from_arg_matches(server_matches)?;
+        let global = Global::from_arg_matches(matches)?;
+        Settings::of(&global, command).map_err(ConfigError::serve)
+    };
+    Some(build())
 }
 
 impl EffectiveConfig {
+    /// Adds the values of the file and the variables to the arguments, as flags. A value that the command `which` does not
+    /// take is reported instead.
+    fn append_given(&mut self, definitions: &Definitions, which: Which) {
+        let mut flags = Vec::new();
+        for given in self.given.values() {
+            let Some(setting) = definitions.find(&given.name) else {
+                continue;
+            };
+            if setting.which == which {
+                flags.extend(as_arguments(setting, given));
+                continue;
+            }
+
+            // A variable gets only a note, since client commands have variables of the same names.
+            let sentence = without_effect(setting, &given.origin).sentence(self.file.as_deref());
+            if matches!(given.origin, Origin::Variable(_)) {
+                self.notes.push(sentence);
+            } else {
+                self.warnings.push(sentence);
+            }
+        }
+
+        // Arguments after `--` are not flags, so the new ones go before it.
+        let end = self
+            .arguments
+            .iter()
+            .position(|argument| argument == "--")
+            .unwrap_or(self.arguments.len());
+        self.arguments.splice(end..end, flags);
+    }
+
     /// Parses the completed command line.
     pub fn parse(&self) -> Result<ArgMatches, clap::Error> {
         self.cli.clone().try_get_matches_from(&self.arguments)
@@ -264,7 +289,8 @@ impl EffectiveConfig {
         output.as_deref() == Some("json")
     }
 
-    /// Adds to a sentence that names flags where they were set, if nobody typed them.
+    /// Adds to an error where the file or a variable has set the flags that it names. Errors speak of flags, which the
+    /// operator may never have typed.
     pub fn located(&self, error: ConfigError) -> ConfigError {
         let places = self.places(&error.to_string());
         if places.is_empty() {
@@ -277,14 +303,16 @@ impl EffectiveConfig {
         }
     }
 
-    /// Where the flags that a text names were set, without those that were typed.
+    /// Says where the file or a variable has set each flag that `text` names. It is empty if all of them were typed.
     pub fn places(&self, text: &str) -> String {
-        let is_part = |c: char| c.is_ascii_alphanumeric() || c == '-';
-        let names = |name: &str| {
+        let is_in_flag_name = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        // A match must end where the flag does: `--ui` is not named by `--ui-port`.
+        let is_named = |name: &str| {
             let flag = format!("--{name}");
             text.match_indices(&flag)
-                .any(|(at, _)| !text[at + flag.len()..].starts_with(is_part))
+                .any(|(at, _)| !text[at + flag.len()..].starts_with(is_in_flag_name))
         };
+
         let place = |given: &SettingValue| {
             format!(
                 "--{} is set in {}",
@@ -292,49 +320,56 @@ impl EffectiveConfig {
                 given.origin.place(self.file.as_deref())
             )
         };
+
         let places: Vec<_> = self
             .given
             .values()
-            .filter(|given| names(&given.name))
+            .filter(|given| is_named(&given.name))
             .map(place)
             .collect();
         places.join("; ")
     }
 
-    /// Every setting with its value. Hidden ones are left out unless they are given.
+    /// Every setting of the start command with its value and origin. Hidden settings are left out unless they are set.
     pub fn effective(&self) -> Vec<Effective> {
         let matches = lenient(&self.cli, &self.arguments);
         let Some((which, flags)) = matches.as_ref().and_then(start) else {
             return Vec::new();
         };
-        let mut all = Vec::new();
+
+        let mut settings = Vec::new();
         for setting in Definitions::of(&self.cli, which)
             .iter()
             .filter(|setting| setting.which == which)
         {
-            let raw = flags
+            let raw_values = flags
                 .try_get_raw(setting.arg.get_id().as_str())
                 .ok()
                 .flatten();
-            let mut values = raw.map(|raw| {
-                raw.map(|value| value.to_string_lossy().into_owned())
+            let mut values = raw_values.map(|raw_values| {
+                raw_values
+                    .map(|value| value.to_string_lossy().into_owned())
                     .collect::<Vec<_>>()
             });
             if setting.name == DYNAMIC {
-                all.extend(values.into_iter().flatten().map(|pair| self.dynamic(&pair)));
+                settings.extend(values.into_iter().flatten().map(|pair| self.dynamic(&pair)));
                 continue;
             }
+
+            // clap reports the appended flags as typed, so `given` has the true origin.
             let mut origin = match source(flags, setting) {
                 Some(ValueSource::CommandLine) => Origin::Flag,
                 _ => Origin::Default,
             };
             if let Some(given) = self.given.get(&setting.name) {
-                (origin, values) = (given.origin.clone(), Some(given.values.clone()));
+                origin = given.origin.clone();
+                values = Some(given.values.clone());
             }
+
             if setting.is_hidden() && origin == Origin::Default {
                 continue;
             }
-            all.push(Effective {
+            settings.push(Effective {
                 key: setting.key.clone(),
                 name: setting.name.clone(),
                 values,
@@ -344,12 +379,14 @@ impl EffectiveConfig {
                 is_secret: setting.is_secret(),
             });
         }
-        all
+        settings
     }
 
+    /// The effective setting for one `KEY=VALUE` of the dynamic configuration.
     fn dynamic(&self, pair: &str) -> Effective {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         let given = self.given.get(&dynamic_slot(pair));
+
         Effective {
             key: format!("dynamic.{key}"),
             name: DYNAMIC.into(),

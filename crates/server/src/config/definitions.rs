@@ -1,8 +1,8 @@
-//! What can be set: every flag of the two start commands, as clap knows them. So a new flag is a setting without a
-//! further line of code.
+//! The settings of a server: every flag of the two start commands, as clap defines it. A new flag therefore becomes a
+//! setting of the file and of the environment without further code.
 //!
-//! A setting has the flag's name. In the file a table may hold the beginning of it: `http-port` at the top is `port` in
-//! the table `[http]`.
+//! A setting is named after its flag. In the file, a table may stand for the name's first word: `port` in the table
+//! `[http]` is the same as `http-port` at the top.
 
 use std::error::Error;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ pub enum Which {
 }
 
 impl Which {
-    /// The word behind `server`.
+    /// The name of the subcommand of `server`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Start => "start",
@@ -38,42 +38,44 @@ impl Which {
     }
 }
 
-/// The flag that takes values of Temporal's dynamic configuration; in the file they have a table of their own.
+/// The flag that takes values of Temporal's dynamic configuration.
 pub const DYNAMIC: &str = "dynamic-config-value";
-/// The table of the file with these values.
+/// The file's table for the values of the dynamic configuration.
 pub const DYNAMIC_TABLE: &str = "dynamic";
 /// Security settings besides the flags of TLS, authentication and single sign-on.
-const MORE_OF_SECURITY: [&str; 4] = [
+const OTHER_SECURITY_SETTINGS: [&str; 4] = [
     "insecure",
     "http-allowed-hosts",
     "nexus-ca",
     "ui-allowed-host",
 ];
-/// Why a flag that takes numbers refuses a text.
+/// What [`Setting::refusal`] says if a numeric flag gets a value that is no number.
 pub const NUMBER: &str = "it must be a whole number";
-/// Flags that say where settings are, and so are none.
-const NO_SETTINGS: [&str; 3] = ["config", "help", "version"];
-/// Names are suggested from this likeness on, as clap does it for flags.
-const ALIKE: f64 = 0.8;
+/// Flags of the start commands that cannot be set in the file or the environment.
+const NOT_SETTINGS: [&str; 3] = ["config", "help", "version"];
+/// The Jaro similarity from which a setting is suggested for an unknown name.
+const SIMILARITY_MIN: f64 = 0.8;
 
-/// Something that can be set.
+/// A flag of a start command, which the file and the environment can set too.
 pub struct Setting {
     /// The flag's name without dashes.
     pub name: String,
-    /// How the file has it, as `http.port`.
+    /// The setting's name in the file, such as `http.port`.
     pub key: String,
-    /// The command that has it; the one that was asked for, if it does.
+    /// The command that has the flag. If both have it, this is the one that [`Definitions::of`] was given.
     pub which: Which,
     pub arg: Arg,
-    /// The whole command line, which validates values.
+    /// The definition of the whole command line, with which [`Self::refusal`] validates values.
     cli: Rc<Command>,
 }
 
 impl Setting {
+    /// Whether the flag takes no value.
     pub fn is_switch(&self) -> bool {
         matches!(self.arg.get_action(), ArgAction::SetTrue)
     }
 
+    /// Whether the flag can be repeated.
     pub fn is_list(&self) -> bool {
         matches!(self.arg.get_action(), ArgAction::Append)
     }
@@ -86,172 +88,179 @@ impl Setting {
         self.arg.is_hide_set()
     }
 
-    /// Whether it decides who may connect, or who may do what.
+    /// Whether the setting decides who may connect, or who may do what.
     pub fn is_of_security(&self) -> bool {
         let flags = WebLoginFlags::augment_args(AuthFlags::augment_args(TlsFlags::augment_args(
             Command::new("flags"),
         )));
+
         let name = self.name.as_str();
-        MORE_OF_SECURITY.contains(&name)
+        OTHER_SECURITY_SETTINGS.contains(&name)
             || flags
                 .get_arguments()
                 .any(|arg| arg.get_long() == Some(name))
     }
 
-    /// Whether nobody may read the value in a log or on a screen. Files that hold secrets are named openly.
+    /// Whether the value must not appear in a log or on a screen. The path of a file with a secret is no secret.
     pub fn is_secret(&self) -> bool {
         let has = |word| self.name.split('-').any(|part| part == word);
-        let is_one = ["secret", "password", "passphrase", "token"]
+        let has_secret_name = ["secret", "password", "passphrase", "token"]
             .into_iter()
             .any(has)
             || self.name.ends_with("-key");
-        is_one && !self.is_path()
+        has_secret_name && !self.is_path()
     }
 
-    /// Why the flag does not take this value; none if it does.
+    /// Why the flag rejects this value, or `None` if it accepts it.
     pub fn refusal(&self, value: &str) -> Option<String> {
         let flag = format!("--{}={value}", self.name);
         let error = Command::clone(&self.cli)
             .try_get_matches_from(["mainstay", "server", self.which.word(), &flag])
             .err()?;
+
         match error.kind() {
             ErrorKind::InvalidValue | ErrorKind::ValueValidation if value.trim().is_empty() => {
                 Some("it is empty".into())
             }
             ErrorKind::InvalidValue => {
-                let words: Vec<_> = self
+                let choices: Vec<_> = self
                     .arg
                     .get_possible_values()
                     .iter()
                     .map(|known| known.get_name().to_owned())
                     .collect();
-                Some(format!("it must be one of {}", words.join(", ")))
+                Some(format!("it must be one of {}", choices.join(", ")))
             }
-            ErrorKind::ValueValidation => Some(plain(
+            ErrorKind::ValueValidation => Some(reword(
                 &error.source().map(ToString::to_string).unwrap_or_default(),
             )),
-            // That other flags are missing does not matter here.
+            // Other errors, such as missing flags, are not about this value.
             _ => None,
         }
     }
 }
 
-/// What the libraries say of a value, for people who know the setting but no types.
-fn plain(said: &str) -> String {
-    if said.contains("invalid digit") {
+/// Rewords the message of a library's value parser for operators, who know the setting but not its Rust type.
+fn reword(message: &str) -> String {
+    if message.contains("invalid digit") {
         return NUMBER.into();
     }
-    if said.contains("ByteSize") || said.contains("SI unit") {
+    if message.contains("ByteSize") || message.contains("SI unit") {
         return "it must be a size, as 500MiB or 20GB".into();
     }
-    match said
+    match message
         .split_once(" is not in ")
         .and_then(|(_, range)| range.split_once("..="))
     {
-        Some((least, most)) => format!("it must be {least} to {most}"),
-        None => said.to_owned(),
+        Some((min, max)) => format!("it must be {min} to {max}"),
+        None => message.to_owned(),
     }
 }
 
-/// All settings, as one of the commands sees them.
+/// All settings, from the point of view of one start command.
 pub struct Definitions(Vec<Setting>);
 
 impl Definitions {
+    /// The settings of the command `which`, followed by those that only the other start command has.
     pub fn of(cli: &Command, which: Which) -> Self {
-        let (own, other) = (flags(cli, which), flags(cli, which.other()));
-        let cli = Rc::new(cli.clone());
-        let is_new = |(name, _): &(String, Arg)| own.iter().all(|(known, _)| known != name);
-        let more = other
-            .into_iter()
-            .filter(is_new)
-            .map(|(name, arg)| (name, arg, which.other()))
-            .collect::<Vec<_>>();
-        let all: Vec<_> = own
-            .into_iter()
-            .map(|(name, arg)| (name, arg, which))
-            .chain(more)
-            .collect();
-        let shown: Vec<_> = all
+        let own_flags = flags(cli, which);
+        let mut other_flags = flags(cli, which.other());
+        other_flags.retain(|(name, _)| own_flags.iter().all(|(own_name, _)| own_name != name));
+
+        // Hidden flags do not decide which settings are grouped in tables.
+        let visible_names: Vec<String> = own_flags
             .iter()
-            .filter(|(_, arg, _)| !arg.is_hide_set())
-            .map(|(name, ..)| name.clone())
+            .chain(&other_flags)
+            .filter(|(_, arg)| !arg.is_hide_set())
+            .map(|(name, _)| name.clone())
             .collect();
-        let setting = |(name, arg, which): (String, Arg, Which)| Setting {
-            key: key(&name, &shown),
-            name,
-            which,
-            arg,
-            cli: cli.clone(),
-        };
-        Self(all.into_iter().map(setting).collect())
+
+        let cli = Rc::new(cli.clone());
+        let mut settings = Vec::new();
+        for (which, flags) in [(which, own_flags), (which.other(), other_flags)] {
+            settings.extend(flags.into_iter().map(|(name, arg)| Setting {
+                key: key(&name, &visible_names),
+                name,
+                which,
+                arg,
+                cli: Rc::clone(&cli),
+            }));
+        }
+        Self(settings)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Setting> {
         self.0.iter()
     }
 
+    /// Finds a setting by its flag's name.
     pub fn find(&self, name: &str) -> Option<&Setting> {
         self.iter().find(|setting| setting.name == name)
     }
 
-    /// The setting that somebody may have meant by this name.
+    /// The setting that an unknown name was probably meant to be.
     pub fn nearest(&self, name: &str) -> Option<&Setting> {
-        let shown = || self.iter().filter(|setting| !setting.is_hidden());
-        let is_of = |setting: &Setting, table| {
+        let visible = || self.iter().filter(|setting| !setting.is_hidden());
+        let begins_like = |setting: &Setting, table| {
             setting
                 .name
                 .split('-')
                 .next()
-                .is_some_and(|first| strsim::jaro(first, table) >= ALIKE)
+                .is_some_and(|first| strsim::jaro(first, table) >= SIMILARITY_MIN)
         };
-        // As in a table `[server]` that somebody expected.
+
+        // The name may be a valid one inside an invented table, such as `[server]`.
         if let Some((table, rest)) = name.split_once('-')
-            && !shown().any(|setting| is_of(setting, table))
-            && let Some(setting) = shown().find(|setting| setting.name == rest)
+            && !visible().any(|setting| begins_like(setting, table))
+            && let Some(setting) = visible().find(|setting| setting.name == rest)
         {
             return Some(setting);
         }
-        let alike = shown().map(|setting| (strsim::jaro(name, &setting.name), setting));
-        let best = alike
-            .filter(|(likeness, _)| *likeness >= ALIKE)
-            .max_by(|(a, _), (b, _)| a.total_cmp(b));
-        best.map(|(_, setting)| setting)
+
+        visible()
+            .map(|setting| (strsim::jaro(name, &setting.name), setting))
+            .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
+            .max_by(|(a, _), (b, _)| a.total_cmp(b))
+            .map(|(_, setting)| setting)
     }
 }
 
-/// The flags that are settings of a start command, by name.
+/// The flags of a start command that are settings, each with its name.
 fn flags(cli: &Command, which: Which) -> Vec<(String, Arg)> {
     let command = cli
         .find_subcommand("server")
         .and_then(|server| server.find_subcommand(which.word()));
-    let own = command.into_iter().flat_map(Command::get_arguments);
-    // Hidden ones that stand everywhere say nothing about a server.
-    let everywhere = cli
+    let own_flags = command.into_iter().flat_map(Command::get_arguments);
+    // Hidden global flags exist for compatibility with `temporal`, and do not configure a server.
+    let global_flags = cli
         .get_arguments()
         .filter(|arg| arg.is_global_set() && !arg.is_hide_set());
-    let named = own
-        .chain(everywhere)
-        .filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.clone())));
-    named
-        .filter(|(name, _)| !NO_SETTINGS.contains(&name.as_str()))
+
+    own_flags
+        .chain(global_flags)
+        .filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.clone())))
+        .filter(|(name, _)| !NOT_SETTINGS.contains(&name.as_str()))
         .collect()
 }
 
-/// Settings that begin with the same word stand in a table of that name, if there are two of them or more.
-fn key(name: &str, all: &[String]) -> String {
+/// A setting's name in the file. Settings that share their first word are grouped in a table of that name, unless the word
+/// is a setting itself.
+fn key(name: &str, all_names: &[String]) -> String {
     let Some((table, rest)) = name.split_once('-') else {
         return name.to_owned();
     };
     if table == DYNAMIC_TABLE {
         return name.to_owned();
     }
-    let is_beside = |other: &&String| {
+
+    let shares_first_word = |other: &&String| {
         other
             .split_once('-')
             .is_some_and(|(first, _)| first == table)
     };
-    let is_table =
-        all.iter().filter(is_beside).count() > 1 && !all.iter().any(|other| other == table);
+    let is_table = all_names.iter().filter(shares_first_word).count() > 1
+        && !all_names.iter().any(|other| other == table);
+
     if is_table {
         format!("{table}.{rest}")
     } else {

@@ -1,4 +1,4 @@
-//! The bytes of a settings' file as a list of values, each with its line.
+//! Parses a configuration file into a flat list of values, each with its line.
 
 use toml::de::{DeTable, DeValue};
 
@@ -6,18 +6,19 @@ use super::mistakes;
 use crate::serve::settings_file::text;
 pub use crate::serve::settings_file::{Mistake, read};
 
-/// A value of the file.
+/// A value of the file, as the text that a flag would take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     One(String),
     Many(Vec<String>),
-    /// What no setting has, as a list of tables.
+    /// A shape that no setting has, such as a list of tables.
     Strange,
 }
 
-/// A value under its name: the names of its tables, then its own.
+/// A value, and where the file has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The names of its tables, followed by its own key.
     pub path: Vec<String>,
     pub line: usize,
     pub value: Value,
@@ -25,14 +26,33 @@ pub struct Entry {
     pub below: Option<String>,
 }
 
-/// All values, in the order of the file.
+/// Parses a file into its values, in their order. If it is not valid TOML, returns a mistake for each invalid line.
 pub fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<Mistake>> {
     let text = text(bytes).map_err(|mistake| vec![mistake])?;
     let (table, errors) = DeTable::parse_recoverable(&text);
+    if !errors.is_empty() {
+        return Err(explain_errors(&text, &errors));
+    }
+
+    let mut entries = Vec::new();
+    flatten(table.get_ref(), &[], &text, &mut entries);
+    entries.sort_by_key(|entry| entry.line);
+
+    if let Some((header_line, header)) = first_header(&text) {
+        for entry in entries.iter_mut().filter(|entry| entry.line > header_line) {
+            entry.below = Some(header.clone());
+        }
+    }
+    Ok(entries)
+}
+
+/// Turns the parser's errors into mistakes, in the order of their lines.
+fn explain_errors(text: &str, errors: &[toml::de::Error]) -> Vec<Mistake> {
     let mut mistakes: Vec<Mistake> = Vec::new();
     for error in errors {
-        let line = line_of(&text, error.span().map_or(text.len(), |span| span.start));
-        // Further ones in the same line come from the first.
+        let line = line_of(text, error.span().map_or(text.len(), |span| span.start));
+
+        // Further errors in the same line are consequences of the first.
         if mistakes.iter().all(|known| known.line != line) {
             let written = text.lines().nth(line - 1).unwrap_or_default();
             mistakes.push(Mistake {
@@ -41,36 +61,26 @@ pub fn entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<Mistake>> {
             });
         }
     }
-    if !mistakes.is_empty() {
-        mistakes.sort_by_key(|mistake| mistake.line);
-        return Err(mistakes);
-    }
-    let mut found = Vec::new();
-    flatten(table.get_ref(), &[], &text, &mut found);
-    found.sort_by_key(|entry| entry.line);
-    let header = |line: &str| {
-        Some(format!(
-            "[{}]",
-            line.trim_start().strip_prefix('[')?.split_once(']')?.0
-        ))
-    };
-    if let Some((at, header)) = (1..)
-        .zip(text.lines())
-        .find_map(|(at, line)| Some((at, header(line)?)))
-    {
-        found
-            .iter_mut()
-            .filter(|entry| entry.line > at)
-            .for_each(|entry| entry.below = Some(header.clone()));
-    }
-    Ok(found)
+
+    mistakes.sort_by_key(|mistake| mistake.line);
+    mistakes
 }
 
+/// The line and the text of the file's first table header.
+fn first_header(text: &str) -> Option<(usize, String)> {
+    (1..).zip(text.lines()).find_map(|(number, line)| {
+        let (name, _) = line.trim_start().strip_prefix('[')?.split_once(']')?;
+        Some((number, format!("[{name}]")))
+    })
+}
+
+/// The number of the line, from 1, that contains the byte offset `at`.
 fn line_of(text: &str, at: usize) -> usize {
     1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count()
 }
 
-fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<Entry>) {
+/// Appends the values of `table` and of its nested tables to `entries`. `above` is the path of `table`.
+fn flatten(table: &DeTable<'_>, above: &[String], text: &str, entries: &mut Vec<Entry>) {
     for (key, value) in table {
         let path: Vec<String> = above
             .iter()
@@ -78,18 +88,19 @@ fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<En
             .chain([key.get_ref().to_string()])
             .collect();
         if let DeValue::Table(inner) = value.get_ref() {
-            flatten(inner, &path, text, found);
+            flatten(inner, &path, text, entries);
             continue;
         }
+
         let value = match value.get_ref() {
-            DeValue::Array(all) => {
-                let all: Option<Vec<String>> =
-                    all.iter().map(|one| scalar(one.get_ref())).collect();
-                all.map_or(Value::Strange, Value::Many)
+            DeValue::Array(items) => {
+                let items: Option<Vec<String>> =
+                    items.iter().map(|item| scalar(item.get_ref())).collect();
+                items.map_or(Value::Strange, Value::Many)
             }
-            one => scalar(one).map_or(Value::Strange, Value::One),
+            item => scalar(item).map_or(Value::Strange, Value::One),
         };
-        found.push(Entry {
+        entries.push(Entry {
             path,
             line: line_of(text, key.span().start),
             value,
@@ -98,7 +109,7 @@ fn flatten(table: &DeTable<'_>, above: &[String], text: &str, found: &mut Vec<En
     }
 }
 
-/// A single value as a flag has it.
+/// A single value as the text that a flag would take. Returns `None` for a list or a table.
 fn scalar(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),

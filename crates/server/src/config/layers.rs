@@ -1,5 +1,7 @@
-//! Values from the file and from variables, under the names of flags. Each is judged by itself here, so that what is
-//! wrong is told with its place; whether all fits together is judged later, as if it had been typed.
+//! The values of the configuration file and of the variables, under the names of their flags.
+//!
+//! Each value is validated by itself here, so that a mistake is reported with its line or variable. Whether the values
+//! fit together is checked later, as if they had been typed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,19 +13,22 @@ use super::variables;
 use crate::processes::Variables;
 use crate::serve::dynamic_config::{DynamicConfig, KEYS};
 
+/// How similar to a known key of the dynamic configuration an unknown one must be for a suggestion.
+const DYNAMIC_SIMILARITY_MIN: f64 = 0.9;
+
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Default,
     /// A line of the file.
     File(usize),
-    /// Its name.
+    /// The variable of this name.
     Variable(String),
     Flag,
 }
 
 impl Origin {
-    /// For people; `file` is the one that lines are of.
+    /// Names the origin in a message. `file` is the configuration file.
     pub fn place(&self, file: Option<&Path>) -> String {
         match self {
             Self::Default => "default".into(),
@@ -46,7 +51,7 @@ pub struct SettingValue {
 }
 
 impl SettingValue {
-    /// What a later source replaces: the setting, or one value of the dynamic configuration.
+    /// The key under which a later source overrides this value: the setting's name, or one key of the dynamic configuration.
     pub fn slot(&self) -> String {
         match self.values.as_slice() {
             [pair] if self.name == DYNAMIC => dynamic_slot(pair),
@@ -55,17 +60,13 @@ impl SettingValue {
     }
 }
 
-/// Keys of the dynamic configuration are the same in any case.
+/// The slot of a `KEY=VALUE` of the dynamic configuration, whose keys ignore case.
 pub fn dynamic_slot(pair: &str) -> String {
-    format!(
-        "{DYNAMIC_TABLE}.{}",
-        pair.split_once('=')
-            .map_or(pair, |(key, _)| key)
-            .to_ascii_lowercase()
-    )
+    let key = pair.split_once('=').map_or(pair, |(key, _)| key);
+    format!("{DYNAMIC_TABLE}.{}", key.to_ascii_lowercase())
 }
 
-/// Something to say about a value.
+/// A problem with one value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remark {
     pub origin: Origin,
@@ -73,7 +74,7 @@ pub struct Remark {
 }
 
 impl Remark {
-    /// As a sentence. A variable is named in it already, a line is not.
+    /// The whole message. A remark on the file is prefixed with its line; one on a variable names it already.
     pub fn sentence(&self, file: Option<&Path>) -> String {
         match self.origin {
             Origin::File(_) => format!("{}: {}", self.origin.place(file), self.what),
@@ -82,99 +83,95 @@ impl Remark {
     }
 }
 
-/// What file and variables say.
+/// The values of the file and the variables, and the problems with them. What is added later overrides what was added earlier.
 #[derive(Debug, Default)]
 pub struct Layers {
-    /// By slot.
+    /// The valid values, by [`SettingValue::slot`].
     pub given: BTreeMap<String, SettingValue>,
-    /// Values that nobody can start with.
+    /// Invalid values. They stop a start.
     pub wrong: Vec<Remark>,
-    /// Names that mean nothing. A newer release may know them, so a start goes on.
+    /// Unknown names. They do not stop a start, since a newer release may know them.
     pub unknown: Vec<Remark>,
-    /// The same where a security setting was probably meant, which then is not in effect.
+    /// Unknown names that resemble a security setting, which the operator may believe to be in effect.
     pub insecure: Vec<Remark>,
-    /// Variables that resemble no setting: others may have their own, as `MAINSTAY_IMAGE`.
+    /// Variables that resemble no setting. They may belong to other tools, as `MAINSTAY_IMAGE` does.
     pub foreign: Vec<Remark>,
 }
 
-/// The home directory for paths that begin with `~`. On a command line the shell puts it there.
+/// The home directory, for paths that begin with `~`. On a command line the shell expands those.
 type Home<'a> = Option<&'a str>;
 
 impl Layers {
-    /// Adds what the file says.
+    /// Adds the entries of the configuration file.
     pub fn add_file(&mut self, definitions: &Definitions, entries: Vec<Entry>, home: Home<'_>) {
-        let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-        for Entry {
-            path,
-            line,
-            value,
-            below,
-        } in entries
-        {
-            let origin = Origin::File(line);
-            let (key, name) = (path.join("."), name_of(&path));
-            let is_dynamic = path.len() > 1 && path[0] == DYNAMIC_TABLE;
-            let Some(setting) = definitions.find(&name).filter(|_| !is_dynamic) else {
-                match misplaced(definitions, &path, below.as_deref()) {
-                    Some((_, what)) if is_dynamic && !matches!(value, Value::One(_)) => {
-                        self.wrong.push(Remark { origin, what });
-                    }
-                    Some((meant, what)) => self.add_unknown(Some(meant), Remark { origin, what }),
-                    None if is_dynamic => self.add_dynamic(&path[1..].join("."), &value, &origin),
-                    None => {
-                        let meant = definitions.nearest(&name);
-                        let what = unknown(&key, meant.map(|setting| setting.key.as_str()));
-                        self.add_unknown(meant, Remark { origin, what });
-                    }
-                }
+        // TOML itself does not see that `http-port` and `port` in `[http]` are the same setting.
+        let mut line_of_setting: BTreeMap<String, usize> = BTreeMap::new();
+
+        for entry in entries {
+            let name = name_of(&entry.path);
+            let Some(setting) = definitions
+                .find(&name)
+                .filter(|_| !is_in_dynamic_table(&entry))
+            else {
+                self.add_other_entry(definitions, &entry);
                 continue;
             };
-            if let Some(first) = lines.insert(name, line) {
+
+            let key = entry.path.join(".");
+            let origin = Origin::File(entry.line);
+            if let Some(first) = line_of_setting.insert(name, entry.line) {
                 let what = format!("{key} is in line {first} already, as {}", setting.key);
                 self.wrong.push(Remark { origin, what });
                 continue;
             }
-            self.add(setting, &key, value, origin, home);
+            self.add(setting, &key, entry.value, origin, home);
         }
     }
 
-    /// Adds what variables say; `variables` has those whose names begin with `MAINSTAY_`.
+    /// Handles an entry that names no flag: a setting in the wrong table, a dynamic value, or an unknown name.
+    fn add_other_entry(&mut self, definitions: &Definitions, entry: &Entry) {
+        let Entry { path, value, .. } = entry;
+        let origin = Origin::File(entry.line);
+        let is_dynamic = is_in_dynamic_table(entry);
+
+        match misplaced(definitions, path, entry.below.as_deref()) {
+            // A list is invalid in `[dynamic]`, whatever its name.
+            Some((_, what)) if is_dynamic && !matches!(value, Value::One(_)) => {
+                self.wrong.push(Remark { origin, what });
+            }
+            Some((meant, what)) => self.add_unknown(Some(meant), Remark { origin, what }),
+            None if is_dynamic => self.add_dynamic(&path[1..].join("."), value, &origin),
+            None => {
+                let meant = definitions.nearest(&name_of(path));
+                let what = unknown(&path.join("."), meant.map(|setting| setting.key.as_str()));
+                self.add_unknown(meant, Remark { origin, what });
+            }
+        }
+    }
+
+    /// Adds the variables, all of whose names begin with `MAINSTAY_`.
     pub fn add_variables(
         &mut self,
         definitions: &Definitions,
         variables: &Variables,
         home: Home<'_>,
     ) {
-        for (variable, value) in variables
-            .iter()
-            .filter(|(name, value)| variables::is_meant(name, value))
-        {
-            let (name, origin) = (
-                variables::setting(variable),
-                Origin::Variable(variable.clone()),
-            );
-            let Some(setting) = definitions.find(&name) else {
-                let meant = definitions.nearest(&name);
-                let nearest = meant.map(|setting| variables::variable(&setting.name));
-                let remark = Remark {
-                    origin,
-                    what: unknown(variable, nearest.as_deref()),
-                };
-                if meant.is_some() {
-                    self.add_unknown(meant, remark);
-                } else {
-                    self.foreign.push(remark);
-                }
+        for (variable, value) in variables {
+            if !variables::is_meant(variable, value) {
+                continue;
+            }
+            let Some(setting) = definitions.find(&variables::setting(variable)) else {
+                self.add_unknown_variable(definitions, variable);
                 continue;
             };
+
+            let origin = Origin::Variable(variable.clone());
             let value = match value {
                 Ok(text) if setting.is_list() => Value::Many(variables::parts(text)),
                 Ok(text) => Value::One(text.clone()),
                 Err(_) => {
-                    self.wrong.push(Remark {
-                        origin,
-                        what: format!("{variable} is not UTF-8"),
-                    });
+                    let what = format!("{variable} is not UTF-8");
+                    self.wrong.push(Remark { origin, what });
                     continue;
                 }
             };
@@ -182,20 +179,39 @@ impl Layers {
         }
     }
 
-    fn add_unknown(&mut self, meant: Option<&Setting>, mut remark: Remark) {
-        if meant.is_some_and(Setting::is_of_security) {
-            remark.what += if remark.what.ends_with('?') {
-                " "
-            } else {
-                ". "
-            };
-            remark.what += "That is a security setting, and this does not set it";
-            self.insecure.push(remark);
+    fn add_unknown_variable(&mut self, definitions: &Definitions, variable: &str) {
+        let meant = definitions.nearest(&variables::setting(variable));
+        let suggestion = meant.map(|setting| variables::variable(&setting.name));
+        let remark = Remark {
+            origin: Origin::Variable(variable.to_owned()),
+            what: unknown(variable, suggestion.as_deref()),
+        };
+
+        if meant.is_some() {
+            self.add_unknown(meant, remark);
         } else {
-            self.unknown.push(remark);
+            self.foreign.push(remark);
         }
     }
 
+    /// Records an unknown name, with a warning if the setting that was probably `meant` concerns security.
+    fn add_unknown(&mut self, meant: Option<&Setting>, mut remark: Remark) {
+        if !meant.is_some_and(Setting::is_of_security) {
+            self.unknown.push(remark);
+            return;
+        }
+
+        let separator = if remark.what.ends_with('?') {
+            " "
+        } else {
+            ". "
+        };
+        remark.what += separator;
+        remark.what += "That is a security setting, and this does not set it";
+        self.insecure.push(remark);
+    }
+
+    /// Validates a setting's value and records it. `called` is the key or variable as the operator wrote it.
     fn add(
         &mut self,
         setting: &Setting,
@@ -204,44 +220,31 @@ impl Layers {
         origin: Origin,
         home: Home<'_>,
     ) {
-        // This variable is older than the others. Logging reads it, and goes on if it is wrong.
-        let is_old = matches!(&origin, Origin::Variable(name) if name == variables::LOG_FILTER);
-        let values = match values(setting, value, home) {
+        let values = match flag_values(setting, value, home) {
             Ok(values) => values,
             Err(what) => {
-                return self.wrong.push(Remark {
-                    origin,
-                    what: format!("{called} {what}"),
-                });
+                let what = format!("{called} {what}");
+                self.wrong.push(Remark { origin, what });
+                return;
             }
         };
+
         if setting.name == DYNAMIC {
-            for pair in values {
-                match pair.split_once('=') {
-                    Some((key, value)) => self.add_dynamic(key, &Value::One(value.into()), &origin),
-                    None => self.wrong.push(Remark {
-                        origin: origin.clone(),
-                        what: format!("{called} {pair} is not KEY=JSON"),
-                    }),
-                }
-            }
+            self.add_dynamic_pairs(called, &values, &origin);
             return;
         }
-        let judged = values.iter().filter(|_| !setting.is_switch() && !is_old);
-        let refused = judged
-            .filter_map(|value| Some((value, setting.refusal(value)?)))
-            .next();
-        if let Some((value, why)) = refused {
-            let shown = if setting.is_secret() {
-                "that".into()
-            } else {
-                format!("{value:?}")
-            };
-            return self.wrong.push(Remark {
-                origin,
-                what: format!("{called} cannot be {shown}: {why}"),
-            });
+
+        // A switch has been validated above. Logging reads its variable itself, and only warns if that is invalid.
+        let is_log_filter =
+            matches!(&origin, Origin::Variable(name) if name == variables::LOG_FILTER);
+        if !setting.is_switch()
+            && !is_log_filter
+            && let Some(what) = first_refusal(setting, called, &values)
+        {
+            self.wrong.push(Remark { origin, what });
+            return;
         }
+
         let given = SettingValue {
             name: setting.name.clone(),
             values,
@@ -250,31 +253,40 @@ impl Layers {
         self.given.insert(given.slot(), given);
     }
 
+    /// Adds values of the dynamic configuration that are written as for the flag: `KEY=JSON`.
+    fn add_dynamic_pairs(&mut self, called: &str, pairs: &[String], origin: &Origin) {
+        for pair in pairs {
+            match pair.split_once('=') {
+                Some((key, value)) => self.add_dynamic(key, &Value::One(value.into()), origin),
+                None => self.wrong.push(Remark {
+                    origin: origin.clone(),
+                    what: format!("{called} {pair} is not KEY=JSON"),
+                }),
+            }
+        }
+    }
+
+    /// Validates one value of the dynamic configuration and records it.
     fn add_dynamic(&mut self, key: &str, value: &Value, origin: &Origin) {
         let remark = |what| Remark {
             origin: origin.clone(),
             what,
         };
         let Value::One(value) = value else {
-            return self.wrong.push(remark(format!(
+            self.wrong.push(remark(format!(
                 "{DYNAMIC_TABLE}.{key} is one value, not a list"
             )));
+            return;
         };
+
         let pair = format!("{key}={value}");
         match DynamicConfig::parse(std::slice::from_ref(&pair)) {
             Err(what) => self.wrong.push(remark(what)),
             Ok(config) if !config.ignored.is_empty() => {
-                let alike = KEYS
-                    .iter()
-                    .map(|known| (strsim::jaro(known.name, key), known.name));
-                let nearest = alike
-                    .filter(|(likeness, _)| *likeness > 0.9)
-                    .max_by(|(a, _), (b, _)| a.total_cmp(b));
-                let nearest = nearest.map(|(_, known)| format!("{DYNAMIC_TABLE}.{known}"));
-                self.unknown.push(remark(unknown(
-                    &format!("{DYNAMIC_TABLE}.{key}"),
-                    nearest.as_deref(),
-                )));
+                let suggestion =
+                    nearest_dynamic_key(key).map(|known| format!("{DYNAMIC_TABLE}.{known}"));
+                let what = unknown(&format!("{DYNAMIC_TABLE}.{key}"), suggestion.as_deref());
+                self.unknown.push(remark(what));
             }
             Ok(_) => {
                 let given = SettingValue {
@@ -288,40 +300,71 @@ impl Layers {
     }
 }
 
-/// The flag that the names of tables and of a key stand for.
+fn is_in_dynamic_table(entry: &Entry) -> bool {
+    entry.path.len() > 1 && entry.path[0] == DYNAMIC_TABLE
+}
+
+/// The known key of the dynamic configuration that `key` is probably a typo of.
+fn nearest_dynamic_key(key: &str) -> Option<&'static str> {
+    KEYS.iter()
+        .map(|known| (strsim::jaro(known.name, key), known.name))
+        .filter(|(similarity, _)| *similarity > DYNAMIC_SIMILARITY_MIN)
+        .max_by(|(a, _), (b, _)| a.total_cmp(b))
+        .map(|(_, name)| name)
+}
+
+/// The message for the first of `values` that the setting's flag rejects. It does not quote a secret.
+fn first_refusal(setting: &Setting, called: &str, values: &[String]) -> Option<String> {
+    let (value, why) = values
+        .iter()
+        .find_map(|value| Some((value, setting.refusal(value)?)))?;
+
+    let shown = if setting.is_secret() {
+        "that".into()
+    } else {
+        format!("{value:?}")
+    };
+    Some(format!("{called} cannot be {shown}: {why}"))
+}
+
+/// The name of the flag that a key with its tables stands for.
 fn name_of(path: &[String]) -> String {
     path.join("-").replace('_', "-")
 }
 
-/// A setting that was written into a table where it does not belong, as any line at the end of a file is, and the cure.
+/// Recognizes a setting that is in the wrong table, as any line that is appended to a file with tables is. Returns the
+/// setting, and a message that says where to move it.
 fn misplaced<'a>(
     definitions: &'a Definitions,
     path: &[String],
-    below: Option<&str>,
+    first_table: Option<&str>,
 ) -> Option<(&'a Setting, String)> {
-    let (first_table, (table, inside)) = (below?, path.split_first()?);
+    let first_table = first_table?;
+    let (table, inside) = path.split_first()?;
     let name = name_of(inside);
-    // Temporal's keys all have a dot, so a single word in [dynamic] is a setting even with a typo.
-    let near = || {
+
+    // All of Temporal's keys have a dot, so a single word in `[dynamic]` is a misplaced setting even if it has a typo.
+    let misspelled = || {
         definitions
             .nearest(&name)
             .filter(|_| table == DYNAMIC_TABLE && inside.len() == 1)
     };
-    let meant = definitions.find(&name).or_else(near)?;
-    let cure = match meant.key.split_once('.') {
+    let meant = definitions.find(&name).or_else(misspelled)?;
+
+    let remedy = match meant.key.split_once('.') {
         Some((table, key)) => format!("write it as {key} below [{table}]"),
         None if meant.name == name => format!("move it above {first_table}"),
         None => format!("write it as {} above {first_table}", meant.key),
     };
-    Some((
-        meant,
-        format!(
-            "{} is not a setting of the table [{table}]; {cure}",
-            inside.join(".")
-        ),
-    ))
+    let what = format!(
+        "{} is not a setting of the table [{table}]; {remedy}",
+        inside.join(".")
+    );
+
+    Some((meant, what))
 }
 
+/// The message for an unknown name, with a suggestion if there is one.
 fn unknown(called: &str, nearest: Option<&str>) -> String {
     match nearest {
         Some(nearest) => format!("{called} is not a setting; did you mean {nearest}?"),
@@ -329,34 +372,49 @@ fn unknown(called: &str, nearest: Option<&str>) -> String {
     }
 }
 
-/// The value as texts for the flag.
-fn values(setting: &Setting, value: Value, home: Home<'_>) -> Result<Vec<String>, String> {
+/// Why a value has the wrong shape for its setting. The message follows the setting's name.
+#[derive(Debug, thiserror::Error)]
+enum ShapeError {
+    #[error("must be true or false, not {text:?}")]
+    NotBoolean { text: String },
+    #[error("is one value, not a list")]
+    List,
+    #[error("is a value or a list of values, not a table")]
+    Table,
+    #[error("is {path}, and only a shell knows whose home that is; write the whole path")]
+    UnknownHome { path: String },
+}
+
+/// Converts a value into the texts that its flag takes, one for each occurrence of the flag.
+fn flag_values(setting: &Setting, value: Value, home: Home<'_>) -> Result<Vec<String>, ShapeError> {
     let values = match value {
         Value::One(text) if setting.is_switch() => {
-            let truth =
-                truth(&text).ok_or_else(|| format!("must be true or false, not {text:?}"))?;
-            return Ok(vec![truth.to_string()]);
+            let is_on = truth(&text).ok_or(ShapeError::NotBoolean { text })?;
+            return Ok(vec![is_on.to_string()]);
         }
         Value::One(text) => vec![text],
         Value::Many(all) if setting.is_list() => all,
-        Value::Many(_) => return Err("is one value, not a list".into()),
-        Value::Strange => return Err("is a value or a list of values, not a table".into()),
+        Value::Many(_) => return Err(ShapeError::List),
+        Value::Strange => return Err(ShapeError::Table),
     };
+
     if !setting.is_path() {
         return Ok(values);
     }
-    values.into_iter().map(|path| at_home(path, home)).collect()
+    values
+        .into_iter()
+        .map(|path| expand_home(path, home))
+        .collect()
 }
 
-fn at_home(path: String, home: Home<'_>) -> Result<String, String> {
+/// Expands a leading `~` or `~/`. Another user's home, as in `~alice`, is an error.
+fn expand_home(path: String, home: Home<'_>) -> Result<String, ShapeError> {
     match (path.strip_prefix('~'), home) {
         (None, _) => Ok(path),
         (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => {
             Ok(format!("{home}{rest}"))
         }
-        (Some(_), _) => Err(format!(
-            "is {path}, and only a shell knows whose home that is; write the whole path"
-        )),
+        (Some(_), _) => Err(ShapeError::UnknownHome { path }),
     }
 }
 

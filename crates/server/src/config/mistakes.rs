@@ -1,18 +1,20 @@
-//! What is wrong in a line that is not TOML, and how to write it: the reader's own words speak of its grammar.
+//! Explains a line that is not valid TOML, and says how to write it. The parser's own messages speak of its grammar.
 
 /// Quotes that word processors and web pages put in the place of `"` and `'`.
-const FINE_QUOTES: &str = "“”„‟«»‘’‚‛′″";
+const TYPOGRAPHIC_QUOTES: &str = "“”„‟«»‘’‚‛′″";
 
-/// Says it for a line of a file; `said` is what the reader says of it.
-pub fn explain(line: &str, said: &str) -> String {
+/// Explains a line that the TOML parser has rejected. If the mistake is not a common one, returns `parser_message`.
+pub fn explain(line: &str, parser_message: &str) -> String {
     let code = without_comment(line).trim();
-    if let Some(quote) = code.chars().find(|c| FINE_QUOTES.contains(*c)) {
+
+    // These mistakes come from copying text out of a document or a web page.
+    if let Some(quote) = code.chars().find(|c| TYPOGRAPHIC_QUOTES.contains(*c)) {
         return format!("{quote} is a quote of a word processor; write \" instead");
     }
-    if let Some(hidden) = code.chars().find(|c| is_hidden(*c)) {
+    if let Some(invisible) = code.chars().find(|c| is_invisible(*c)) {
         return format!(
             "it has an invisible character (U+{:04X}); delete it, or write a space",
-            u32::from(hidden)
+            u32::from(invisible)
         );
     }
     if code.starts_with("```") {
@@ -21,11 +23,13 @@ pub fn explain(line: &str, said: &str) -> String {
     if code.starts_with('{') {
         return "this is not TOML; `mainstay config example` prints a file to begin with".into();
     }
+
     let Some((key, value)) = code.split_once('=') else {
-        return without_equals_sign(code, said);
+        return without_equals_sign(code, parser_message);
     };
-    let (key, value) = (key.trim(), value.trim());
-    if said == "duplicate key" {
+    let key = key.trim();
+    let value = value.trim();
+    if parser_message == "duplicate key" {
         return format!("{key} is there already; delete one of them");
     }
     if value.is_empty() {
@@ -37,11 +41,12 @@ pub fn explain(line: &str, said: &str) -> String {
             value.trim_matches('"')
         );
     }
-    cure(key, value).unwrap_or_else(|| said.to_owned())
+
+    advise_on_bare_value(key, value).unwrap_or_else(|| parser_message.to_owned())
 }
 
-/// How to write a value that has no quotes; none if there is nothing to change about it.
-fn cure(key: &str, value: &str) -> Option<String> {
+/// Says how to write an unquoted value. Returns `None` if the value is not the mistake.
+fn advise_on_bare_value(key: &str, value: &str) -> Option<String> {
     let bare = value.trim_end_matches([';', ',']).trim_end();
     if bare.is_empty() || bare.contains(['"', '\'', '[', ']', '{', '}']) {
         return None;
@@ -49,13 +54,14 @@ fn cure(key: &str, value: &str) -> Option<String> {
     if bare.parse::<f64>().is_ok() {
         return (bare != value).then(|| format!("write {key} = {bare}"));
     }
+
     Some(match truth(bare) {
         Some(truth) => format!("write {key} = {truth}"),
         None => format!("a text needs quotes; write {key} = \"{bare}\""),
     })
 }
 
-/// What people write for true and false.
+/// Parses the usual words for true and false.
 pub fn truth(word: &str) -> Option<bool> {
     match word.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Some(true),
@@ -64,34 +70,39 @@ pub fn truth(word: &str) -> Option<bool> {
     }
 }
 
-/// Lines as other kinds of files have them.
-fn without_equals_sign(code: &str, said: &str) -> String {
+/// Explains a line without `=`, which is often YAML's `key: value`.
+fn without_equals_sign(code: &str, parser_message: &str) -> String {
     let Some((key, value)) = code.split_once(':').filter(|_| !code.starts_with('[')) else {
-        return said.to_owned();
+        return parser_message.to_owned();
     };
     match (key.trim(), value.trim()) {
         (key, "") => format!("write the name of a table as [{key}]"),
-        (key, value) => cure(key, value).unwrap_or_else(|| format!("write {key} = {value}")),
+        (key, value) => {
+            advise_on_bare_value(key, value).unwrap_or_else(|| format!("write {key} = {value}"))
+        }
     }
 }
 
-/// Up to the first `#` that stands in no quotes.
+/// The line up to the first `#` outside of quotes.
 fn without_comment(line: &str) -> &str {
-    let mut open = None;
+    let mut open_quote = None;
     for (at, c) in line.char_indices() {
-        match (open, c) {
+        match (open_quote, c) {
             (None, '#') => return &line[..at],
-            (None, '"' | '\'') => open = Some(c),
-            (Some(quote), _) if quote == c => open = None,
+            (None, '"' | '\'') => open_quote = Some(c),
+            (Some(quote), _) if quote == c => open_quote = None,
             _ => {}
         }
     }
+
     line
 }
 
-fn is_hidden(c: char) -> bool {
-    c.is_whitespace() && !" \t\r\n".contains(c)
-        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\0')
+/// Whether a character looks like a blank or like nothing, but is no whitespace to TOML.
+fn is_invisible(c: char) -> bool {
+    let is_unusual_space = c.is_whitespace() && !" \t\r\n".contains(c);
+    let has_no_width = matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\0');
+    is_unusual_space || has_no_width
 }
 
 #[cfg(test)]
@@ -100,7 +111,7 @@ mod tests {
 
     #[test]
     fn each_mistake_has_its_cure() {
-        for (line, cure) in [
+        for (line, advise_on_bare_value) in [
             (
                 "data-dir = “/var/lib”  # “fine” here",
                 "“ is a quote of a word processor; write \" instead",
@@ -150,7 +161,7 @@ mod tests {
             ("[http", "unclosed"),
             ("a = \"x", "unclosed"),
         ] {
-            assert_eq!(explain(line, "unclosed"), cure, "{line}");
+            assert_eq!(explain(line, "unclosed"), advise_on_bare_value, "{line}");
         }
         assert_eq!(
             explain("port = 2", "duplicate key"),

@@ -1,6 +1,7 @@
-//! Settings from a file, variables and flags, and `mainstay config …`, which shows and checks them.
+//! A server's settings from a file, variables and flags, and the `mainstay config` commands that show and check them.
 //!
-//! Read first: `definitions.rs` for what can be set, then `completed.rs`.
+//! Flags override variables, and variables override the file. Read `definitions.rs` first, for what can be set, then
+//! `completed.rs`, for how the three sources are combined.
 
 mod check;
 mod completed;
@@ -73,19 +74,13 @@ pub struct ShowFlags {
     pub flags: Vec<OsString>,
 }
 
-/// Names what is wrong with single values of a file.
-pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), String> {
-    let said = |mistakes: Vec<file::Mistake>| {
-        mistakes
-            .into_iter()
-            .map(|mistake| mistake.what)
-            .collect::<Vec<_>>()
-            .join("; ")
-    };
+/// Checks each value of a configuration file by itself, and returns the mistakes. A dynamic configuration
+/// file always passes.
+pub fn check_content(cli: &Command, content: &[u8]) -> Result<(), Vec<file::Mistake>> {
     if check::is_dynamic(Path::new(""), content) {
         return Ok(());
     }
-    check::layers(cli, content).map(drop).map_err(said)
+    check::parse_file(cli, content).map(drop)
 }
 
 /// What `config show -o json` prints for a single setting.
@@ -96,18 +91,20 @@ pub fn json_example(cli: &Command) -> String {
     text::json(&completed.effective()[..1], None)
 }
 
-/// A start command that was looked at and not carried out.
+/// What a start command would do, found out without starting a server.
 pub struct Inspection {
-    /// What the server works with, or why it would not start.
+    /// The server's settings, or why it would not start.
     pub settings: Result<Settings, ConfigError>,
+    /// The configuration file, if there is one.
     pub file: Option<PathBuf>,
-    /// Each setting and where it comes from, without secrets.
+    /// A line for each setting, with its origin. Secrets are hidden.
     pub lines: String,
-    /// What is odd, and no reason not to start.
+    /// Problems that do not stop the start.
     pub warnings: Vec<String>,
 }
 
-/// Looks at a start command.
+/// Inspects the start command `typed`, as it would run with these variables. It fails only if the file or a variable is
+/// invalid by itself; other problems are in [`Inspection::settings`].
 pub fn look(
     cli: &Command,
     typed: &[OsString],
@@ -115,6 +112,7 @@ pub fn look(
 ) -> Result<Inspection, ConfigError> {
     let completed = completed::complete(cli, typed, variables)?;
     let lines = text::lines(&completed.effective(), completed.file.as_deref());
+
     let settings = match completed.parse() {
         Ok(matches) => completed::settings(&matches).unwrap_or(Err(ConfigError::NotAStartCommand)),
         Err(error) => Err(ConfigError::Usage {
@@ -122,7 +120,8 @@ pub fn look(
             places: String::new(),
         }),
     };
-    let settings = settings.map_err(|wrong| completed.located(wrong));
+    let settings = settings.map_err(|error| completed.located(error));
+
     Ok(Inspection {
         settings,
         file: completed.file,
@@ -131,71 +130,68 @@ pub fn look(
     })
 }
 
-/// Does what one of the commands says; `typed` is the whole command line.
+/// Runs a `mainstay config` command. `typed` is the whole command line.
 pub fn run(cli: &Command, command: &ConfigCommand, typed: &[OsString]) -> Result<(), ConfigError> {
-    let text = match command {
-        ConfigCommand::Check { file } => check::run(cli, file, &of_process())? + "\n",
+    match command {
+        ConfigCommand::Check { file } => print(check::run(cli, file, &of_process())? + "\n"),
         ConfigCommand::Example { dev } => {
-            text::example(cli, if *dev { Which::Dev } else { Which::Start })
+            let which = if *dev { Which::Dev } else { Which::Start };
+            print(text::example(cli, which));
         }
-        ConfigCommand::Preflight { flags } => return preflight::run(cli, flags),
-        ConfigCommand::Show(_) => return show(cli, typed),
-    };
-    print(&text);
+        ConfigCommand::Preflight { flags } => preflight::run(cli, flags)?,
+        ConfigCommand::Show(_) => show(cli, typed)?,
+    }
     Ok(())
 }
 
+/// `mainstay config show`: prints the settings on stdout, and warnings on stderr.
 fn show(cli: &Command, typed: &[OsString]) -> Result<(), ConfigError> {
     let completed = completed::complete(cli, &as_start(typed), &of_process())?;
-    let problem = completed.parse().err();
-    if let Some(error) = problem
-        .as_ref()
-        .filter(|error| error.kind() != ErrorKind::MissingRequiredArgument)
-    {
-        error.exit();
-    }
-    let (settings, file) = (completed.effective(), completed.file.as_deref());
-    print(&if completed.wants_json() {
-        text::json(&settings, file) + "\n"
+
+    // A missing flag is only a warning, since the real start may have it on its command line.
+    let missing_flag = match completed.parse() {
+        Ok(_) => None,
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => Some(error),
+        Err(error) => error.exit(),
+    };
+
+    let settings = completed.effective();
+    let file = completed.file.as_deref();
+    if completed.wants_json() {
+        print(text::json(&settings, file) + "\n");
     } else {
-        text::lines(&settings, file)
-    });
-    completed
-        .insecure
-        .iter()
-        .chain(&completed.warnings)
-        .for_each(|warning| tell(format_args!("mainstay: {warning}")));
-    // What is missing may be on the command line of the real start.
-    let missing = problem.map(|error| {
-        completed.located(ConfigError::Usage {
+        print(text::lines(&settings, file));
+    }
+
+    for warning in completed.insecure.iter().chain(&completed.warnings) {
+        tell(format_args!("mainstay: {warning}"));
+    }
+    if let Some(error) = missing_flag {
+        let missing = completed.located(ConfigError::Usage {
             error,
             places: String::new(),
-        })
-    });
-    missing
-        .iter()
-        .for_each(|missing| tell(format_args!("mainstay: {missing}")));
+        });
+        tell(format_args!("mainstay: {missing}"));
+    }
     Ok(())
 }
 
-/// `config show FLAGS` as the start command that it asks about.
+/// Rewrites `config show FLAGS` as the start command that it asks about.
 fn as_start(typed: &[OsString]) -> Vec<OsString> {
     let is_dev = typed.iter().any(|argument| argument == "--dev");
     let which = if is_dev { Which::Dev } else { Which::Start };
-    let at = typed
+
+    let mut arguments = typed.to_vec();
+    let command_at = typed
         .windows(2)
         .position(|pair| pair[0] == "config" && pair[1] == "show");
-    let words = ["server", which.word()].map(OsString::from);
-    let replaced = |(index, argument): (usize, &OsString)| match at {
-        Some(at) if index == at || index == at + 1 => words[index - at].clone(),
-        _ => argument.clone(),
-    };
-    typed
-        .iter()
-        .enumerate()
-        .map(replaced)
-        .filter(|argument| argument != "--dev")
-        .collect()
+    if let Some(at) = command_at {
+        arguments[at] = "server".into();
+        arguments[at + 1] = which.word().into();
+    }
+
+    arguments.retain(|argument| argument != "--dev");
+    arguments
 }
 
 #[cfg(test)]

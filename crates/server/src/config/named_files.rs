@@ -1,4 +1,4 @@
-//! The files that settings name, read as a start reads them.
+//! Checks the files that settings name, by reading them as a start does.
 
 use std::path::{Path, PathBuf};
 
@@ -13,54 +13,55 @@ use crate::serve::nexus::NexusFlags;
 use crate::serve::reload::Reload;
 use crate::serve::tls::{Ports, TlsFlags};
 
-/// Paths of security settings that the server writes, and does not read.
-const WRITTEN: [&str; 1] = ["audit-log"];
+/// The security settings whose file the server writes instead of reading it.
+const WRITTEN_FILES: [&str; 1] = ["audit-log"];
 
-/// Fails for what would stop a start. Returns what else there is to say, each line beginning with a new line.
+/// Fails if a named file would stop a start. Otherwise returns lines for the report, each preceded by a newline.
 pub fn check(completed: &EffectiveConfig) -> Result<String, ConfigError> {
-    let mut said = String::new();
-    let hidden = hidden_files(completed);
-    if hidden.is_empty() {
+    let mut report = String::new();
+
+    let reasons = inaccessible_files(completed);
+    if reasons.is_empty() {
         check_security(completed)?;
     } else {
-        said = format!(
+        report = format!(
             "\ncertificates and access rules were not checked: {}",
-            hidden.join("; ")
+            reasons.join("; ")
         );
     }
+
     let effective = completed.effective();
     let values = |name: &'static str| effective.iter().filter(move |setting| setting.name == name);
-    for path in values("dynamic-config-file")
-        .flat_map(|setting| setting.values.iter().flatten())
-        .map(Path::new)
-    {
-        let pair = |setting: &Effective| {
-            Some(format!(
-                "{}={}",
-                setting.key.split_once('.')?.1,
-                setting.values.as_ref()?.concat()
-            ))
-        };
-        let (name, pairs) = (
-            path.display(),
-            values(DYNAMIC).filter_map(pair).collect::<Vec<_>>(),
+    let dynamic_pairs: Vec<String> = values(DYNAMIC).filter_map(dynamic_pair).collect();
+    let dynamic_files =
+        values("dynamic-config-file").flat_map(|setting| setting.values.iter().flatten());
+
+    for path in dynamic_files.map(Path::new) {
+        let name = path.display();
+        if let Some(why) = why_inaccessible(path, path.parent()) {
+            report += &format!("\n{name} was not checked: {why}");
+            continue;
+        }
+
+        let file = DynamicFile::read(path).map_err(ConfigError::serve)?;
+        report += &format!(
+            "\n{name} is a valid dynamic configuration file{}",
+            file.report(&dynamic_pairs).text()
         );
-        said += &match why_hidden(path, path.parent()) {
-            Some(why) => format!("\n{name} was not checked: {why}"),
-            None => format!(
-                "\n{name} is a valid dynamic configuration file{}",
-                DynamicFile::read(path)
-                    .map_err(ConfigError::serve)?
-                    .report(&pairs)
-                    .text()
-            ),
-        };
     }
-    Ok(said)
+
+    Ok(report)
 }
 
+/// A value of the dynamic configuration as `KEY=VALUE`.
+fn dynamic_pair(setting: &Effective) -> Option<String> {
+    let (_table, key) = setting.key.split_once('.')?;
+    Some(format!("{}={}", key, setting.values.as_ref()?.concat()))
+}
+
+/// Reads the certificates, keys and access rules that the settings name.
 fn check_security(completed: &EffectiveConfig) -> Result<(), ConfigError> {
-    // Other flags that a start needs may be missing.
+    // The parse is lenient, since other flags that a start needs may be missing.
     let matches = lenient(&completed.cli, &completed.arguments);
     let Some((_, flags)) = matches.as_ref().and_then(start) else {
         return Ok(());
@@ -71,23 +72,23 @@ fn check_security(completed: &EffectiveConfig) -> Result<(), ConfigError> {
     ) else {
         return Ok(());
     };
+
     Ports::open(&tls).map_err(ConfigError::serve)?;
-    NexusFlags::from_arg_matches(flags)
-        .ok()
-        .map(NexusFlags::client)
-        .transpose()
-        .map_err(ConfigError::serve)?;
+    if let Ok(nexus) = NexusFlags::from_arg_matches(flags) {
+        nexus.client().map_err(ConfigError::serve)?;
+    }
     check_callers(callers)
 }
 
 /// Reads the files that configure authentication.
 pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
-    // Nobody runs this runtime, so the task that would fetch the keys of the identity provider never begins.
+    // `auth::open` spawns a task that fetches the identity provider's keys. This runtime is never driven, so it does not run.
     let idle = tokio::runtime::Builder::new_current_thread()
         .build()
         .map_err(ConfigError::Runtime)?;
-    let _inside = idle.enter();
-    // Opening the audit log would create it, and as the wrong user.
+    let _entered = idle.enter();
+
+    // Opening the audit log would create it, and with the wrong owner.
     let flags = AuthFlags {
         audit_log: None,
         ..callers
@@ -97,43 +98,42 @@ pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
         .map_err(ConfigError::serve)
 }
 
-/// Why files of security settings cannot be judged by this process.
-fn hidden_files(completed: &EffectiveConfig) -> Vec<String> {
+/// Says for each file of a security setting that this process cannot read why it cannot.
+fn inaccessible_files(completed: &EffectiveConfig) -> Vec<String> {
     let definitions = Definitions::of(&completed.cli, Which::Start);
-    let is_read = |name: &str| {
-        !WRITTEN.contains(&name)
+    let is_security_file = |name: &str| {
+        !WRITTEN_FILES.contains(&name)
             && definitions
                 .find(name)
-                .is_some_and(|it| it.is_path() && it.is_of_security())
+                .is_some_and(|setting| setting.is_path() && setting.is_of_security())
     };
-    let mut hidden = Vec::new();
+
+    let mut reasons = Vec::new();
     for setting in completed
         .effective()
         .into_iter()
-        .filter(|setting| is_read(&setting.name))
+        .filter(|setting| is_security_file(&setting.name))
     {
         for path in setting.values.into_iter().flatten().map(PathBuf::from) {
             if setting.name.ends_with("-dir") {
-                let inside = std::fs::read_dir(&path).into_iter().flatten().flatten();
-                hidden.extend(
-                    inside
-                        .filter_map(|entry| why_hidden(&entry.path(), None))
-                        .take(1),
-                );
+                // One reason is enough for a whole directory.
+                let mut entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
+                reasons.extend(entries.find_map(|entry| why_inaccessible(&entry.path(), None)));
             } else {
-                hidden.extend(why_hidden(&path, path.parent()));
+                reasons.extend(why_inaccessible(&path, path.parent()));
             }
         }
     }
-    hidden
+
+    reasons
 }
 
-/// Settings are also checked on another machine than the server's, where even the directory is missing, and by another
-/// user. That is no mistake in them.
-fn why_hidden(path: &Path, directory: Option<&Path>) -> Option<String> {
-    // A pipe is not opened: that would wait for its writer.
-    let opened = std::fs::metadata(path).and_then(|it| {
-        if it.is_file() {
+/// Why this process cannot check a file, if the reason is no mistake in the settings. They are often checked by another
+/// user than the server's, or on another machine, where the whole `directory` is missing.
+fn why_inaccessible(path: &Path, directory: Option<&Path>) -> Option<String> {
+    // A pipe is not opened, since that would block until it has a writer.
+    let opened = std::fs::metadata(path).and_then(|metadata| {
+        if metadata.is_file() {
             std::fs::File::open(path).map(drop)
         } else {
             Ok(())
@@ -142,6 +142,7 @@ fn why_hidden(path: &Path, directory: Option<&Path>) -> Option<String> {
     if opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
         return Some(format!("this user may not read {}", path.display()));
     }
+
     let missing = directory.filter(|directory| directory.is_absolute() && !directory.exists())?;
     Some(format!(
         "this machine has no directory {}",

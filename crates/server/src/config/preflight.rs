@@ -1,4 +1,4 @@
-//! `mainstay config preflight`: tells a start that can never succeed from one that is worth a retry.
+//! `mainstay config preflight`: distinguishes a start that can never succeed from one that is worth a retry.
 //!
 //! `server start` exits with 1 for both. A false alarm here keeps a server down, so whatever depends on DNS, the clock,
 //! other processes or the health of a disk passes, and is left to the start.
@@ -27,14 +27,19 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), ConfigError> {
     let start = ["mainstay", "server", "start"].map(OsString::from);
     let settings = match look(cli, &[&start[..], flags].concat(), &of_process())?.settings {
+        // A name that does not resolve now may resolve at the next attempt.
         Err(failure) if addresses::is_unresolved(&failure.to_string()) => return Ok(()),
         settings => settings?,
     };
+
+    // The files that the settings name must be valid.
     if let Some(path) = &settings.dynamic_file {
         DynamicFile::read(path).map_err(ConfigError::serve)?;
     }
     Ports::load(&settings.tls).map_err(ConfigError::serve)?;
     named_files::check_callers(settings.callers.clone())?;
+
+    // A relative path is left to the start, whose working directory may be another.
     if let Some(path) = settings
         .callers
         .audit_log
@@ -46,19 +51,22 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), ConfigError> {
             source,
         })?;
     }
+
     check_ports(&settings)?;
-    let name = settings
-        .cluster
-        .as_ref()
-        .map_or("", |cluster| &cluster.name);
-    settings
-        .data
-        .as_deref()
-        .map_or(Ok(()), |path| check_data(path, name))
+
+    if let Some(path) = &settings.data {
+        let node_name = settings
+            .cluster
+            .as_ref()
+            .map_or("", |cluster| &cluster.name);
+        check_data(path, node_name)?;
+    }
+    Ok(())
 }
 
+/// Fails if this user may not bind one of the privileged ports. A port that is in use passes.
 fn check_ports(settings: &Settings) -> Result<(), ConfigError> {
-    let all = [
+    let addresses = [
         Some(settings.listen),
         settings.cluster.as_ref().map(|cluster| cluster.peer_listen),
         settings.http.as_ref().map(|http| http.listen),
@@ -67,52 +75,55 @@ fn check_ports(settings: &Settings) -> Result<(), ConfigError> {
     ];
     let is_privileged =
         |address: &SocketAddr| (1..FIRST_UNPRIVILEGED_PORT).contains(&address.port());
-    all.into_iter()
-        .flatten()
-        .filter(is_privileged)
-        .try_for_each(|address| match TcpListener::bind(address) {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Err(ConfigError::serve(not_bound(address, &error)))
-            }
-            _ => Ok(()),
-        })
+
+    for address in addresses.into_iter().flatten().filter(is_privileged) {
+        if let Err(error) = TcpListener::bind(address)
+            && error.kind() == ErrorKind::PermissionDenied
+        {
+            return Err(ConfigError::serve(not_bound(address, &error)));
+        }
+    }
+    Ok(())
 }
 
-fn check_data(path: &Path, name: &str) -> Result<(), ConfigError> {
-    let is_of_disk = |error: io::Error| {
+/// Fails if the node `node_name` may not use the data directory, or this user may not write to it.
+fn check_data(path: &Path, node_name: &str) -> Result<(), ConfigError> {
+    // A disk that fails may recover, so that is left to the start.
+    let is_disk_fault = |error: io::Error| {
         !matches!(
             error.kind(),
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
         )
     };
-    if fs::read_dir(path).is_err_and(is_of_disk)
-        || fs::read(path.join(data_dir::IDENTITY)).is_err_and(is_of_disk)
+    if fs::read_dir(path).is_err_and(is_disk_fault)
+        || fs::read(path.join(data_dir::IDENTITY)).is_err_and(is_disk_fault)
     {
         return Ok(());
     }
-    if let Some(found) = data_dir::look(path)? {
-        data_dir::may_run(
-            path,
-            &found,
-            &Identity {
-                name: name.into(),
-                ..Identity::default()
-            },
-        )?;
+
+    if let Some(stored) = data_dir::look(path)? {
+        let wanted = Identity {
+            name: node_name.into(),
+            ..Identity::default()
+        };
+        data_dir::may_run(path, &stored, &wanted)?;
     }
+
     check_writable(path).map_err(|error| data_dir::cannot("write to", path, error).into())
 }
 
 /// Fails if this user, or the service's sandbox, may not write to a path or create it.
 fn check_writable(path: &Path) -> io::Result<()> {
-    let place = path
+    let existing = path
         .ancestors()
-        .find(|place| place.exists())
+        .find(|ancestor| ancestor.exists())
         .unwrap_or(Path::new("."));
-    match access(place, Access::WRITE_OK).map_err(io::Error::from) {
+
+    match access(existing, Access::WRITE_OK).map_err(io::Error::from) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
+        // On a writable device, only a sandbox makes a path read-only. A read-only device may be a fault that passes.
         Err(error)
-            if error.kind() == ErrorKind::ReadOnlyFilesystem && is_on_writable_device(place) =>
+            if error.kind() == ErrorKind::ReadOnlyFilesystem && is_on_writable_device(existing) =>
         {
             Err(error)
         }

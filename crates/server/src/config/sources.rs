@@ -1,5 +1,5 @@
-//! Where a running server's settings came from, to look there again. What can change while it runs does; the rest is
-//! named in the log.
+//! The sources of a running server's settings, kept so that the file can be reloaded. A reload applies the settings that
+//! can change while the server runs, and logs which others need a restart.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -19,7 +19,7 @@ use crate::processes::Variables;
 use crate::serve::reload::SettingsSource;
 use crate::serve::settings::Settings;
 
-/// Settings that a running server takes over.
+/// The settings that a reload applies without a restart.
 const LIVE: [&str; 5] = [
     "log-level",
     "log-format",
@@ -28,26 +28,28 @@ const LIVE: [&str; 5] = [
     DYNAMIC,
 ];
 
-/// File, variables and flags of a server.
+/// The configuration file, the variables and the flags of a server.
 pub struct Sources {
+    /// The command line as it was typed.
     typed: Vec<OsString>,
     variables: Variables,
     completed: EffectiveConfig,
-    /// What the file held when it was last looked at, or why that could not be read.
-    seen: Result<Vec<u8>, String>,
-    /// What the server works with.
+    /// The file's content when it was last read, or why that failed. A reload does nothing while this stays the same.
+    last_read: Result<Vec<u8>, String>,
+    /// The settings in effect: the [`LIVE`] ones of the latest reload, and the others of the start.
     in_use: Vec<Effective>,
 }
 
-/// A command line that cannot be obeyed.
+/// Why a command line does not lead to a command.
 pub enum CommandLineError {
-    /// As clap says it, or a text that was asked for as by `--help`; and where flags were set that nobody typed.
+    /// clap's error, or the text that `--help` or `--version` has requested. The string says where the file or a variable
+    /// has set the flags that the error names.
     Usage(clap::Error, String),
     Config(ConfigError),
 }
 
 impl Sources {
-    /// Reads a command line with the file that it names and with variables.
+    /// Completes a command line with its configuration file and the variables, and parses it.
     pub fn read(
         cli: &Command,
         typed: Vec<OsString>,
@@ -55,6 +57,7 @@ impl Sources {
     ) -> Result<(ArgMatches, Self), CommandLineError> {
         let completed = complete(cli, &typed, &variables).map_err(CommandLineError::Config)?;
         let matches = completed.parse().map_err(|error| {
+            // The help text names every flag, and is no error.
             let places = if error.use_stderr() {
                 completed.places(&error.to_string())
             } else {
@@ -62,7 +65,8 @@ impl Sources {
             };
             CommandLineError::Usage(error, places)
         })?;
-        let seen = Ok(completed.content.clone());
+
+        let last_read = Ok(completed.content.clone());
         let in_use = completed.effective();
         Ok((
             matches,
@@ -70,13 +74,13 @@ impl Sources {
                 typed,
                 variables,
                 completed,
-                seen,
+                last_read,
                 in_use,
             },
         ))
     }
 
-    /// Adds to a sentence that names flags where they were set, if nobody typed them.
+    /// Adds to an error where the file or a variable has set the flags that it names.
     pub fn located(&self, error: ConfigError) -> ConfigError {
         self.completed.located(error)
     }
@@ -84,22 +88,19 @@ impl Sources {
 
 impl SettingsSource for Sources {
     fn log(&self) {
-        self.completed
-            .insecure
-            .iter()
-            .for_each(|error| tracing::error!(component = "settings", "{error}"));
-        self.completed
-            .warnings
-            .iter()
-            .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
-        self.completed
-            .notes
-            .iter()
-            .for_each(|note| tracing::info!(component = "settings", "{note}"));
+        for error in &self.completed.insecure {
+            tracing::error!(component = "settings", "{error}");
+        }
+        for warning in &self.completed.warnings {
+            tracing::warn!(component = "settings", "{warning}");
+        }
+        for note in &self.completed.notes {
+            tracing::info!(component = "settings", "{note}");
+        }
     }
 
     fn log_all(&self) {
-        // One line, since the log drops lines that repeat.
+        // All settings go into one line, since the log suppresses repeated lines of one call site.
         let line = |setting: &Effective| {
             format!(
                 "{} = {}",
@@ -108,41 +109,47 @@ impl SettingsSource for Sources {
             )
         };
         let all = self.in_use.iter().map(line).collect::<Vec<_>>().join(", ");
+
         // The log would put a backslash before each double quote.
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
     }
 
     fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, String> {
-        // A pipe can be read once.
-        let Some(path) = self
-            .completed
-            .file
-            .as_ref()
-            .filter(|path| !path.exists() || path.is_file())
-        else {
+        let Some(path) = &self.completed.file else {
             return Ok(false);
         };
-        let now = file::read(path);
-        let is_new = now != self.seen;
-        if !is_new && !asked {
+        // A pipe cannot be read a second time.
+        if path.exists() && !path.is_file() {
             return Ok(false);
         }
-        self.seen = now.clone();
-        now?;
-        let read = Self::read(
+
+        let content = file::read(path);
+        let has_changed = content != self.last_read;
+        if !has_changed && !asked {
+            return Ok(false);
+        }
+        self.last_read = content.clone();
+        content?;
+
+        let reloaded = Self::read(
             &self.completed.cli,
             self.typed.clone(),
             self.variables.clone(),
         );
-        let (matches, new) = read.map_err(|error| ConfigError::from(error).to_string())?;
+        let (matches, new) = reloaded.map_err(|error| ConfigError::from(error).to_string())?;
         let Some(settings) = settings(&matches) else {
             return Ok(false);
         };
-        let settings = settings.map_err(|wrong| new.located(wrong).to_string())?;
+        let settings = settings.map_err(|error| new.located(error).to_string())?;
+
         take_over(&settings);
         new.log();
         let changes = changes(&self.in_use, &new.in_use);
-        changes.iter().for_each(Change::log);
+        for change in &changes {
+            change.log();
+        }
+
+        // The other settings keep their old values, so that every later reload reports the pending restart again.
         self.in_use.retain(|old| !LIVE.contains(&old.name.as_str()));
         self.in_use.extend(
             new.in_use
@@ -150,12 +157,12 @@ impl SettingsSource for Sources {
                 .filter(|new| LIVE.contains(&new.name.as_str())),
         );
         self.completed = new.completed;
-        Ok(is_new || !changes.is_empty())
+        Ok(has_changed || !changes.is_empty())
     }
 }
 
 impl CommandLineError {
-    /// Prints it; answers how the command ends.
+    /// Prints the error, and returns the process's exit code.
     pub fn print(self, cli: &Command) -> ExitCode {
         match self {
             Self::Config(error) => {
@@ -165,15 +172,16 @@ impl CommandLineError {
             Self::Usage(error, places) => {
                 // If the output is closed, there is nowhere to report it.
                 let _ = error.print();
+
                 if !places.is_empty() {
                     tell(format_args!("\n{places}"));
                 }
                 if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
+                    && let Some(tip) = tip(cli, word)
                 {
-                    tip(cli, word)
-                        .iter()
-                        .for_each(|tip| tell(format_args!("\n{tip}")));
+                    tell(format_args!("\n{tip}"));
                 }
+
                 ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(FAILED))
             }
         }
@@ -190,9 +198,10 @@ impl From<CommandLineError> for ConfigError {
     }
 }
 
-/// A setting whose value is another than that in use.
+/// A setting whose reloaded value differs from the one in effect.
 #[derive(Debug, PartialEq, Eq)]
 struct Change {
+    /// Whether the new value is in effect already.
     is_live: bool,
     sentence: String,
 }
@@ -207,23 +216,27 @@ impl Change {
     }
 }
 
+/// Describes each setting that differs between `old` and `new`, including dynamic values that were added or removed.
 fn changes(old: &[Effective], new: &[Effective]) -> Vec<Change> {
     let value = |all: &[Effective], key: &str| {
         all.iter()
             .find(|setting| setting.key == key)
-            .and_then(|s| s.values.clone())
+            .and_then(|setting| setting.values.clone())
     };
-    let gone = old
+    let removed = old
         .iter()
         .filter(|old| new.iter().all(|new| new.key != old.key));
+
     let mut changes = Vec::new();
-    for setting in new.iter().chain(gone) {
-        let (before, now) = (value(old, &setting.key), value(new, &setting.key));
+    for setting in new.iter().chain(removed) {
+        let before = value(old, &setting.key);
+        let now = value(new, &setting.key);
         if before == now {
             continue;
         }
+
         let is_live = LIVE.contains(&setting.name.as_str());
-        // Lines of the log would have a backslash before each double quote.
+        // The log would put a backslash before each double quote.
         let [before, now] =
             [before, now].map(|values| shown(setting, values.as_deref()).replace('"', "'"));
         let key = &setting.key;
@@ -236,6 +249,7 @@ fn changes(old: &[Effective], new: &[Effective]) -> Vec<Change> {
         };
         changes.push(Change { is_live, sentence });
     }
+
     changes
 }
 
@@ -275,15 +289,15 @@ mod tests {
             (Ok(false), Ok(false))
         );
         save("[log]\nlevel = 'debug'\nformat = 'xml'\n");
-        let wrong = again(&mut sources, false).expect_err("xml is no format");
+        let error = again(&mut sources, false).expect_err("xml is no format");
         assert!(
-            wrong.ends_with(
+            error.ends_with(
                 "line 3: log.format cannot be \"xml\": it must be one of text, json, pretty"
             ),
-            "{wrong}"
+            "{error}"
         );
         assert_eq!(again(&mut sources, false), Ok(false), "it is said once");
-        assert_eq!(again(&mut sources, true), Err(wrong), "and to whoever asks");
+        assert_eq!(again(&mut sources, true), Err(error), "and to whoever asks");
         save("[log]\nlevel = 'debug'\n[http]\nport = 1\n");
         assert_eq!(again(&mut sources, false), Ok(true));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Settings as text: as a person reads them, as lines of a file, as JSON.
+//! Renders settings: as annotated lines for `config show`, as JSON, and as the file of `config example`.
 
 use std::path::Path;
 
@@ -11,10 +11,13 @@ use super::layers::Origin;
 use super::variables;
 use crate::serve::dynamic_config::KEYS;
 
-/// Columns of an example.
+/// The width at which the example's comments wrap.
 const WIDTH: usize = 110;
 
-/// A value as the file has it, or what stands for it.
+/// Lines of `config show` that are longer than this do not move the column of origins.
+const ALIGNED_WIDTH_MAX: usize = 50;
+
+/// Formats `values` of a setting as TOML. A secret is shown only as "set", and a password in a URL is hidden.
 pub fn shown(setting: &Effective, values: Option<&[String]>) -> String {
     match values {
         None => "not set".into(),
@@ -28,6 +31,7 @@ pub fn shown(setting: &Effective, values: Option<&[String]>) -> String {
     }
 }
 
+/// Formats a list as TOML, without passwords.
 fn list(values: &[String]) -> String {
     let values: Vec<_> = values
         .iter()
@@ -36,7 +40,7 @@ fn list(values: &[String]) -> String {
     format!("[{}]", values.join(", "))
 }
 
-/// Numbers need no quotes.
+/// Formats a value as TOML: an integer bare, anything else as a string.
 fn scalar(value: &str) -> String {
     if value
         .parse::<i64>()
@@ -44,14 +48,16 @@ fn scalar(value: &str) -> String {
     {
         return value.to_owned();
     }
+
     toml::Value::from(value).to_string()
 }
 
-/// An address may name its user with a password.
+/// Hides the user and the password of a URL.
 fn without_password(value: &str) -> String {
     let user = value
         .split_once("://")
         .and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
+
     match user {
         Some((scheme, user)) => {
             value.replacen(&format!("{scheme}://{user}@"), &format!("{scheme}://…@"), 1)
@@ -60,7 +66,7 @@ fn without_password(value: &str) -> String {
     }
 }
 
-/// Lines as the file has them, each with the place that its value comes from.
+/// A line of TOML for each setting, with its origin in a comment.
 pub fn lines(settings: &[Effective], file: Option<&Path>) -> String {
     let line = |setting: &Effective| match &setting.values {
         None => format!("# {} is not set", setting.key),
@@ -70,13 +76,14 @@ pub fn lines(settings: &[Effective], file: Option<&Path>) -> String {
         .iter()
         .map(|setting| (line(setting), setting))
         .collect();
-    // A long value does not push all others aside.
+
     let width = lines
         .iter()
         .map(|(line, _)| line.chars().count())
-        .filter(|width| *width <= 50)
+        .filter(|width| *width <= ALIGNED_WIDTH_MAX)
         .max()
         .unwrap_or_default();
+
     let place = |setting: &Effective| setting.origin.place(file);
     lines
         .iter()
@@ -84,9 +91,9 @@ pub fn lines(settings: &[Effective], file: Option<&Path>) -> String {
         .collect()
 }
 
-/// For programs: an object for each setting.
+/// The settings as JSON, with an object for each.
 pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
-    let one = |setting: &Effective| {
+    let object = |setting: &Effective| {
         let value = match &setting.values {
             None => Value::Null,
             Some(_) if setting.is_secret => json!("set"),
@@ -99,6 +106,7 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
                 .map(|value| json!(without_password(value)))
                 .unwrap_or_default(),
         };
+
         let (source, place, line) = match &setting.origin {
             Origin::Default => ("default", None, None),
             Origin::Flag => ("flag", Some(format!("--{}", setting.name)), None),
@@ -111,26 +119,31 @@ pub fn json(settings: &[Effective], file: Option<&Path>) -> String {
         };
         json!({ "setting": setting.key, "value": value, "source": source, "place": place, "line": line })
     };
-    json!({ "settings": settings.iter().map(one).collect::<Vec<_>>() }).to_string()
+
+    json!({ "settings": settings.iter().map(object).collect::<Vec<_>>() }).to_string()
 }
 
-/// A file with all settings of a command and their defaults. Each value is behind a `#`, so the file changes nothing as
-/// it is.
+/// A configuration file with all settings of a command and their defaults. Every value is commented out, so the file
+/// changes nothing until it is edited.
 pub fn example(cli: &Command, which: Which) -> String {
     let definitions = Definitions::of(cli, which);
     let is_shown = |setting: &&Setting| {
         setting.which == which && !setting.is_hidden() && setting.name != DYNAMIC
     };
     let shown = || definitions.iter().filter(is_shown);
+
     let mut text = format!(
         "# Settings of `mainstay server {}`, each with its default.\n\
          # Variables come before this file, as {}, and flags before both.\n",
         which.word(),
         variables::variable("log-level")
     );
-    shown()
-        .filter(|setting| !setting.key.contains('.'))
-        .for_each(|setting| text += &described(setting, &setting.key));
+
+    // In TOML, the keys that are in no table must come first.
+    for setting in shown().filter(|setting| !setting.key.contains('.')) {
+        text += &described(setting, &setting.key);
+    }
+
     let mut tables: Vec<&str> = Vec::new();
     for (table, _) in shown().filter_map(|setting| setting.key.split_once('.')) {
         if !tables.contains(&table) {
@@ -139,18 +152,23 @@ pub fn example(cli: &Command, which: Which) -> String {
     }
     for table in tables {
         text += &format!("\n[{table}]\n");
-        let inside = shown().filter_map(|setting| Some((setting, setting.key.split_once('.')?)));
-        inside
-            .filter(|(_, (first, _))| *first == table)
-            .for_each(|(setting, (_, key))| text += &described(setting, key));
+        for setting in shown() {
+            if let Some((setting_table, key)) = setting.key.split_once('.')
+                && setting_table == table
+            {
+                text += &described(setting, key);
+            }
+        }
     }
+
     text += "\n# Values of Temporal's dynamic configuration, by their names there.\n[dynamic]\n";
-    KEYS.iter()
-        .for_each(|key| text += &format!("#{} = …\n", key.name));
+    for key in KEYS.iter() {
+        text += &format!("#{} = …\n", key.name);
+    }
     text
 }
 
-/// What a setting is, and its line.
+/// A setting's paragraph in the example: its help text, and the line `#key = default`.
 fn described(setting: &Setting, key: &str) -> String {
     let arg = &setting.arg;
     let help = arg
@@ -158,15 +176,17 @@ fn described(setting: &Setting, key: &str) -> String {
         .or(arg.get_help())
         .map(ToString::to_string)
         .unwrap_or_default();
-    let words: Vec<_> = arg
+
+    let choices: Vec<_> = arg
         .get_possible_values()
         .iter()
         .map(|value| value.get_name().to_owned())
         .collect();
     let mut text = format!("\n{}", comment(&format!("{}.", help.trim_end_matches('.'))));
-    if !setting.is_switch() && !words.is_empty() {
-        text += &comment(&format!("One of {}.", words.join(", ")));
+    if !setting.is_switch() && !choices.is_empty() {
+        text += &comment(&format!("One of {}.", choices.join(", ")));
     }
+
     let defaults: Vec<_> = arg
         .get_default_values()
         .iter()
@@ -176,42 +196,43 @@ fn described(setting: &Setting, key: &str) -> String {
         _ if setting.is_switch() => "false".into(),
         _ if setting.is_list() => list(&defaults),
         Some(default) => scalar(default),
-        None => stands_for(setting),
+        None => placeholder(setting),
     };
     text + &format!("#{key} = {value}\n")
 }
 
-/// A word in capitals where a value can be written. It has the quotes that the value needs.
-fn stands_for(setting: &Setting) -> String {
-    let word = setting
+/// The placeholder for a setting without a default, such as `"FILE"`. It is quoted unless the value is a number.
+fn placeholder(setting: &Setting) -> String {
+    let name = setting
         .arg
         .get_value_names()
         .and_then(|names| Some(names.first()?.to_string()));
-    let word = word.unwrap_or_else(|| setting.name.to_ascii_uppercase());
+    let name = name.unwrap_or_else(|| setting.name.to_ascii_uppercase());
+
+    // clap does not tell a flag's type, but its parser's complaint about a letter does.
     let is_number = setting.refusal("x").is_some_and(|why| why == NUMBER);
     if is_number {
-        word
+        name
     } else {
-        format!("\"{word}\"")
+        format!("\"{name}\"")
     }
 }
 
-/// Lines that are no wider than a screen.
+/// Wraps a text into lines of TOML comments.
 fn comment(text: &str) -> String {
-    let mut lines = vec![String::from("#")];
+    let mut finished = String::new();
+    let mut line = String::from("#");
+
     for word in text.split_whitespace() {
-        if lines
-            .last()
-            .is_some_and(|line| line.chars().count() + word.chars().count() >= WIDTH)
-        {
-            lines.push("#".into());
+        if line.chars().count() + word.chars().count() >= WIDTH {
+            finished += &line;
+            finished.push('\n');
+            line = String::from("#");
         }
-        lines
-            .last_mut()
-            .into_iter()
-            .for_each(|line| *line += &format!(" {word}"));
+        line += &format!(" {word}");
     }
-    lines.join("\n") + "\n"
+
+    finished + &line + "\n"
 }
 
 #[cfg(test)]

@@ -5,24 +5,25 @@ use std::ffi::OsString;
 use crate::processes::Variables;
 
 const PREFIX: &str = "MAINSTAY_";
-/// Names the file with settings.
+/// The variable that names the configuration file.
 pub const CONFIG: &str = "MAINSTAY_CONFIG";
-/// Logging reads this one itself.
+/// The variable with the log filter. Logging reads it directly, instead of getting it as a flag.
 pub const LOG_FILTER: &str = "MAINSTAY_LOG_FILTER";
 
-/// Those of this process that may be meant for a server.
+/// This process's variables whose names begin with `MAINSTAY_`.
 pub fn of_process() -> Variables {
-    let ours = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string())));
-    ours.filter(|(name, _)| name.starts_with(PREFIX)).collect()
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string())))
+        .filter(|(name, _)| name.starts_with(PREFIX))
+        .collect()
 }
 
-/// The variable of a setting.
+/// The variable for a setting: `MAINSTAY_HTTP_PORT` for `http-port`.
 pub fn variable(name: &str) -> String {
     format!("{PREFIX}{}", name.replace('-', "_").to_ascii_uppercase())
 }
 
-/// The name that the setting of a variable would have.
+/// The inverse of [`variable`]. No setting of that name need exist.
 pub fn setting(variable: &str) -> String {
     variable
         .trim_start_matches(PREFIX)
@@ -30,43 +31,51 @@ pub fn setting(variable: &str) -> String {
         .to_ascii_lowercase()
 }
 
-/// Whether a variable was set to say something to a server.
+/// Whether a variable is meant as a setting: it is not empty, not [`CONFIG`], and not injected by Kubernetes.
 pub fn is_meant(name: &str, value: &Result<String, OsString>) -> bool {
     let is_empty = value.as_ref().is_ok_and(|text| text.trim().is_empty());
-    !is_empty && name != CONFIG && !is_of_a_service(name, value.as_deref().unwrap_or_default())
+    !is_empty && name != CONFIG && !is_from_kubernetes(name, value.as_deref().unwrap_or_default())
 }
 
-/// Whether Kubernetes made it: each container is told where the cluster's services are, and for one with the name
-/// `mainstay` it is told `MAINSTAY_PORT=tcp://10.0.0.1:7233` and more.
-fn is_of_a_service(name: &str, value: &str) -> bool {
+/// Whether Kubernetes has injected a variable. It gives every container the addresses of the services, so one that is named
+/// `mainstay` yields `MAINSTAY_PORT=tcp://10.0.0.1:7233`, `MAINSTAY_SERVICE_HOST` and more.
+fn is_from_kubernetes(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"]
         .iter()
         .any(|scheme| value.starts_with(scheme));
-    let has_number = name
+    let has_port_number = name
         .split_once("_PORT_")
         .is_some_and(|(_, rest)| rest.starts_with(|c: char| c.is_ascii_digit()));
+
     name.contains("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
-        || has_number
-        || is_address && name.ends_with("_PORT")
+        || has_port_number
+        || (is_address && name.ends_with("_PORT"))
 }
 
-/// The parts of a list: commas part them, but not those inside of brackets or quotes, as in JSON.
+/// Splits a list at its commas, except those inside brackets or quotes, which belong to JSON values. Parts are trimmed,
+/// and empty ones are dropped.
 pub fn parts(text: &str) -> Vec<String> {
-    let (mut parts, mut depth, mut quoted) = (vec![String::new()], 0_i32, false);
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut depth = 0_i32;
+    let mut is_quoted = false;
+
     for c in text.chars() {
         match c {
-            '"' => quoted = !quoted,
-            '[' | '{' if !quoted => depth += 1,
-            ']' | '}' if !quoted => depth -= 1,
-            ',' if !quoted && depth <= 0 => {
-                parts.push(String::new());
+            '"' => is_quoted = !is_quoted,
+            '[' | '{' if !is_quoted => depth += 1,
+            ']' | '}' if !is_quoted => depth -= 1,
+            ',' if !is_quoted && depth <= 0 => {
+                parts.push(std::mem::take(&mut part));
                 continue;
             }
             _ => {}
         }
-        parts.last_mut().into_iter().for_each(|part| part.push(c));
+        part.push(c);
     }
+    parts.push(part);
+
     parts
         .iter()
         .map(|part| part.trim().to_owned())

@@ -31,32 +31,31 @@ impl ClockFile {
 
 impl ClockHistoryStore for ClockFile {
     fn load(&self) -> ClockHistory {
+        // A missing or damaged file counts as an empty history.
         let text = std::fs::read_to_string(self.directory.join(FILE)).unwrap_or_default();
-        let jump = |line: &str| {
+        let parse_jump = |line: &str| {
             let (from, uptime) = value_of(line, "jump")?.split_once(' ')?;
             Some(ClockJump {
                 from_ns: from.parse().ok()?,
                 uptime: Duration::from_secs(uptime.parse().ok()?),
             })
         };
+
         ClockHistory {
             last_ns: value_of(&text, "last")
                 .and_then(|ns| ns.parse().ok())
                 .unwrap_or_default(),
-            jumps: text.lines().filter_map(jump).collect(),
+            jumps: text.lines().filter_map(parse_jump).collect(),
         }
     }
 
     fn save(&self, history: &ClockHistory) -> io::Result<()> {
-        let jumps = history
-            .jumps
-            .iter()
-            .map(|jump| format!("jump = {} {}\n", jump.from_ns, jump.uptime.as_secs()));
-        write_whole(
-            &self.directory,
-            FILE,
-            &format!("last = {}\n{}", history.last_ns, jumps.collect::<String>()),
-        )
+        let mut text = format!("last = {}\n", history.last_ns);
+        for jump in &history.jumps {
+            text += &format!("jump = {} {}\n", jump.from_ns, jump.uptime.as_secs());
+        }
+
+        write_whole(&self.directory, FILE, &text)
     }
 }
 

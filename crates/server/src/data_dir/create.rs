@@ -9,19 +9,20 @@ use std::path::Path;
 use super::error::{Cause, DataDirError};
 use crate::data_dir::{self, Founder, Identity, MARK, new_cluster_id, new_node_id};
 
-/// The shape of the new cluster.
+/// The shape of the cluster that a restore creates.
 pub struct ClusterShape {
-    /// Of its first node; empty for a single-node server.
+    /// The name of its first node. It is empty for a single-node server.
     pub name: String,
     pub level: u32,
     pub shards: u32,
     pub replicas: u32,
 }
 
-/// Whether data can be put there; changes nothing.
+/// Checks that a restore may write to `path`: it is missing, empty, or holds an unfinished restore. It changes nothing.
 pub fn examine(path: &Path) -> Result<(), DataDirError> {
-    // Before the marks are looked at: somebody may begin to fill it at this moment.
+    // Examine first. If another restore begins meanwhile, the files that this finds are then explained by its marker.
     let examined = data_dir::examine(path);
+
     if path.join(data_dir::IDENTITY).exists() {
         return Err(DataDirError::HoldsData { path: path.into() });
     }
@@ -32,24 +33,26 @@ pub fn examine(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Why the stores were not filled.
+/// Why the `fill` function of [`make`] has failed.
 pub enum FillError<E> {
-    /// They are of no use.
+    /// What it has written is useless.
     Failed(E),
     /// The next restore may be able to resume.
     Interrupted(E),
 }
 
-/// Whether an unfinished restore has left a state there that `can_resume` accepts, given its directory.
+/// Whether `path` holds an unfinished restore whose state directory `can_resume` accepts.
 pub fn is_resumable(path: &Path, can_resume: impl Fn(&Path) -> bool) -> bool {
     path.join(MARK).exists() && can_resume(&path.join("state"))
 }
 
-/// Has `fill` fill the stores of a new data directory: it gets the node's id, and the directories of log and state. They
-/// are empty, except for a state that `can_resume` accepts. If it fails, only such a state is kept.
+/// Creates a data directory whose stores `fill` writes.
+///
+/// `fill` gets the node's id and the directories of log and state. They are empty, except for an earlier restore's state
+/// that `can_resume` accepts. After a failure everything is removed, unless it was an interruption that left such a state.
 pub fn make<E: From<DataDirError> + Into<Cause>>(
     path: &Path,
-    beginning: ClusterShape,
+    shape: ClusterShape,
     can_resume: impl Fn(&Path) -> bool,
     fill: impl FnOnce(u64, &Path, &Path) -> Result<(), FillError<E>>,
 ) -> Result<(), E> {
@@ -57,27 +60,34 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
     let is_new = !path.exists();
     fs::create_dir_all(path).map_err(|error| data_dir::cannot("create", path, error))?;
     let _lock = data_dir::lock(path)?;
-    // Somebody may have been quicker.
+
+    // Another process may have filled the directory before this one got the lock.
     examine(path)?;
     if is_resumable(path, &can_resume) {
         let _removed = fs::remove_dir_all(path.join("log"));
     } else {
-        clear(path);
+        remove_stores(path);
     }
+
     data_dir::resources::size_stores();
-    let node_id = if beginning.name.is_empty() {
+    let node_id = if shape.name.is_empty() {
         1
     } else {
         new_node_id()
     };
-    let unwritten = |error| FillError::Failed(E::from(data_dir::cannot("write to", path, error)));
-    let made = fs::write(path.join(MARK), "")
-        .map_err(unwritten)
+
+    // The identity is written last: it is what makes the directory usable.
+    let write_failed =
+        |error| FillError::Failed(E::from(data_dir::cannot("write to", path, error)));
+    let result = fs::write(path.join(MARK), "")
+        .map_err(write_failed)
         .and_then(|()| fill(node_id, &path.join("log"), &path.join("state")))
         .and_then(|()| {
-            data_dir::write_identity(path, &identity(beginning, node_id)).map_err(unwritten)
+            data_dir::write_identity(path, &identity(shape, node_id)).map_err(write_failed)
         });
-    let made = match made {
+
+    // An interrupted restore keeps its marker and its state, if the next one can resume from them.
+    let result = match result {
         Ok(()) => Ok(()),
         Err(FillError::Interrupted(failure)) if is_resumable(path, &can_resume) => {
             return Err(E::from(DataDirError::RestoreInterrupted {
@@ -86,37 +96,39 @@ pub fn make<E: From<DataDirError> + Into<Cause>>(
             }));
         }
         Err(FillError::Failed(failure) | FillError::Interrupted(failure)) => {
-            clear(path);
+            remove_stores(path);
             Err(failure)
         }
     };
-    // The mark means nothing where there is an identity, so it may stay.
+
+    // The marker means nothing beside an identity, so a failure to remove it is harmless.
     let _removed = fs::remove_file(path.join(MARK));
-    if made.is_err() {
+    if result.is_err() {
         let _removed = fs::remove_file(path.join(data_dir::LOCK));
         if is_new {
             let _removed = fs::remove_dir(path);
         }
     }
-    made
+    result
 }
 
-/// Removes stores that are not complete.
-fn clear(path: &Path) {
+/// Removes the stores of an incomplete restore.
+fn remove_stores(path: &Path) {
     for store in ["log", "state"] {
         let _removed = fs::remove_dir_all(path.join(store));
     }
 }
 
-/// Of a new cluster's first node.
-pub fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
+/// The identity of a new cluster's first node, with a new cluster id.
+pub fn identity(shape: ClusterShape, node_id: u64) -> Identity {
     let ClusterShape {
         name,
         level,
         shards,
         replicas,
-    } = beginning;
-    // Where it is reached is known when it starts.
+    } = shape;
+
+    // The node's peer address is known only when it starts.
     let founder = || Founder {
         node_id,
         name: name.clone(),
@@ -127,6 +139,7 @@ pub fn identity(beginning: ClusterShape, node_id: u64) -> Identity {
     } else {
         vec![founder()]
     };
+
     Identity {
         level,
         cluster_id: new_cluster_id(),

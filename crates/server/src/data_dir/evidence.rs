@@ -19,7 +19,7 @@ use super::{IDENTITY, stores, sync_directory, write_whole};
 
 const ALARMS: &str = "alarms";
 const CHECKPOINTS: &str = "checkpoints";
-/// A checkpoint has this name until it is whole.
+/// The name of a checkpoint's directory until it is complete.
 const UNFINISHED: &str = "unfinished";
 
 /// The alarms and checkpoints of one data directory.
@@ -39,6 +39,7 @@ impl EvidenceFiles {
         }
     }
 
+    /// Writes a data directory at `path` that holds a checkpoint of the state, an empty log and this node's identity.
     fn write_checkpoint(&self, path: &Path) -> Result<(), StorageError> {
         let stopped = || StorageError::Io("the node has stopped".into());
         let state = self.state.upgrade().ok_or_else(stopped)?;
@@ -107,11 +108,12 @@ impl EvidenceStore for EvidenceFiles {
     }
 }
 
+/// Returns a function that turns an I/O error into a storage error that names `path`.
 fn failed_at(path: &Path) -> impl Fn(io::Error) -> StorageError {
     move |error| StorageError::Io(format!("{}: {error}", path.display()))
 }
 
-/// The checkpoint in this directory. An operator may be deleting it, so files that are gone count as empty.
+/// Describes the checkpoint at `path`. An operator may be deleting it, so files that are gone count as empty.
 fn describe(path: &Path) -> Checkpoint {
     let files = fs::read_dir(stores::place(path).state)
         .into_iter()
@@ -125,6 +127,7 @@ fn describe(path: &Path) -> Checkpoint {
     }
 }
 
+/// Formats an alarm as a line of the alarms file.
 fn format_alarm(alarm: &Alarm) -> String {
     let Alarm {
         id,
@@ -137,7 +140,7 @@ fn format_alarm(alarm: &Alarm) -> String {
     format!("{id} {kind} {group} {raised_ns} {text}\n")
 }
 
-/// Lines that are no alarms become one alarm, so that damage to the file neither stops the node nor hides anything.
+/// Parses the alarms file. Malformed lines become one alarm, so that damage neither stops the node nor goes unnoticed.
 fn parse_alarms(text: &str) -> Vec<Alarm> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let parsed: Vec<Option<Alarm>> = lines
@@ -161,6 +164,7 @@ fn parse_alarm(line: &str) -> Option<Alarm> {
     })
 }
 
+/// The alarm that stands in for those that cannot be read.
 fn unreadable_alarm(cause: &str) -> Alarm {
     Alarm {
         id: "unreadable".into(),

@@ -1,4 +1,4 @@
-//! How much memory a process sizes itself for: what `--memory-budget` says, within the limit of its control groups and of its machine.
+//! The memory budget of a process: the value of `--memory-budget`, capped by its control groups and by its machine.
 
 use bytesize::ByteSize;
 use mainstay_platform::{Limits, machine_memory};
@@ -8,7 +8,8 @@ pub const BUDGET_MIN: ByteSize = ByteSize::mib(256);
 /// On a machine with less memory, the node's default of 2 GiB would be more than half of it.
 const SMALL_MACHINE: u64 = 4 << 30;
 
-/// The budget of this process now, in bytes. `flag`: `--memory-budget`. None: nothing limits it, and the node's default applies.
+/// The current budget of this process in bytes, given the value of `--memory-budget`. Returns `None` if nothing limits
+/// the process, and the node's default applies.
 pub fn current(flag: Option<u64>) -> Option<u64> {
     budget(
         flag,
@@ -17,6 +18,7 @@ pub fn current(flag: Option<u64>) -> Option<u64> {
     )
 }
 
+/// Chooses the budget from the flag, the control groups' `limit` and the machine's memory.
 fn budget(flag: Option<u64>, limit: Option<u64>, machine: Option<u64>) -> Option<u64> {
     // The kernel kills a process above either, whatever the flag says.
     let available = limit.into_iter().chain(machine).min();

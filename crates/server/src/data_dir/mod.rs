@@ -1,20 +1,21 @@
-//! The directory that keeps a node's data: whose it is, and that only one process uses it.
+//! A node's data directory: which node it belongs to, and the lock that keeps a second process out.
 //!
 //! ```text
-//! identity   text: format version, feature level, cluster id, node id, shards, of a cluster's node also replicas,
-//!            its name and the founders, and a checksum; written atomically, and once more when a cluster is founded
-//! release    which release ran here last, and for how long: see `release_record`
-//! lock       held while a server runs
-//! stores     which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`
-//! given-up   there if the cluster was recovered without this node: then no server starts here
-//! admin.sock where operators on this machine are answered while a server runs: see `serve::admin_socket`
-//! alarms     what an operator has yet to clear: see `evidence`
+//! identity      text: format version, feature level, cluster id, node id, shards and a checksum; for a node of a cluster
+//!               also replicas, its name and the founders. It is replaced atomically.
+//! release       which release ran here last, and for how long: see `release_record`
+//! clock         the history of the wall clock: see `clock_file`
+//! lock          locked while a server runs; it holds the server's process id
+//! stores        which log and state belong here, and how far the log was synced: see `mainstay_storage_rocksdb::Pair`
+//! given-up      exists if `cluster recover` has retired this node; then no server starts here
+//! admin.sock    the admin socket of the running server: see `serve::admin_socket`
+//! alarms        the alarms that an operator has yet to clear: see `evidence`
 //! checkpoints/  the state as it was before a replica was rebuilt: see `evidence`
-//! log/       the log store
-//! state/     the state store
+//! log/          the log store
+//! state/        the state store
 //! ```
 //!
-//! A directory that is not ours, or not ours to use, is left as it was found.
+//! A directory that holds other files, or that this node must not use, keeps its data unchanged.
 
 pub mod clock_file;
 pub mod create;
@@ -44,50 +45,60 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use error::{DataDirError, cannot};
 use release_record::ReleaseFile;
 
-/// Format of a single-node server's directory, and of a cluster node's, at the first feature level.
+/// The format of a single-node server's directory at the first feature level.
 const FORMAT_SINGLE_NODE: u32 = 1;
+/// The format of a cluster node's directory at the first feature level.
 const FORMAT_CLUSTER_NODE: u32 = 2;
-/// From the second feature level on. Release 0.1.0 does not open it.
+/// The format from the second feature level on. Release 0.1.0 does not open it.
 const FORMAT: u32 = 3;
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// The comment in the first line of the identity file.
 const TITLE: &str = "mainstay data directory";
-pub const IDENTITY: &str = "identity";
+/// Begins the last line of the identity file.
 const CHECKSUM: &str = "checksum = ";
-const NEW: &str = ".new";
+/// The suffix of a file while [`write_whole`] writes it.
+const NEW_SUFFIX: &str = ".new";
+
+/// The file that holds the [`Identity`].
+pub const IDENTITY: &str = "identity";
+/// The file that a server locks.
 pub const LOCK: &str = "lock";
-/// Beside stores that a restore has not completed yet: see [`crate::data_dir::create`].
+/// The file that marks an unfinished restore: see [`crate::data_dir::create`].
 pub const MARK: &str = "restoring";
 /// The folder of a standby that is not promoted yet.
 pub const STANDBY: &str = "standby";
-/// Says that the node is not to run in its cluster any more: see [`give_up`].
+/// The file that forbids this node to start again: see [`give_up`].
 const GIVEN_UP: &str = "given-up";
+
+/// Begins the names of temporary data directories.
 const TEMPORARY_PREFIX: &str = "mainstay-dev-";
 /// Younger temporary directories may belong to a server that is just starting.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
-/// Whose data a directory holds.
+/// The node and the cluster that a directory's data belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The feature level that older releases are locked out for; 0 is taken for the first.
+    /// The persisted feature level. Releases that do not know it refuse the directory. 0 means the first level.
     pub level: u32,
     /// Empty while a cluster is not founded yet.
     pub cluster_id: String,
     pub node_id: u64,
     pub shards: u32,
-    /// Of each shard.
+    /// The number of replicas of each shard.
     pub replicas: u32,
-    /// Empty for a single-node server.
+    /// The node's name in its cluster. It is empty for a single-node server.
     pub name: String,
-    /// Who founded the cluster, by name.
+    /// The nodes that founded the cluster.
     pub founders: Vec<Founder>,
 }
 
-/// A node id that no other node has: random, and small enough for JSON.
+/// Draws a random node id. It is never 0, and has 53 bits, so a JSON number holds it exactly.
 pub fn new_node_id() -> u64 {
     (TokioRuntime::random() as u64 >> 11).max(1)
 }
 
-/// A v4 UUID.
+/// Draws a random cluster id: a version 4 UUID.
 pub fn new_cluster_id() -> String {
     RunId::from_random(TokioRuntime::random()).to_string()
 }
@@ -97,14 +108,15 @@ pub fn new_cluster_id() -> String {
 pub struct Founder {
     pub node_id: u64,
     pub name: String,
-    /// Where the others reached it then.
+    /// Its peer address when the cluster was founded.
     pub peer_address: String,
 }
 
-/// A directory that this process has to itself.
+/// A data directory that this process has locked. The lock is released when this is dropped.
 #[derive(Debug)]
 pub struct DataDirectory {
     path: PathBuf,
+    /// The identity as it was when the directory was opened.
     identity: Identity,
     file: Arc<IdentityFile>,
     record: Arc<ReleaseFile>,
@@ -113,31 +125,35 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens a directory, or makes one of a path where nothing or an empty directory is.
+    /// Opens and locks a directory. If it is missing or empty, it is initialized with the identity `new`.
     pub fn open(path: &Path, new: &Identity) -> Result<Self, DataDirError> {
         examine(path)?;
         if !path.exists() {
             fs::create_dir_all(path).map_err(|error| cannot("create", path, error))?;
             sync_directory(path.parent().unwrap_or(path));
         }
-        let (lock, taken) = lock(path)?;
+
+        let (lock, lock_times) = lock(path)?;
         let identity = match read_identity(path)? {
             Some(identity) => identity,
-            None => write_identity(path, new)
-                .map(|()| new.clone())
-                .map_err(|error| cannot("write to", path, error))?,
+            None => {
+                write_identity(path, new).map_err(|error| cannot("write to", path, error))?;
+                new.clone()
+            }
         };
         may_run(path, &identity, new)?;
-        for part in ["log", "state"] {
-            let part = path.join(part);
-            fs::create_dir_all(&part).map_err(|error| cannot("create", &part, error))?;
+
+        for store in ["log", "state"] {
+            let store = path.join(store);
+            fs::create_dir_all(&store).map_err(|error| cannot("create", &store, error))?;
         }
         sync_directory(path);
+
         let file = Arc::new(IdentityFile {
             directory: path.to_path_buf(),
-            now: Mutex::new(identity.clone()),
+            current: Mutex::new(identity.clone()),
         });
-        let record = Arc::new(ReleaseFile::open(path, Arc::clone(&file), taken));
+        let record = Arc::new(ReleaseFile::open(path, Arc::clone(&file), lock_times));
         Ok(Self {
             path: path.to_path_buf(),
             identity,
@@ -148,14 +164,16 @@ impl DataDirectory {
         })
     }
 
-    /// Makes a directory that is removed when the server stops. Those of servers that were killed are removed too.
+    /// Creates a directory that [`Self::close`] removes. It also removes the temporary directories of killed servers.
     pub fn temporary(name: &str, new: &Identity) -> Result<Self, DataDirError> {
         let parent = std::env::temp_dir();
         remove_abandoned(&parent);
+
+        // Other users can enter the system's temporary directory, so this one is private.
         let path = parent.join(format!("{TEMPORARY_PREFIX}{name}"));
-        // Other users of the machine can look into its directory for such things.
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        made.map_err(|error| cannot("create", &path, error))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.map_err(|error| cannot("create", &path, error))?;
+
         Ok(Self {
             temporary: true,
             ..Self::open(&path, new)?
@@ -166,7 +184,6 @@ impl DataDirectory {
         &self.identity
     }
 
-    /// The directory itself.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -181,23 +198,22 @@ impl DataDirectory {
         self.path.join("state")
     }
 
-    /// A function that writes another identity into this directory, durably.
+    /// Returns a function that persists a new identity in this directory. It never lowers the feature level.
     pub fn identity_writer(
         &self,
     ) -> impl Fn(&Identity) -> Result<(), DataDirError> + Send + Sync + 'static {
         let file = Arc::clone(&self.file);
-        // A level that is locked stays so.
         move |identity| {
-            file.change(|now| {
-                *now = Identity {
-                    level: now.level.max(identity.level),
+            file.change(|current| {
+                *current = Identity {
+                    level: current.level.max(identity.level),
                     ..identity.clone()
                 }
             })
         }
     }
 
-    /// What it remembers about releases.
+    /// The record of the releases that have run here.
     pub fn record(&self) -> Arc<ReleaseFile> {
         Arc::clone(&self.record)
     }
@@ -206,10 +222,10 @@ impl DataDirectory {
         self.temporary
     }
 
-    /// Ends the use of the directory. All stores in it must be closed.
+    /// Releases the directory, and removes it if it is temporary. All stores in it must be closed.
     pub fn close(self) {
         if self.temporary {
-            // The next start tries again.
+            // If this fails, a later start removes the directory as abandoned.
             let _ = fs::remove_dir_all(&self.path);
         }
     }
@@ -219,32 +235,34 @@ impl DataDirectory {
 #[derive(Debug)]
 pub struct IdentityFile {
     directory: PathBuf,
-    now: Mutex<Identity>,
+    current: Mutex<Identity>,
 }
 
 impl IdentityFile {
-    /// Changes it, durably.
+    /// Applies `change` to the identity and persists it. If the write fails, the identity in memory is unchanged.
     pub fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DataDirError> {
-        let mut now = sync::lock(&self.now);
-        let mut new = now.clone();
+        let mut current = sync::lock(&self.current);
+        let mut new = current.clone();
         change(&mut new);
+
         write_identity(&self.directory, &new)
             .map_err(|error| cannot("write to", &self.directory, error))?;
-        *now = new;
+        *current = new;
         Ok(())
     }
 }
 
-/// Whether a path is ours or free, without touching it.
+/// Checks that `path` is a data directory, an empty directory, or missing. It changes nothing.
 pub fn examine(path: &Path) -> Result<(), DataDirError> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(cannot("use", path, error)),
-        Ok(found) if !found.is_dir() => {
+        Ok(metadata) if !metadata.is_dir() => {
             return Err(DataDirError::NotADirectory { path: path.into() });
         }
         Ok(_) => {}
     }
+
     if path.join(IDENTITY).exists() {
         return Ok(());
     }
@@ -254,11 +272,14 @@ pub fn examine(path: &Path) -> Result<(), DataDirError> {
     if path.join(MARK).exists() {
         return Err(DataDirError::UnfinishedRestore { path: path.into() });
     }
+
+    // A first start that was interrupted may have left the lock and a half-written identity.
     for entry in fs::read_dir(path).map_err(|error| cannot("read", path, error))? {
         let name = entry
             .map_err(|error| cannot("read", path, error))?
             .file_name();
-        if name != LOCK && name.to_str() != Some("identity.new") && !is_of_file_system(&name) {
+        let is_expected = name == LOCK || name == "identity.new" || is_of_file_system(&name);
+        if !is_expected {
             return Err(DataDirError::ForeignFiles {
                 path: path.into(),
                 example: name,
@@ -268,14 +289,15 @@ pub fn examine(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether an entry of a directory is there on an empty volume, too. Nothing here reads or removes it.
+/// Whether a directory entry exists on an empty volume too, as `lost+found` does. Such entries are never read or removed.
 pub fn is_of_file_system(name: &OsStr) -> bool {
     name.to_str().is_some_and(mainstay_backup::is_system_entry)
 }
 
-/// Refuses a directory in which this node must not run.
-pub fn may_run(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
-    belongs(path, found, wanted)?;
+/// Checks that the node `wanted` may start on a directory whose identity is `stored`.
+pub fn may_run(path: &Path, stored: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
+    check_owner(path, stored, wanted)?;
+
     if let Ok(backup) = fs::read_to_string(path.join(GIVEN_UP)) {
         return Err(DataDirError::GivenUp {
             path: path.into(),
@@ -285,10 +307,10 @@ pub fn may_run(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), D
     Ok(())
 }
 
-/// Refuses a directory that is another node's.
-fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
+/// Refuses a directory that belongs to another node.
+fn check_owner(path: &Path, stored: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
     let path = path.to_path_buf();
-    match (found.name.as_str(), wanted.name.as_str()) {
+    match (stored.name.as_str(), wanted.name.as_str()) {
         (owner, wanted) if owner == wanted => Ok(()),
         ("", wanted) => Err(DataDirError::OwnedBySingleNode {
             path,
@@ -306,16 +328,26 @@ fn belongs(path: &Path, found: &Identity, wanted: &Identity) -> Result<(), DataD
     }
 }
 
-/// Takes the lock. Returns also when it was taken before, and now, in nanoseconds.
-pub fn lock(path: &Path) -> Result<(File, (u128, u128)), DataDirError> {
-    let mut options = OpenOptions::new();
-    let file = options
+/// The modification times of the lock file, in nanoseconds since 1970. Every release writes the file when it takes the
+/// lock, so they show whether another process has used the directory: see `release_record`.
+#[derive(Clone, Copy, Debug)]
+pub struct LockTimes {
+    /// The time that the previous holder left.
+    previous: u128,
+    /// The time after this process has written its id.
+    current: u128,
+}
+
+/// Locks a directory exclusively for as long as the returned file is open, and writes this process's id into that file.
+pub fn lock(path: &Path) -> Result<(File, LockTimes), DataDirError> {
+    let mut file = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
-        .open(path.join(LOCK));
-    let mut file = file.map_err(|error| cannot("write to", path, error))?;
+        .open(path.join(LOCK))
+        .map_err(|error| cannot("write to", path, error))?;
+
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -328,18 +360,20 @@ pub fn lock(path: &Path) -> Result<(File, (u128, u128)), DataDirError> {
         }
         Err(TryLockError::Error(error)) => return Err(cannot("lock", path, error)),
     }
-    let before = written_at(&file);
-    // Only for the message above, so it may fail.
+
+    let previous = modified_at(&file);
+    // The id only helps to name this process in messages, so the write may fail.
     let _ = file
         .set_len(0)
         .and_then(|()| writeln!(file, "{}", std::process::id()));
-    let now = written_at(&file);
-    Ok((file, (before, now)))
+    let current = modified_at(&file);
+
+    Ok((file, LockTimes { previous, current }))
 }
 
-/// Keeps servers away from a directory as long as the file is open, and changes nothing; `alone` keeps others away that
-/// only look, too. None if no server was ever there.
-pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, DataDirError> {
+/// Locks a directory for an offline command without writing to it. No server starts while the returned file is open, and
+/// an `exclusive` lock also keeps other offline commands out. Returns `None` if there is no lock file.
+pub fn lock_directory(path: &Path, exclusive: bool) -> Result<Option<File>, DataDirError> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
         Err(error)
@@ -352,11 +386,13 @@ pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, DataDirE
         }
         Err(error) => return Err(cannot("read", &path.join(LOCK), error)),
     };
-    match if alone {
+
+    let locked = if exclusive {
         file.try_lock()
     } else {
         file.try_lock_shared()
-    } {
+    };
+    match locked {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(DataDirError::NotOffline {
             path: path.into(),
@@ -366,7 +402,7 @@ pub fn lock_directory(path: &Path, alone: bool) -> Result<Option<File>, DataDirE
     }
 }
 
-/// The process that took the lock last. It may be gone.
+/// The id of the process that last took the lock. That process may have ended.
 pub fn holder(path: &Path) -> Option<u32> {
     fs::read_to_string(path.join(LOCK))
         .ok()?
@@ -375,38 +411,37 @@ pub fn holder(path: &Path) -> Option<u32> {
         .ok()
 }
 
-/// Notes, durably, that no server is to start here any more: its cluster goes on in another, which is made of this
-/// backup.
+/// Persists that no server may start here again, because a new cluster is restored from `backup` in its place.
 pub fn give_up(path: &Path, backup: &Path) -> Result<(), DataDirError> {
     let text = format!("{}\n", backup.display());
     write_whole(path, GIVEN_UP, &text).map_err(|error| cannot("write to", path, error))
 }
 
-/// Lets servers start again. Returns whether they were kept from it.
+/// Undoes [`give_up`]. Returns whether the directory had been given up.
 pub fn take_back(path: &Path) -> Result<bool, DataDirError> {
     match fs::remove_file(path.join(GIVEN_UP)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        removed => removed
-            .map(|()| true)
-            .map_err(|error| cannot("write to", path, error)),
+        Err(error) => Err(cannot("write to", path, error)),
+        Ok(()) => Ok(true),
     }
 }
 
-/// Whose a directory is, without touching it; none if it is new.
+/// Reads a directory's identity without locking or changing it. Returns `None` for a missing or empty directory.
 pub fn look(path: &Path) -> Result<Option<Identity>, DataDirError> {
     examine(path)?;
     read_identity(path)
 }
 
-fn written_at(file: &File) -> u128 {
-    let written = file.metadata().and_then(|metadata| metadata.modified());
-    written
+/// A file's modification time in nanoseconds since 1970, or 0 if it is unknown.
+fn modified_at(file: &File) -> u128 {
+    let modified = file.metadata().and_then(|metadata| metadata.modified());
+    modified
         .ok()
         .and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok())
         .map_or(0, |since| since.as_nanos())
 }
 
-/// The value of a line `name = value`.
+/// The value of the first line `name = value` in `text`.
 pub fn value_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let mut pairs = text.lines().filter_map(|line| line.split_once(" = "));
     pairs
@@ -414,6 +449,7 @@ pub fn value_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value.trim())
 }
 
+/// Reads and validates the identity file. Returns `None` if there is none.
 fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
     let file = path.join(IDENTITY);
     let text = match fs::read_to_string(&file) {
@@ -421,8 +457,9 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(cannot("read", &file, error)),
     };
+
     // Earlier releases write no checksum.
-    let (text, written) = text
+    let (text, stored_checksum) = text
         .rsplit_once(CHECKSUM)
         .map_or((text.as_str(), None), |(text, sum)| (text, Some(sum)));
     let value = |wanted: &str| value_of(text, wanted);
@@ -430,6 +467,8 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
         file: file.clone(),
         is_cluster_node: value("name").is_some(),
     };
+
+    // Format and level are checked before the checksum, so that a newer release's file is not reported as damaged.
     let format: u32 = value("format")
         .and_then(|value| value.parse().ok())
         .ok_or_else(damaged)?;
@@ -439,6 +478,7 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
             format,
         });
     }
+
     let level = match value("level") {
         Some(level) => level.parse().map_err(|_| damaged())?,
         None => features::FIRST,
@@ -450,31 +490,42 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, DataDirError> {
             release: value("release").map(str::to_owned),
         });
     }
-    if written.is_some_and(|written| written.trim() != checksum(text)) {
+
+    if stored_checksum.is_some_and(|stored_checksum| stored_checksum.trim() != checksum(text)) {
         return Err(damaged());
     }
-    let identity = || {
-        let name = value("name").unwrap_or_default().to_owned();
-        Some(Identity {
-            level,
-            cluster_id: value("cluster")
-                .filter(|id| !id.is_empty() || !name.is_empty())?
-                .to_owned(),
-            founders: founders(text)?,
-            name,
-            node_id: value("node")?.parse().ok()?,
-            shards: value("shards")?.parse().ok().filter(|shards| *shards > 0)?,
-            replicas: match value("replicas") {
-                Some(replicas) => replicas.parse().ok().filter(|replicas| *replicas > 0)?,
-                None => REPLICAS,
-            },
-        })
-    };
-    identity().map(Some).ok_or_else(damaged)
+
+    parse_identity(text, level).map(Some).ok_or_else(damaged)
 }
 
-/// One line each: id, address, name.
-fn founders(text: &str) -> Option<Vec<Founder>> {
+/// Parses the remaining fields of an identity file. Returns `None` if one is missing or invalid.
+fn parse_identity(text: &str, level: u32) -> Option<Identity> {
+    let value = |name: &str| value_of(text, name);
+    let positive = |number: &str| number.parse::<u32>().ok().filter(|number| *number > 0);
+
+    // Only a node that waits for its cluster to be founded has no cluster id.
+    let name = value("name").unwrap_or_default();
+    let cluster_id = value("cluster")?;
+    if cluster_id.is_empty() && name.is_empty() {
+        return None;
+    }
+
+    Some(Identity {
+        level,
+        cluster_id: cluster_id.to_owned(),
+        founders: parse_founders(text)?,
+        name: name.to_owned(),
+        node_id: value("node")?.parse().ok()?,
+        shards: positive(value("shards")?)?,
+        replicas: match value("replicas") {
+            Some(replicas) => positive(replicas)?,
+            None => REPLICAS,
+        },
+    })
+}
+
+/// Parses the lines `founder = ID ADDRESS NAME`.
+fn parse_founders(text: &str) -> Option<Vec<Founder>> {
     let lines = text
         .lines()
         .filter_map(|line| line.strip_prefix("founder = "));
@@ -491,6 +542,7 @@ fn founders(text: &str) -> Option<Vec<Founder>> {
         .collect()
 }
 
+/// Persists the identity file of the directory `path`.
 pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     let Identity {
         level,
@@ -501,11 +553,14 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
         name,
         founders,
     } = identity;
+
+    // The oldest format that can hold the identity is used, so that a downgrade stays possible.
     let format = match *level {
         level if level > features::FIRST => FORMAT,
         _ if name.is_empty() => FORMAT_SINGLE_NODE,
         _ => FORMAT_CLUSTER_NODE,
     };
+
     let mut text = format!("# {TITLE}\nformat = {format}\n");
     if format == FORMAT {
         // An older binary that refuses the directory tells the operator to start this release.
@@ -524,6 +579,7 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     {
         text += &format!("founder = {node_id} {peer_address} {name}\n");
     }
+
     write_whole(
         path,
         IDENTITY,
@@ -531,7 +587,8 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     )
 }
 
-/// Of the lines of `identity` before its last, whatever an editor has made of their ends.
+/// The checksum of the identity file's lines before its last. It ignores what an editor may change: a byte order mark, line
+/// endings and trailing blanks.
 fn checksum(text: &str) -> String {
     let lines: Vec<&str> = text
         .trim_start_matches('\u{feff}')
@@ -541,31 +598,34 @@ fn checksum(text: &str) -> String {
     format!("{:016x}", xxh3_64(lines.join("\n").as_bytes()))
 }
 
-/// Writes a file of a data directory whole or not at all, durably.
+/// Replaces the file `name` in `directory` atomically and durably.
 pub fn write_whole(directory: &Path, name: &str, text: &str) -> io::Result<()> {
-    let new = directory.join(format!("{name}{NEW}"));
+    let new = directory.join(format!("{name}{NEW_SUFFIX}"));
     let mut file = File::create(&new)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
+
     fs::rename(new, directory.join(name))?;
     File::open(directory)?.sync_all()
 }
 
-/// Syncs a directory, so that files created in it survive a crash. Not every file system can.
+/// Syncs a directory, so that files created in it survive a crash. Errors are ignored: not every file system can do it.
 pub fn sync_directory(path: &Path) {
     let _ = File::open(path).and_then(|directory| directory.sync_all());
 }
 
+/// Removes the temporary data directories in `parent` that no server uses any more.
 fn remove_abandoned(parent: &Path) {
     let Ok(entries) = fs::read_dir(parent) else {
         return;
     };
+
     for entry in entries.flatten() {
-        let ours = entry
+        let is_data_directory = entry
             .file_name()
             .to_string_lossy()
             .starts_with(TEMPORARY_PREFIX);
-        if ours && is_abandoned(&entry.path()) {
+        if is_data_directory && is_abandoned(&entry.path()) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
@@ -573,13 +633,17 @@ fn remove_abandoned(parent: &Path) {
 
 /// Whether no server uses a temporary directory any more. It may be half removed.
 fn is_abandoned(path: &Path) -> bool {
-    let made = fs::metadata(path).and_then(|metadata| metadata.modified());
-    let old = made.is_ok_and(|made| {
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
+    let is_old = modified.is_ok_and(|modified| {
         SystemTime::now()
-            .duration_since(made)
+            .duration_since(modified)
             .is_ok_and(|age| age > ABANDONED_AFTER)
     });
-    old && match File::open(path.join(LOCK)) {
+    if !is_old {
+        return false;
+    }
+
+    match File::open(path.join(LOCK)) {
         Ok(file) => file.try_lock().is_ok(),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }

@@ -16,7 +16,7 @@ use super::error::{Cause, DataDirError};
 use crate::data_dir::stores;
 use crate::data_dir::{self, Identity};
 
-/// A data directory that is locked against servers while this exists.
+/// A stopped node's data directory. No server can start on it while this exists.
 pub struct OfflineDirectory {
     pub path: PathBuf,
     pub identity: Identity,
@@ -27,6 +27,7 @@ pub struct OfflineDirectory {
 pub struct Rows {
     pub state: Arc<dyn StateStore>,
     pub placement: Placement,
+    /// The groups whose rows are incomplete, because their log could not be applied.
     pub behind: Behind,
 }
 
@@ -34,16 +35,17 @@ pub struct Rows {
 type Behind = Vec<(u32, StorageError)>;
 
 impl OfflineDirectory {
-    /// Takes a directory, without a change to it.
+    /// Locks a directory without changing it. An `exclusive` lock also keeps other offline commands out.
     ///
     /// # Errors
     /// If a server runs on it, or it is no data directory.
-    pub fn take(path: &Path, alone: bool) -> Result<Self, DataDirError> {
+    pub fn take(path: &Path, exclusive: bool) -> Result<Self, DataDirError> {
         if !path.exists() {
             return Err(DataDirError::Missing { path: path.into() });
         }
+
         data_dir::resources::size_stores();
-        let lock = data_dir::lock_directory(path, alone)?;
+        let lock = data_dir::lock_directory(path, exclusive)?;
         match data_dir::look(path)? {
             Some(identity) => Ok(Self {
                 path: path.to_path_buf(),
@@ -54,11 +56,12 @@ impl OfflineDirectory {
         }
     }
 
+    /// Whether the directory belongs to a single-node server.
     pub fn is_single(&self) -> bool {
         self.identity.name.is_empty()
     }
 
-    /// The node and its cluster, for people.
+    /// Describes the node and its cluster in one line.
     pub fn title(&self) -> String {
         let Identity {
             name,
@@ -66,19 +69,21 @@ impl OfflineDirectory {
             level,
             ..
         } = &self.identity;
-        let whose = match (name.as_str(), cluster_id.as_str()) {
+
+        let owner = match (name.as_str(), cluster_id.as_str()) {
             ("", _) => format!("a single node, {cluster_id}"),
             (name, "") => format!("node {name}, which has no cluster yet"),
             (name, id) => format!("node {name} of cluster {id}"),
         };
-        let stopped = self
+        let last_written = self
             .last_synced()
             .map(|at| format!(", last written at {at}"))
             .unwrap_or_default();
-        format!("{whose}, feature level {}{stopped}", (*level).max(1))
+
+        format!("{owner}, feature level {}{last_written}", (*level).max(1))
     }
 
-    /// When the log was written last, if that is known.
+    /// When the log was last synced, in RFC 3339 and whole seconds, if that is known.
     pub fn last_synced(&self) -> Option<String> {
         let at: SystemTime = stores::place(&self.path).last_synced()?;
         let mut at = prost_types::Timestamp::from(at);
@@ -86,7 +91,7 @@ impl OfflineDirectory {
         Some(at.to_string())
     }
 
-    /// What to say of something in it that cannot be read.
+    /// The error for a part of this directory that cannot be read. It refers the operator to `data check`.
     pub fn unreadable(&self, error: impl Into<Cause>) -> DataDirError {
         DataDirError::Unreadable {
             path: self.path.clone(),
@@ -94,23 +99,24 @@ impl OfflineDirectory {
         }
     }
 
+    /// Opens the log for reading.
     pub fn log(&self) -> Result<RocksLog, StorageError> {
         RocksLog::open_for_reading(&stores::place(&self.path).log)
     }
 
-    /// Whether log and state belong together, and the log has its end.
+    /// Checks that log and state belong together, and that the log has not lost its end.
     pub fn check_pair(&self) -> Result<(), StorageError> {
         stores::place(&self.path).check()
     }
 
-    /// The state. What is written to it stays in memory.
+    /// Opens the state. Writes to it stay in memory.
     pub fn scratch(&self) -> Result<Arc<dyn StateStore>, StorageError> {
         Ok(Arc::new(Scratch::over(open_for_reading(
             &stores::place(&self.path).state,
         )?)))
     }
 
-    /// Reads the state, and applies in memory what the log has beyond it.
+    /// Opens the state, and applies in memory the entries of `log` that it does not have yet.
     pub fn rows(&self, log: Option<&dyn LogStore>) -> Result<Rows, StorageError> {
         let state = self.scratch()?;
         let (placement, behind) = match log {
@@ -125,7 +131,8 @@ impl OfflineDirectory {
     }
 }
 
-/// Applies to a state what the log has beyond it. Returns the shards, and which groups could not follow their log.
+/// Applies to `state` the entries of `log` that it does not have yet. Returns the placement of the shards, and the groups
+/// whose log could not be applied.
 pub fn catch_up(
     state: &Arc<dyn StateStore>,
     log: &dyn LogStore,
@@ -137,13 +144,18 @@ pub fn catch_up(
             behind.push((group, error));
         }
     };
-    // It knows the other groups.
+
+    // The metadata group goes first, since its splits determine which shards exist.
     follow(METADATA_GROUP);
     let placement = placement(state, shards)?;
-    (1..=placement.shards()).for_each(follow);
+    for group in 1..=placement.shards() {
+        follow(group);
+    }
+
     Ok((placement, behind))
 }
 
+/// The placement of a cluster that was founded with `shards` shards, after the splits that `state` records.
 fn placement(state: &Arc<dyn StateStore>, shards: u32) -> Result<Placement, StorageError> {
     Ok(Placement::of(
         shards,
@@ -152,6 +164,7 @@ fn placement(state: &Arc<dyn StateStore>, shards: u32) -> Result<Placement, Stor
 }
 
 impl Rows {
+    /// The rows of one group.
     pub fn shard(&self, group: u32) -> Shard {
         shard(&self.state, group)
     }
@@ -161,47 +174,54 @@ impl Rows {
         METADATA_GROUP..=self.placement.shards()
     }
 
-    /// The name of a namespace; its id if that cannot be read.
+    /// The name of a namespace, or its id if the name cannot be read.
     pub fn name_of(&self, namespace_id: &str) -> String {
-        let mut found = None;
-        let read = self.shard(METADATA_GROUP).namespaces(&mut |record| {
-            found = (record.id == namespace_id).then_some(record.name);
-            found.is_none()
+        let mut name = None;
+        let scanned = self.shard(METADATA_GROUP).namespaces(&mut |record| {
+            if record.id == namespace_id {
+                name = Some(record.name);
+            }
+            name.is_none()
         });
-        found
-            .filter(|_| read.is_ok())
-            .unwrap_or_else(|| namespace_id.to_owned())
+
+        match (scanned, name) {
+            (Ok(_), Some(name)) => name,
+            _ => namespace_id.to_owned(),
+        }
     }
 
-    /// The settings that a repair would lose, in words.
+    /// Describes the damaged settings that a repair would drop. Returns `None` if there are none.
     pub fn damaged_settings(&self) -> Option<String> {
-        // Without the namespaces no repair succeeds.
+        // An error needs no mention here: if the namespaces cannot be read, the repair fails anyway.
         let ids = self
             .shard(METADATA_GROUP)
             .damaged_queue_settings()
             .ok()
             .filter(|ids| !ids.is_empty())?;
+
         let names: Vec<String> = ids.iter().map(|id| self.name_of(id)).collect();
         Some(format!(
             "rate limits and fairness weights of task queues in the namespaces {names:?}"
         ))
     }
 
-    /// The namespace of this name.
+    /// Finds a namespace by its name. The error for an unknown name lists those that exist.
     pub fn namespace(&self, name: &str) -> Result<NamespaceRecord, DataDirError> {
-        let (mut found, mut names) = (None, Vec::new());
-        let read = self.shard(METADATA_GROUP).namespaces(&mut |record| {
+        let mut namespace = None;
+        let mut other_names = Vec::new();
+        let scanned = self.shard(METADATA_GROUP).namespaces(&mut |record| {
             if record.name == name {
-                found = Some(record);
+                namespace = Some(record);
             } else {
-                names.push(record.name);
+                other_names.push(record.name);
             }
-            found.is_none()
+            namespace.is_none()
         });
-        read.map_err(DataDirError::NamespacesUnreadable)?;
-        found.ok_or_else(|| DataDirError::UnknownNamespace {
+        scanned.map_err(DataDirError::NamespacesUnreadable)?;
+
+        namespace.ok_or_else(|| DataDirError::UnknownNamespace {
             name: name.to_owned(),
-            known: names,
+            known: other_names,
         })
     }
 }

@@ -1,15 +1,15 @@
-//! What a data directory remembers about the releases that ran on it: the file `release` beside `identity`.
+//! The record of the releases that have run on a data directory: the file `release` beside `identity`.
 //!
 //! ```text
-//! release = 0.1.1+2       which one ran last, and the newest feature level that it knows
-//! ran = 7200              for how many seconds, without another release in between
-//! lock = 1797717355…      when that one took the lock, in nanoseconds
-//! held = no               whether an operator keeps the way back to the release before
+//! release = 0.1.1+2       the release that ran last, and the newest feature level that it knows
+//! ran = 7200              for how many seconds it has run, without another release in between
+//! lock = 1797717355…      the lock file's modification time after it took the lock, in nanoseconds
+//! held = no               whether an operator has postponed the upgrade, so that a downgrade stays possible
 //! inherited = no          whether the logs may end with entries that only another release has applied
 //! ```
 //!
-//! Release 0.1.0 does not know the file. But it takes the lock as every release does, and that changes the time of the
-//! lock file.
+//! Release 0.1.0 does not write this file. But it takes the lock as every release does, which changes the lock file's
+//! modification time, so a run of it is noticed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,66 +19,68 @@ use std::time::{Duration, Instant};
 use mainstay_base::features;
 use mainstay_node::ReleaseRecord;
 
-use crate::data_dir::{IdentityFile, cannot, value_of, write_whole};
+use crate::data_dir::{IdentityFile, LockTimes, cannot, value_of, write_whole};
 
 const FILE: &str = "release";
 
+/// Identifies this binary by its version and its newest feature level.
+///
 /// The version alone does not tell binaries apart: between releases, a build with a new level has the version of
 /// the last release. It must not inherit the time which that one has run, or it would raise the level at once.
 fn this_binary() -> String {
     features::describe_binary(env!("CARGO_PKG_VERSION"), features::NEWEST)
 }
 
-/// The record of one data directory.
+/// The release record of one data directory.
 #[derive(Debug)]
 pub struct ReleaseFile {
     directory: PathBuf,
     identity: Arc<IdentityFile>,
-    /// When this process took the lock.
-    lock: u128,
+    /// The lock file's modification time after this process took the lock.
+    locked_at: u128,
     /// How long this release had run before this process.
-    before: Duration,
-    begun: Instant,
+    ran_before: Duration,
+    opened_at: Instant,
     held: AtomicBool,
     inherited: AtomicBool,
 }
 
 impl ReleaseFile {
-    /// Opens the record of a directory that this process has just locked: `before` and `now` are the times of its lock
-    /// file.
-    pub fn open(
-        directory: &Path,
-        identity: Arc<IdentityFile>,
-        (before, now): (u128, u128),
-    ) -> Self {
-        // Without the file, or with one that cannot be read, the count begins anew.
+    /// Opens the record of a directory that this process has just locked, and writes this release into it.
+    pub fn open(directory: &Path, identity: Arc<IdentityFile>, lock_times: LockTimes) -> Self {
+        // If the file is missing or unreadable, the time that this release has run starts at zero.
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
-        let is_unbroken = value_of(&text, "release") == Some(&this_binary())
-            && value_of(&text, "lock").and_then(|at| at.parse().ok()) == Some(before);
-        let ran = value_of(&text, "ran")
+        let value = |name: &str| value_of(&text, name);
+
+        // The recorded time counts only if this binary wrote it, and no other process has taken the lock since.
+        let is_unbroken = value("release") == Some(&this_binary())
+            && value("lock").and_then(|at| at.parse().ok()) == Some(lock_times.previous);
+        let ran_seconds = value("ran")
             .and_then(|seconds| seconds.parse().ok())
             .filter(|_| is_unbroken);
+
         let file = Self {
             directory: directory.to_path_buf(),
             identity,
-            lock: now,
-            before: Duration::from_secs(ran.unwrap_or_default()),
-            begun: Instant::now(),
-            held: AtomicBool::new(value_of(&text, "held") == Some("yes")),
-            inherited: AtomicBool::new(!is_unbroken || value_of(&text, "inherited") == Some("yes")),
+            locked_at: lock_times.current,
+            ran_before: Duration::from_secs(ran_seconds.unwrap_or_default()),
+            opened_at: Instant::now(),
+            held: AtomicBool::new(value("held") == Some("yes")),
+            inherited: AtomicBool::new(!is_unbroken || value("inherited") == Some("yes")),
         };
         file.remember();
         file
     }
 
+    /// Persists the record. `held` is an argument so that a change takes effect only once it is durable.
     fn write(&self, held: bool) -> std::io::Result<()> {
-        let (ran, lock, held) = (
-            self.ran().as_secs(),
-            self.lock,
-            if held { "yes" } else { "no" },
-        );
-        let inherited = if self.is_inherited() { "yes" } else { "no" };
+        let yes_or_no = |value: bool| if value { "yes" } else { "no" };
+        let ran = self.ran().as_secs();
+        let lock = self.locked_at;
+        let held = yes_or_no(held);
+        let inherited = yes_or_no(self.is_inherited());
         let release = this_binary();
+
         let text = format!(
             "release = {release}\nran = {ran}\nlock = {lock}\nheld = {held}\ninherited = {inherited}\n"
         );
@@ -94,7 +96,7 @@ impl ReleaseRecord for ReleaseFile {
     }
 
     fn ran(&self) -> Duration {
-        self.before + self.begun.elapsed()
+        self.ran_before + self.opened_at.elapsed()
     }
 
     fn remember(&self) {

@@ -11,31 +11,31 @@ use mainstay_platform::Limits;
 use super::memory_budget;
 
 /// A server at full load needs about this much, even with its caches at their smallest.
-const MEMORY_LEAST: u64 = 512 << 20;
+const MEMORY_MIN: u64 = 512 << 20;
 
 /// The limits of a process: the lowest ones of its control groups and of those above them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceLimits {
-    /// In thousandths of a CPU.
+    /// The CPU quota, in thousandths of a CPU.
     pub millicores: Option<u64>,
-    /// In bytes.
+    /// The memory limit, in bytes.
     pub memory: Option<u64>,
 }
 
 impl ResourceLimits {
-    /// Of a process on this machine. What cannot be read limits nothing.
+    /// The limits of a process on this machine. A limit that cannot be read counts as absent.
     pub fn of(process: u32) -> Self {
         let Limits { millicores, memory } = Limits::of(process);
         Self { millicores, memory }
     }
 
-    /// A sentence if the memory may not be enough.
+    /// A warning if the memory limit is too low for a server under load.
     pub fn problem(&self) -> Option<String> {
-        let memory = ByteSize(self.memory.filter(|memory| *memory < MEMORY_LEAST)?);
+        let memory = ByteSize(self.memory.filter(|memory| *memory < MEMORY_MIN)?);
         Some(format!(
             "the memory limit is {memory}, so the server may be killed under load: allow {} or more, with \
              resources.limits.memory in Kubernetes or MemoryMax in systemd",
-            ByteSize(MEMORY_LEAST)
+            ByteSize(MEMORY_MIN)
         ))
     }
 }
@@ -51,6 +51,7 @@ impl fmt::Display for ResourceLimits {
             )?,
             None => f.write_str("no CPU limit")?,
         }
+
         match self.memory {
             Some(memory) => write!(f, ", a memory limit of {}", ByteSize(memory)),
             None => f.write_str(", no memory limit"),
@@ -58,7 +59,7 @@ impl fmt::Display for ResourceLimits {
     }
 }
 
-/// Makes the stores that this process opens from now on fit its memory. Returns its limits.
+/// Sizes the caches of the stores that this process opens from now on for its memory budget. Returns its limits.
 pub fn size_stores() -> ResourceLimits {
     if let Some(memory) = memory_budget::current(None) {
         mainstay_storage_rocksdb::limit_memory(memory);

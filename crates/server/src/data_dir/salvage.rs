@@ -14,19 +14,12 @@ use prost::bytes::Bytes;
 
 use super::Identity;
 
-/// Opens the stores of a member, with a new state if the old one is known to be damaged or does not open.
+/// Opens the stores of a cluster's node. It replaces a state that is known to be damaged, or that does not open.
 pub fn open(place: &Place, identity: &Identity) -> Result<Pair, StorageError> {
     replace_state(place, identity, RocksState::was_found_damaged(&place.state))?;
+
     match Pair::open(place.clone()) {
-        // RocksDB reads the footers and indexes of tables when it opens. Without `CURRENT` it has not got so far.
-        Err(StorageError::Corrupt(_))
-            if place.state.join("CURRENT").exists()
-                && RocksLog::open_for_reading(&place.log).is_ok()
-                && matches!(
-                    RocksState::open(&place.state),
-                    Err(StorageError::Corrupt(_))
-                ) =>
-        {
+        Err(StorageError::Corrupt(_)) if is_only_state_corrupt(place) => {
             replace_state(place, identity, true)?;
             Pair::open(place.clone())
         }
@@ -34,7 +27,18 @@ pub fn open(place: &Place, identity: &Identity) -> Result<Pair, StorageError> {
     }
 }
 
-/// A state that does not open, so that each replica is rebuilt from its peers.
+/// Whether the log opens and the state has damaged tables, which is the damage that peers can repair.
+fn is_only_state_corrupt(place: &Place) -> bool {
+    // RocksDB reads the footers and indexes of tables when it opens. Without `CURRENT` it does not get that far.
+    place.state.join("CURRENT").exists()
+        && RocksLog::open_for_reading(&place.log).is_ok()
+        && matches!(
+            RocksState::open(&place.state),
+            Err(StorageError::Corrupt(_))
+        )
+}
+
+/// Stands in for a state that does not open. Every read fails, so every replica is rebuilt from its peers.
 struct UnreadableState(StorageError);
 
 impl StateView for UnreadableState {
@@ -51,46 +55,55 @@ impl StateView for UnreadableState {
     }
 }
 
-/// A crash at any point leaves what the next call completes.
+/// If the state `is_damaged`, copies its readable groups into a new state, and swaps the two. In any case it completes a
+/// swap that a crash has interrupted.
 fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result<(), StorageError> {
-    let (new, damaged) = (
-        place.state.with_extension("salvaged"),
-        place.state.with_extension("damaged"),
-    );
+    let new = place.state.with_extension("salvaged");
+    let damaged = place.state.with_extension("damaged");
     let io_error =
         |error: io::Error| StorageError::Io(format!("{}: {error}", place.state.display()));
+
     if is_damaged {
-        // The file that tells of a lost end of the log is removed below.
+        // Check for a lost end of the log now: the pair file, which reveals that, is removed below.
         place.check()?;
-        absent(fs::remove_dir_all(&new)).map_err(io_error)?;
-        let quarantined =
-            copy(place, &new, identity).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+
+        ignore_missing(fs::remove_dir_all(&new)).map_err(io_error)?;
+        let quarantined = copy_readable_groups(place, &new, identity)
+            .inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
         tracing::warn!(
             component = "storage",
             "the state was damaged and is written anew; groups {quarantined:?} are rebuilt from the other nodes. Delete {} when \
              `mainstay cluster check` passes, and replace the disk if this recurs",
             damaged.display()
         );
-        // It names the old state, and is written again when the node has started.
-        absent(fs::remove_file(&place.pair))
-            .and_then(|()| absent(fs::remove_dir_all(&damaged)))
+
+        // The pair file names the old state. It is written again when the node has started.
+        ignore_missing(fs::remove_file(&place.pair))
+            .and_then(|()| ignore_missing(fs::remove_dir_all(&damaged)))
             .map_err(io_error)?;
-        rename(&place.state, &damaged).map_err(io_error)?;
+        rename_durably(&place.state, &damaged).map_err(io_error)?;
     }
+
+    // Both hold only between the two renames, whether this call made the first one or a call before a crash.
     if new.exists() && !place.state.exists() {
-        rename(&new, &place.state).map_err(io_error)?;
+        rename_durably(&new, &place.state).map_err(io_error)?;
     }
     Ok(())
 }
 
-/// Returns the groups that were quarantined.
-fn copy(from: &Place, to: &Path, identity: &Identity) -> Result<Vec<u32>, StorageError> {
+/// Copies what can be read of the state at `from` into a new state at `to`. Returns the groups that it quarantined.
+fn copy_readable_groups(
+    from: &Place,
+    to: &Path,
+    identity: &Identity,
+) -> Result<Vec<u32>, StorageError> {
     let log = RocksLog::open_for_reading(&from.log)?;
     let old = match open_for_reading(&from.state) {
         Err(damage @ StorageError::Corrupt(_)) => Box::new(UnreadableState(damage)),
         opened => opened?,
     };
     let new: Arc<dyn StateStore> = Arc::new(RocksState::open(to)?);
+
     salvage_state(
         &Salvage {
             node: identity.node_id,
@@ -102,18 +115,16 @@ fn copy(from: &Place, to: &Path, identity: &Identity) -> Result<Vec<u32>, Storag
     )
 }
 
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     to.parent()
         .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-fn absent(removed: io::Result<()>) -> io::Result<()> {
-    removed.or_else(|error| {
-        if error.kind() == io::ErrorKind::NotFound {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+/// Treats the removal of a file that does not exist as a success.
+fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }

@@ -9,18 +9,20 @@ use serde_json::ser::{CharEscape, Formatter, Serializer};
 
 use super::is_unprintable;
 
-/// One line of JSON, without its end.
+/// Formats a value as one line of JSON, without a newline.
 pub fn to_json(value: &impl Serialize) -> String {
     let mut bytes = Vec::new();
     let written = value.serialize(&mut Serializer::with_formatter(
         &mut bytes,
         StableFormat::default(),
     ));
+
     // Only a map with keys that are not strings can fail, and no report has one.
     debug_assert!(written.is_ok(), "{written:?}");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+/// The formatter that makes the two differences.
 #[derive(Default)]
 struct StableFormat {
     /// Whether the next value follows a comma in a list.
@@ -74,6 +76,7 @@ impl Formatter for StableFormat {
     }
 }
 
+/// Writes a character of a JSON string, escaped if necessary.
 fn write_char(out: &mut (impl Write + ?Sized), c: char) -> io::Result<()> {
     match c {
         '"' | '\\' => write!(out, "\\{c}"),

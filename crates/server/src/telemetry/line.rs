@@ -1,6 +1,6 @@
-//! How a line looks: as JSON with the keys that pipelines made for Temporal know (`level`, `ts`, `msg`, `component`,
-//! `wf-id`, ...), or as text with `key=value`. Line breaks and control characters are escaped in both, so that an event
-//! is one line whatever is in it.
+//! Formats a log line: as JSON with the keys that log pipelines for Temporal expect (`level`, `ts`, `msg`, `component`,
+//! `wf-id`, ...), or as text with `key=value`. Both escape line breaks and control characters, so that an event is always
+//! one line.
 
 use std::fmt::{Debug, Write};
 use std::time::SystemTime;
@@ -11,23 +11,24 @@ use mainstay_calendar::rfc3339;
 use tracing::field::{Field, Visit};
 use tracing::{Level, Metadata};
 
-/// How lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
     Json,
     Text { colour: bool },
 }
 
-/// The keys that every line has as JSON.
+/// The keys that every JSON line has.
 pub const KEYS: [&str; 5] = ["level", "ts", "msg", "logger", "logging-call-at"];
 
+/// The value of an event's field.
 enum Value {
     Text(String),
-    /// A number or a truth value, as JSON writes it.
+    /// A number or a boolean, which needs no quotes.
     Bare(String),
 }
 
-/// What an event says.
+/// The message and the fields of an event.
 #[derive(Default)]
 pub struct Fields {
     message: String,
@@ -35,17 +36,15 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// Adds a text.
     pub fn add_text(&mut self, name: &'static str, text: &str) {
         self.fields.push((name, Value::Text(text.to_owned())));
     }
 
-    /// Adds a number.
     pub fn add_number(&mut self, name: &'static str, number: u64) {
         self.fields.push((name, Value::Bare(number.to_string())));
     }
 
-    /// The whole line.
+    /// Formats the event as a line, including its newline.
     pub fn line(&self, metadata: &Metadata<'_>, now: SystemTime, style: Style) -> String {
         let ts = timestamp(now);
         match style {
@@ -56,11 +55,14 @@ impl Fields {
 
     fn json(&self, metadata: &Metadata<'_>, ts: &str) -> String {
         let level = metadata.level().as_str().to_ascii_lowercase();
-        let [level_key, ts_key, msg, logger, at_key] = KEYS;
-        let mut line = format!("{{\"{level_key}\":\"{level}\",\"{ts_key}\":\"{ts}\",\"{msg}\":");
+        let [level_key, ts_key, message_key, logger_key, at_key] = KEYS;
+
+        let mut line =
+            format!("{{\"{level_key}\":\"{level}\",\"{ts_key}\":\"{ts}\",\"{message_key}\":");
         quote(&mut line, &self.message);
-        line += &format!(",\"{logger}\":");
+        line += &format!(",\"{logger_key}\":");
         quote(&mut line, metadata.target());
+
         for (name, value) in &self.fields {
             line.push(',');
             quote(&mut line, name);
@@ -70,31 +72,33 @@ impl Fields {
                 Value::Bare(text) => line += text,
             }
         }
-        if let (Some(file), Some(at)) = (metadata.file(), metadata.line()) {
+
+        if let (Some(file), Some(number)) = (metadata.file(), metadata.line()) {
             line += &format!(",\"{at_key}\":");
-            quote(
-                &mut line,
-                &format!("{}:{at}", file.rsplit('/').next().unwrap_or(file)),
-            );
+            let file_name = file.rsplit('/').next().unwrap_or(file);
+            quote(&mut line, &format!("{file_name}:{number}"));
         }
+
         line + "}\n"
     }
 
     fn text(&self, metadata: &Metadata<'_>, ts: &str, colour: bool) -> String {
         let level = *metadata.level();
         let mut line = format!("{ts} ");
-        let paint = match level {
+
+        let colour_code = match level {
             Level::ERROR => "\x1b[31m",
             Level::WARN => "\x1b[33m",
             Level::INFO => "\x1b[32m",
             _ => "\x1b[2m",
         };
         let _ = if colour {
-            write!(line, "{paint}{level:<5}\x1b[0m ")
+            write!(line, "{colour_code}{level:<5}\x1b[0m ")
         } else {
             write!(line, "{level:<5} ")
         };
         escape(&mut line, &self.message);
+
         for (name, value) in &self.fields {
             let _ = write!(line, " {name}=");
             match value {
@@ -103,23 +107,27 @@ impl Fields {
                 Value::Bare(text) => line += text,
             }
         }
+
         line.push('\n');
         line
     }
 }
 
+/// Whether a value can follow `key=` without quotes.
 fn is_plain(text: &str) -> bool {
     let plain =
         |c: char| !c.is_whitespace() && !is_unprintable(c) && c != '"' && c != '\\' && c != '=';
     !text.is_empty() && text.chars().all(plain)
 }
 
+/// Appends `text` as a JSON string.
 fn quote(line: &mut String, text: &str) {
     line.push('"');
     escape(line, text);
     line.push('"');
 }
 
+/// Appends `text` with JSON's escapes.
 fn escape(line: &mut String, text: &str) {
     for c in text.chars() {
         match c {
@@ -132,18 +140,19 @@ fn escape(line: &mut String, text: &str) {
     }
 }
 
+/// Formats a time in RFC 3339, always with three digits of milliseconds.
 fn timestamp(now: SystemTime) -> String {
-    let since = now
+    let since_epoch = now
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
-    // Milliseconds are enough, and always the same number of digits.
-    let whole = rfc3339(Timestamp::from_nanos(
-        i64::try_from(since.as_secs()).unwrap_or_default() * 1_000_000_000,
+
+    let whole_seconds = rfc3339(Timestamp::from_nanos(
+        i64::try_from(since_epoch.as_secs()).unwrap_or_default() * 1_000_000_000,
     ));
     format!(
         "{}.{:03}Z",
-        whole.trim_end_matches('Z'),
-        since.subsec_millis()
+        whole_seconds.trim_end_matches('Z'),
+        since_epoch.subsec_millis()
     )
 }
 
@@ -167,6 +176,7 @@ impl Visit for Fields {
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
+        // JSON has no numbers for infinity and NaN.
         let value = if value.is_finite() {
             Value::Bare(value.to_string())
         } else {

@@ -1,5 +1,5 @@
-//! Logging to stderr, since stdout is for the banner: one line for each event, and never a payload. `repeats` limits
-//! how often the same line comes. `otlp` sends traces to a collector, if there is one.
+//! Logging and tracing. The log goes to stderr, since stdout is for the banner. It has one line for each event, and never
+//! contains a payload. `repeats` limits how often a call site logs, and `otlp` exports traces to a collector.
 
 mod error;
 pub mod line;
@@ -8,6 +8,7 @@ mod repeats;
 mod spans;
 
 use std::io::{IsTerminal, Write};
+use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
@@ -44,6 +45,7 @@ pub enum LogFormat {
     Pretty,
 }
 
+/// The heading of these flags in `--help`.
 const HEADING: &str = "Logging and tracing";
 
 /// Flags that every command takes.
@@ -70,44 +72,46 @@ pub struct LogFlags {
     pub otlp_calls_per_second: u32,
 }
 
-/// Milliseconds, for a flag whose bare number is milliseconds.
+/// Parses a duration into whole milliseconds. A bare number means milliseconds.
 fn millis_or_number(text: &str) -> Result<u64, String> {
-    let span = parse_or_number(text, Duration::from_millis(1))?;
-    if span.subsec_nanos() % 1_000_000 != 0 {
+    let duration = parse_or_number(text, Duration::from_millis(1))?;
+    if duration.subsec_nanos() % 1_000_000 != 0 {
         return Err("it must be whole milliseconds".into());
     }
-    Ok(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
+    Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// How a server logs.
+/// A server's settings for logging and tracing.
 #[derive(Clone, Debug)]
 pub struct LogSettings {
     level: LogLevel,
     format: LogFormat,
+    /// The levels of single modules.
     targets: Targets,
     /// Calls that take longer are logged.
     pub slow: Option<Duration>,
-    /// None for no traces.
+    /// `None` if no traces are exported.
     otlp: Option<OtlpSettings>,
-    /// Calls traced in a second that nobody else traces.
+    /// How many calls per second are traced in addition to those that their client traces.
     pub traced_per_second: u32,
-    /// What of the environment could not be used.
+    /// Warnings about invalid variables. They are logged once logging has started.
     warnings: Vec<String>,
 }
 
 impl LogFlags {
-    /// What the flags say, with the level that a command has by itself.
-    pub fn settings(&self, level: LogLevel) -> Result<LogSettings, TelemetryError> {
-        self.settings_in(level, |name| std::env::var(name).ok())
+    /// Combines the flags with this process's variables. `default_level` applies without `--log-level`.
+    pub fn settings(&self, default_level: LogLevel) -> Result<LogSettings, TelemetryError> {
+        self.settings_in(default_level, |name| std::env::var(name).ok())
     }
 
-    /// The same in an environment: `value` tells what a variable holds.
+    /// Like [`Self::settings`], but `value` returns the value of a variable.
     pub fn settings_in(
         &self,
-        level: LogLevel,
+        default_level: LogLevel,
         value: impl Fn(&str) -> Option<String>,
     ) -> Result<LogSettings, TelemetryError> {
         let mut warnings = Vec::new();
+
         let parse = |setting: &'static str, text: &str| {
             text.parse::<Targets>()
                 .map_err(|source| TelemetryError::InvalidFilter {
@@ -116,35 +120,36 @@ impl LogFlags {
                     source,
                 })
         };
+
+        // An invalid flag stops the start. An invalid variable is only a warning.
         let targets = match (&self.log_filter, value("MAINSTAY_LOG_FILTER")) {
             (Some(flag), _) => parse("--log-filter", flag)?,
-            (None, Some(text)) => parse("MAINSTAY_LOG_FILTER", &text).unwrap_or_else(|wrong| {
-                warnings.push(wrong.to_string());
+            (None, Some(text)) => parse("MAINSTAY_LOG_FILTER", &text).unwrap_or_else(|error| {
+                warnings.push(error.to_string());
                 Targets::new()
             }),
             (None, None) => Targets::new(),
         };
-        let slow = Some(Duration::from_millis(self.log_slow_ms)).filter(|slow| !slow.is_zero());
         let otlp = OtlpSettings::of(self.otlp_endpoint.as_deref(), value, &mut warnings)?;
-        let (level, format) = (self.log_level.unwrap_or(level), self.log_format);
-        let traced_per_second = self.otlp_calls_per_second;
+
         Ok(LogSettings {
-            level,
-            format,
+            level: self.log_level.unwrap_or(default_level),
+            format: self.log_format,
             targets,
-            slow,
+            slow: Some(Duration::from_millis(self.log_slow_ms)).filter(|slow| !slow.is_zero()),
             otlp,
-            traced_per_second,
+            traced_per_second: self.otlp_calls_per_second,
             warnings,
         })
     }
 }
 
-/// Gives the logging of this process another level, filter and format.
+/// Applies another level, filter and format to the installed logging.
 type Change = Box<dyn Fn(&LogSettings) + Send + Sync>;
+/// Set by [`start`] and called by [`change`].
 static CHANGE: OnceLock<Change> = OnceLock::new();
 
-/// Installs logging for the process. `node` is the node's name in its cluster.
+/// Installs logging, tracing and the panic hook for the process. `node` is the node's name in its cluster.
 pub fn start(settings: &LogSettings, node: Option<&str>) {
     let style = Arc::new(RwLock::new(style(settings.format)));
     let lines = Lines {
@@ -152,6 +157,7 @@ pub fn start(settings: &LogSettings, node: Option<&str>) {
         node: node.map(str::to_owned),
         repeats: Repeats::default(),
     };
+
     let (filter, handle) = reload::Layer::new(filter(settings));
     let traces = settings.otlp.as_ref().map(|otlp| Otlp::start(otlp, node));
     let traces = traces
@@ -159,31 +165,35 @@ pub fn start(settings: &LogSettings, node: Option<&str>) {
     let subscriber = tracing_subscriber::registry()
         .with(traces)
         .with(lines.with_filter(filter));
-    // It fails only if logging is installed already.
+
+    // This fails only if logging is installed already.
     if tracing::subscriber::set_global_default(subscriber).is_ok() {
         let _first = CHANGE.set(Box::new(move |settings| {
             *style.write().unwrap_or_else(PoisonError::into_inner) = self::style(settings.format);
-            // It fails only if logging is gone.
+            // This fails only if the subscriber has been dropped.
             let _ = handle.reload(self::filter(settings));
         }));
     }
-    settings
-        .warnings
-        .iter()
-        .for_each(|warning| tracing::warn!(component = "process", "{warning}"));
-    std::panic::set_hook(Box::new(|panic| {
-        let at = panic
-            .location()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        let what = panic
-            .payload_as_str()
-            .unwrap_or("something that is not text");
-        tracing::error!(error = what, at, component = "process", "panic");
-    }));
+
+    for warning in &settings.warnings {
+        tracing::warn!(component = "process", "{warning}");
+    }
+    std::panic::set_hook(Box::new(log_panic));
 }
 
-/// Logs with another level, filter and format from now on. Traces stay as they are.
+/// The panic hook: reports a panic as one line of the log.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let at = panic
+        .location()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let message = panic
+        .payload_as_str()
+        .unwrap_or("something that is not text");
+    tracing::error!(error = message, at, component = "process", "panic");
+}
+
+/// Applies another level, filter and format to the log. The settings of tracing stay as they were.
 pub fn change(settings: &LogSettings) {
     if let Some(change) = CHANGE.get() {
         change(settings);
@@ -200,6 +210,7 @@ fn style(format: LogFormat) -> Style {
     }
 }
 
+/// Decides which events are logged. The operator's filter overrides the defaults for libraries.
 fn filter(settings: &LogSettings) -> Targets {
     let level = match settings.level {
         LogLevel::Debug => LevelFilter::DEBUG,
@@ -208,33 +219,37 @@ fn filter(settings: &LogSettings) -> Targets {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Never => LevelFilter::OFF,
     };
+
     // The Raft library and the HTTP stack warn about much that is normal.
-    let quiet = match level {
+    let library_level = match level {
         LevelFilter::DEBUG => LevelFilter::INFO,
         _ => level.min(LevelFilter::ERROR),
     };
-    let libraries = ["openraft", "h2", "hyper", "tonic", "tower"].map(|target| (target, quiet));
-    // Whoever calls a group that has stopped gets that as an answer; this module logs it besides, at each planned stop.
-    let answered = ("openraft::raft", LevelFilter::OFF);
-    let own: Vec<_> = settings.targets.iter().collect();
-    let is_wanted =
-        level == LevelFilter::DEBUG || own.iter().any(|(target, _)| answered.0.starts_with(target));
-    let filter = Targets::new().with_default(level).with_targets(libraries);
-    let filter = if is_wanted {
-        filter
-    } else {
-        filter.with_targets([answered])
-    };
-    let filter = filter.with_targets(
-        own.into_iter()
-            .map(|(target, level)| (target.to_owned(), level)),
-    );
-    filter.with_target(TRACE, LevelFilter::OFF)
+    let libraries =
+        ["openraft", "h2", "hyper", "tonic", "tower"].map(|target| (target, library_level));
+    let mut filter = Targets::new().with_default(level).with_targets(libraries);
+
+    // This module logs an error for each call to a stopped group, which happens at every planned stop. The caller gets
+    // that error anyway, so the module is silent unless the operator asks for it.
+    const RAFT_CALLS: &str = "openraft::raft";
+    let is_requested = level == LevelFilter::DEBUG
+        || settings
+            .targets
+            .iter()
+            .any(|(target, _)| RAFT_CALLS.starts_with(target));
+    if !is_requested {
+        filter = filter.with_target(RAFT_CALLS, LevelFilter::OFF);
+    }
+
+    filter
+        .with_targets(&settings.targets)
+        .with_target(TRACE, LevelFilter::OFF)
 }
 
-/// Writes each event as a line.
+/// The layer that writes each event as a line to stderr.
 struct Lines {
     style: Arc<RwLock<Style>>,
+    /// The node's name, which is added to every line.
     node: Option<String>,
     repeats: Repeats,
 }
@@ -246,6 +261,7 @@ impl<S: Subscriber> Layer<S> for Lines {
             Verdict::Write { repeated } => repeated,
             Verdict::Drop => return,
         };
+
         let mut fields = Fields::default();
         event.record(&mut fields);
         if let Some(node) = &self.node {
@@ -254,6 +270,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         if repeated > 0 {
             fields.add_number("repeated", repeated);
         }
+
         let style = *self.style.read().unwrap_or_else(PoisonError::into_inner);
         let line = fields.line(event.metadata(), now, style);
         // If stderr is closed, there is nowhere to report it.

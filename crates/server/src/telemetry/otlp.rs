@@ -1,8 +1,8 @@
-//! Spans to an OpenTelemetry collector: OTLP over HTTP, protobuf, one request for a batch.
+//! Exports spans to an OpenTelemetry collector: OTLP over HTTP with protobuf, one request for each batch.
 //!
-//! Off unless an endpoint is given, by `--otlp-endpoint` or the standard variables; then nothing here exists and spans
-//! are never made. It is for a collector beside the server: no TLS. The wire format is five messages, so they are
-//! written here; the libraries for it are a dozen crates that change together.
+//! It is off unless `--otlp-endpoint` or the standard variables name an endpoint, and no spans are created while it is off.
+//! The collector is expected beside the server, so there is no TLS. The few messages of the wire format are defined in
+//! `spans`, because the OpenTelemetry libraries are a dozen crates that must be upgraded together.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -27,28 +27,33 @@ use super::spans::{
 };
 
 /// How many spans may wait for the next request; more are dropped.
-const WAITING: usize = 8_192;
-const BATCH: usize = 512;
+const QUEUED_SPANS_MAX: usize = 8_192;
+/// The most spans in one request.
+const BATCH_SPANS_MAX: usize = 512;
+/// The most bytes of a collector's response that are read.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Where spans are sent, and which of them.
 #[derive(Clone, Debug)]
 pub struct OtlpSettings {
+    /// The collector's `HOST:PORT`.
     host: String,
     path: String,
     headers: Vec<(String, String)>,
+    /// The attributes that describe this process, such as `service.name`.
     resource: BTreeMap<String, String>,
     sampler: Sampler,
+    /// How long a batch waits for more spans.
     delay: Duration,
+    /// The timeout of a request.
     timeout: Duration,
 }
 
 impl OtlpSettings {
-    /// From the flag and the environment; none if neither names a collector.
+    /// Reads the flag and the standard variables. Returns `None` if neither names a collector.
     ///
-    /// Operators give the standard variables to all containers alike. So what cannot be used there is no reason not to
-    /// start: it becomes a warning, and only the flag refuses. Empty variables count as absent, as OpenTelemetry wants
-    /// it.
+    /// Operators often give the same variables to all containers, so an invalid one is only added to `warnings`. An invalid
+    /// flag is an error. Empty variables count as absent, as OpenTelemetry specifies.
     pub fn of(
         flag: Option<&str>,
         env: impl Fn(&str) -> Option<String>,
@@ -58,51 +63,41 @@ impl OtlpSettings {
         if env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(None);
         }
-        let base = |url: String| format!("{}/v1/traces", url.trim_end_matches('/'));
-        let url = flag.map(|url| base(url.to_owned()));
-        let url = url.or_else(|| env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"));
-        let Some(url) = url.or_else(|| env("OTEL_EXPORTER_OTLP_ENDPOINT").map(base)) else {
+
+        // Only the variable for traces names the whole URL. The flag and the general variable name a base.
+        let with_path = |base: &str| format!("{}/v1/traces", base.trim_end_matches('/'));
+        let url = flag
+            .map(with_path)
+            .or_else(|| env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
+            .or_else(|| env("OTEL_EXPORTER_OTLP_ENDPOINT").as_deref().map(with_path));
+        let Some(url) = url else {
             return Ok(None);
         };
-        let Some((host, path)) = parts(&url) else {
-            let wrong = TelemetryError::InvalidEndpoint { url };
+        let Some((host, path)) = split_url(&url) else {
+            let error = TelemetryError::InvalidEndpoint { url };
             if flag.is_some() {
-                return Err(wrong);
+                return Err(error);
             }
-            warnings.push(format!("{wrong}; no traces are exported"));
+            warnings.push(format!("{error}; no traces are exported"));
             return Ok(None);
         };
-        let pairs = |name: &str| {
-            let text = env(name).unwrap_or_default();
-            let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
-            pairs
-                .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
-                .collect::<Vec<_>>()
-        };
-        let mut resource: BTreeMap<_, _> = pairs("OTEL_RESOURCE_ATTRIBUTES").into_iter().collect();
-        let name = env("OTEL_SERVICE_NAME").or_else(|| resource.remove("service.name"));
-        resource.insert(
-            "service.name".into(),
-            name.unwrap_or_else(|| "mainstay".into()),
-        );
-        resource.insert("service.version".into(), env!("CARGO_PKG_VERSION").into());
-        let millis = |name: &str, default| {
-            Duration::from_millis(
-                env(name)
-                    .and_then(|value| value.parse().ok())
-                    .unwrap_or(default),
-            )
-        };
+
+        let resource = resource_attributes(env);
         let sampler = Sampler::of(
             env("OTEL_TRACES_SAMPLER").as_deref(),
             env("OTEL_TRACES_SAMPLER_ARG").as_deref(),
         );
-        let sampler = sampler.unwrap_or_else(|wrong| {
+        let sampler = sampler.unwrap_or_else(|error| {
             warnings.push(format!(
-                "{wrong}; all traces are kept whose callers keep them"
+                "{error}; all traces are kept whose callers keep them"
             ));
             Sampler::default()
         });
+
+        let millis = |name: &str, default| {
+            let millis = env(name).and_then(|value| value.parse().ok());
+            Duration::from_millis(millis.unwrap_or(default))
+        };
         Ok(Some(Self {
             host: if host.contains(':') {
                 host.into()
@@ -110,7 +105,7 @@ impl OtlpSettings {
                 format!("{host}:80")
             },
             path: format!("/{path}"),
-            headers: pairs("OTEL_EXPORTER_OTLP_HEADERS"),
+            headers: parse_pairs(&env("OTEL_EXPORTER_OTLP_HEADERS").unwrap_or_default()),
             resource,
             sampler,
             delay: millis("OTEL_BSP_SCHEDULE_DELAY", 5_000),
@@ -119,14 +114,39 @@ impl OtlpSettings {
     }
 }
 
-/// Host and path of an address without TLS.
-fn parts(url: &str) -> Option<(&str, &str)> {
-    let rest = url.trim().strip_prefix("http://")?;
-    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    (!host.is_empty()).then_some((host, path))
+/// The attributes that describe this process: those of the environment, the service's name and its version.
+fn resource_attributes(env: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
+    let pairs = parse_pairs(&env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default());
+    let mut attributes: BTreeMap<_, _> = pairs.into_iter().collect();
+
+    let name = env("OTEL_SERVICE_NAME").or_else(|| attributes.remove("service.name"));
+    attributes.insert(
+        "service.name".into(),
+        name.unwrap_or_else(|| "mainstay".into()),
+    );
+    attributes.insert("service.version".into(), env!("CARGO_PKG_VERSION").into());
+    attributes
 }
 
-/// A layer of `tracing` that turns the server's spans into those of OTLP.
+/// Parses `KEY=VALUE,KEY=VALUE`. Parts without `=` are ignored.
+fn parse_pairs(text: &str) -> Vec<(String, String)> {
+    text.split(',')
+        .filter_map(|pair| pair.split_once('='))
+        .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
+        .collect()
+}
+
+/// Splits an `http://` URL into its host, and its path without the leading slash.
+fn split_url(url: &str) -> Option<(&str, &str)> {
+    let rest = url.trim().strip_prefix("http://")?;
+    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    if host.is_empty() {
+        return None;
+    }
+    Some((host, path))
+}
+
+/// The `tracing` layer that converts the server's spans to OTLP and queues them for export.
 pub struct Otlp {
     sampler: Sampler,
     sender: SyncSender<Span>,
@@ -135,13 +155,14 @@ pub struct Otlp {
 impl Otlp {
     /// Starts the exporter's thread, which lives as long as the process.
     pub fn start(settings: &OtlpSettings, node: Option<&str>) -> Self {
-        let (sender, receiver) = sync_channel(WAITING);
+        let (sender, receiver) = sync_channel(QUEUED_SPANS_MAX);
         let mut settings = settings.clone();
         if let Some(node) = node {
             settings
                 .resource
                 .insert("service.instance.id".into(), node.to_owned());
         }
+
         let sampler = settings.sampler;
         if let Err(error) =
             spawn_supervised_thread("span export", move || export(&settings, &receiver))
@@ -152,18 +173,20 @@ impl Otlp {
                 "mainstay: spans are not exported, because their thread did not start: {error}"
             );
         }
+
         Self { sampler, sender }
     }
 }
 
-/// A span under way.
-struct Open {
+/// A span that has not ended yet. It is kept in the extensions of `tracing`'s span.
+struct OpenSpan {
     span: Span,
     sampled: bool,
+    /// The caller's `traceparent` header, if the span has such a field.
     traceparent: Option<String>,
 }
 
-impl Visit for Open {
+impl Visit for OpenSpan {
     fn record_str(&mut self, field: &Field, value: &str) {
         match field.name() {
             "traceparent" => self.traceparent = Some(value.to_owned()),
@@ -191,7 +214,14 @@ impl Visit for Open {
     }
 }
 
-impl Open {
+impl OpenSpan {
+    /// Makes this span a child of `parent`.
+    fn attach_to(&mut self, parent: Parent) {
+        self.span.trace_id = parent.trace_id;
+        self.span.parent_span_id = parent.span_id;
+    }
+
+    /// Adds an attribute.
     fn add(&mut self, name: &str, value: AnyValue) {
         self.span.attributes.push(KeyValue {
             key: name.to_owned(),
@@ -203,10 +233,11 @@ impl Open {
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
-        let mut open = Open {
+
+        let mut open = OpenSpan {
             span: Span {
                 name: span.name().to_owned(),
-                start: nanos(),
+                start: now_nanos(),
                 kind: spans::kind(""),
                 ..Span::default()
             },
@@ -214,38 +245,36 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
             traceparent: None,
         };
         attributes.record(&mut open);
-        let parent = span.parent().and_then(|parent| {
+        open.span.span_id = spans::random()[..8].to_vec();
+
+        // A parent in this process has made the sampling decision already. Only a span without one can continue the
+        // caller's trace, and a span without either begins a new trace.
+        let local_parent = span.parent().and_then(|parent| {
             let extensions = parent.extensions();
-            let open = extensions.get::<Open>()?;
-            Some((
-                Parent::new(&open.span.trace_id, &open.span.span_id, open.sampled),
-                true,
+            let parent = extensions.get::<OpenSpan>()?;
+            Some(Parent::new(
+                &parent.span.trace_id,
+                &parent.span.span_id,
+                parent.sampled,
             ))
         });
-        let parent = parent.or_else(|| Some((Parent::read(open.traceparent.as_deref()?)?, false)));
-        open.span.span_id = spans::random()[..8].to_vec();
-        match parent {
-            Some((parent, is_own)) => {
-                open.span.trace_id = parent.trace_id;
-                open.span.parent_span_id = parent.span_id;
-                open.sampled = if is_own {
-                    parent.sampled
-                } else {
-                    self.sampler
-                        .samples_child(parent.sampled, &open.span.trace_id)
-                };
-            }
-            None => {
-                open.span.trace_id = spans::random().to_vec();
-                open.sampled = self.sampler.samples_root(&open.span.trace_id);
-            }
+        if let Some(parent) = local_parent {
+            open.sampled = parent.sampled;
+            open.attach_to(parent);
+        } else if let Some(parent) = open.traceparent.as_deref().and_then(Parent::read) {
+            open.sampled = self.sampler.samples_child(parent.sampled, &parent.trace_id);
+            open.attach_to(parent);
+        } else {
+            open.span.trace_id = spans::random().to_vec();
+            open.sampled = self.sampler.samples_root(&open.span.trace_id);
         }
+
         span.extensions_mut().insert(open);
     }
 
     fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
         let Some(span) = context.span(id) else { return };
-        if let Some(open) = span.extensions_mut().get_mut::<Open>() {
+        if let Some(open) = span.extensions_mut().get_mut::<OpenSpan>() {
             values.record(open);
         }
     }
@@ -254,16 +283,18 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Otlp {
         let Some(span) = context.span(&id) else {
             return;
         };
-        let open = span.extensions_mut().remove::<Open>();
+
+        let open = span.extensions_mut().remove::<OpenSpan>();
         if let Some(mut open) = open.filter(|open| open.sampled) {
-            open.span.end = nanos();
+            open.span.end = now_nanos();
             // If the collector is too slow, spans are dropped; calls never wait for it.
             let _full = self.sender.try_send(open.span);
         }
     }
 }
 
-fn nanos() -> u64 {
+/// The wall clock in nanoseconds since 1970.
+fn now_nanos() -> u64 {
     let since = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
@@ -274,22 +305,26 @@ fn nanos() -> u64 {
 fn export(settings: &OtlpSettings, receiver: &Receiver<Span>) {
     let client = Client::direct();
     while let Ok(first) = receiver.recv() {
-        let (mut batch, until) = (vec![first], Instant::now() + settings.delay);
-        while batch.len() < BATCH {
-            match receiver.recv_timeout(until.saturating_duration_since(Instant::now())) {
+        // A batch is sent when it is full, or when its first span has waited for the delay.
+        let mut batch = vec![first];
+        let deadline = Instant::now() + settings.delay;
+        while batch.len() < BATCH_SPANS_MAX {
+            match receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(span) => batch.push(span),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
             }
         }
+
         let count = batch.len();
-        if let Err(error) = post(settings, &client, request(settings, batch)) {
+        if let Err(error) = post(settings, &client, encode_request(settings, batch)) {
             tracing::warn!(component = "tracing", %error, lost = count, "spans were not exported");
         }
     }
 }
 
-fn request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
-    let pair = |(key, value): (&String, &String)| KeyValue {
+/// Encodes a batch of spans as the body of a request.
+fn encode_request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
+    let attribute = |(key, value): (&String, &String)| KeyValue {
         key: key.clone(),
         value: Some(AnyValue::text(value)),
     };
@@ -298,12 +333,13 @@ fn request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
         version: env!("CARGO_PKG_VERSION").into(),
     };
     let resource = Resource {
-        attributes: settings.resource.iter().map(pair).collect(),
+        attributes: settings.resource.iter().map(attribute).collect(),
     };
     let scope_spans = vec![ScopeSpans {
         scope: Some(scope),
         spans,
     }];
+
     Export {
         resource_spans: vec![ResourceSpans {
             resource: Some(resource),
@@ -313,31 +349,29 @@ fn request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// On a runtime of its own, since spans are also exported before the server's has started.
+/// Sends one request to the collector. It uses a runtime of its own, since spans are exported before the server's runtime
+/// has started too.
 fn post(
     settings: &OtlpSettings,
     client: &Client,
     body: Vec<u8>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let request = hyper::Request::post(format!("http://{}{}", settings.host, settings.path));
-    let request = settings
-        .headers
-        .iter()
-        .fold(request, |request, (name, value)| {
-            request.header(name, value)
-        });
-    let response = client.send(
-        request
-            .header("content-type", "application/x-protobuf")
-            .body(body.into())?,
-        RESPONSE_BYTES_MAX,
-    );
+    let mut request = hyper::Request::post(format!("http://{}{}", settings.host, settings.path));
+    for (name, value) in &settings.headers {
+        request = request.header(name, value);
+    }
+    let request = request
+        .header("content-type", "application/x-protobuf")
+        .body(body.into())?;
+    let response = client.send(request, RESPONSE_BYTES_MAX);
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let status = runtime
         .block_on(async { tokio::time::timeout(settings.timeout, response).await })??
         .status();
+
     if status.is_success() {
         Ok(())
     } else {

@@ -1,9 +1,10 @@
-//! Spans as OTLP writes them, what a caller says of its own (W3C's `traceparent`), and which traces are kept.
+//! OTLP's protobuf messages for spans, the W3C `traceparent` header with which a caller names its span, and sampling.
 
 use std::hash::{BuildHasher, RandomState};
 
 use super::TelemetryError;
 
+/// OTLP's `ExportTraceServiceRequest`. The messages below have only the fields that the server sends.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Export {
     #[prost(message, repeated, tag = "1")]
@@ -107,30 +108,37 @@ impl AnyValue {
     }
 }
 
-const INTERNAL: i32 = 1;
-const SERVER: i32 = 2;
-const ERROR: i32 = 2;
+/// OTLP's `SPAN_KIND_INTERNAL`.
+const KIND_INTERNAL: i32 = 1;
+/// OTLP's `SPAN_KIND_SERVER`.
+const KIND_SERVER: i32 = 2;
+/// OTLP's `STATUS_CODE_ERROR`.
+const STATUS_ERROR: i32 = 2;
 
-/// The number of a kind of span.
+/// OTLP's number for the value of a span's `otel.kind` field.
 pub fn kind(name: &str) -> i32 {
-    if name == "server" { SERVER } else { INTERNAL }
+    if name == "server" {
+        KIND_SERVER
+    } else {
+        KIND_INTERNAL
+    }
 }
 
 /// The status of a span that failed.
 pub fn failed(message: &str) -> Status {
     Status {
         message: message.to_owned(),
-        code: ERROR,
+        code: STATUS_ERROR,
     }
 }
 
-/// 128 random bits. Ids need to be different, not secret.
+/// 128 random bits for an id. Ids must be distinct, not secret, so the keys of the standard hasher are random enough.
 pub fn random() -> [u8; 16] {
     let half = || RandomState::new().hash_one(std::time::Instant::now());
     ((u128::from(half()) << 64) | u128::from(half()).max(1)).to_be_bytes()
 }
 
-/// The parent of a span, as the caller names it.
+/// The parent of a span: its trace, its id, and whether it is sampled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parent {
     pub trace_id: Vec<u8>,
@@ -147,20 +155,25 @@ impl Parent {
         }
     }
 
-    /// Reads `VERSION-TRACE-SPAN-FLAGS`; what is malformed counts as absent.
+    /// Parses a `traceparent` header: `VERSION-TRACE-SPAN-FLAGS`. A malformed one counts as absent.
     pub fn read(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let (version, trace, span, flags) =
-            (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-        let is_first_version = version == "00";
-        if version.len() != 2 || version == "ff" || (is_first_version && parts.next().is_some()) {
+        let version = parts.next()?;
+        let trace_id = hex(parts.next()?, 16)?;
+        let span_id = hex(parts.next()?, 8)?;
+        let flags = hex(parts.next()?, 1)?;
+
+        // Version `ff` is invalid. Later versions may append fields, but version `00` has none.
+        let has_surplus = version == "00" && parts.next().is_some();
+        if version.len() != 2 || version == "ff" || has_surplus {
             return None;
         }
-        let (trace_id, span_id, flags) = (hex(trace, 16)?, hex(span, 8)?, hex(flags, 1)?);
-        let is_empty = |id: &[u8]| id.iter().all(|byte| *byte == 0);
-        if is_empty(&trace_id) || is_empty(&span_id) {
+
+        let is_zero = |id: &[u8]| id.iter().all(|byte| *byte == 0);
+        if is_zero(&trace_id) || is_zero(&span_id) {
             return None;
         }
+
         Some(Self {
             trace_id,
             span_id,
@@ -169,6 +182,7 @@ impl Parent {
     }
 }
 
+/// Decodes exactly `bytes` bytes of lower-case hexadecimal.
 fn hex(text: &str, bytes: usize) -> Option<Vec<u8>> {
     let is_hex = text
         .bytes()
@@ -176,15 +190,18 @@ fn hex(text: &str, bytes: usize) -> Option<Vec<u8>> {
     if text.len() != 2 * bytes || !is_hex {
         return None;
     }
+
     (0..bytes)
         .map(|at| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok())
         .collect()
 }
 
-/// Decides which traces are kept: a share of those that begin here, and perhaps whatever the caller decided.
+/// Decides which traces are exported.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sampler {
+    /// The share of traces that is sampled, from 0 to 1.
     ratio: f64,
+    /// Whether a caller's own decision overrides `ratio`.
     follows_parent: bool,
 }
 
@@ -198,10 +215,11 @@ impl Default for Sampler {
 }
 
 impl Sampler {
-    /// By OpenTelemetry's names.
+    /// The sampler for the values of `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`.
     pub fn of(name: Option<&str>, argument: Option<&str>) -> Result<Self, TelemetryError> {
         let name = name.unwrap_or("parentbased_always_on");
         let follows_parent = name.starts_with("parentbased_");
+
         let ratio = match name.trim_start_matches("parentbased_") {
             "always_on" => 1.0,
             "always_off" => 0.0,
@@ -219,20 +237,23 @@ impl Sampler {
                 });
             }
         };
+
         Ok(Self {
             ratio,
             follows_parent,
         })
     }
 
+    /// Whether to sample a trace that begins on this server.
     pub fn samples_root(&self, trace_id: &[u8]) -> bool {
-        // Other implementations look at the same half of the id, so all of them keep the same traces.
+        // Other implementations use the same half of the id, so they all sample the same traces.
         let half = trace_id
             .last_chunk::<8>()
             .map_or(0, |bytes| u64::from_be_bytes(*bytes));
         self.ratio >= 1.0 || ((half >> 1) as f64) < self.ratio * 2f64.powi(63)
     }
 
+    /// Whether to sample a span whose parent is in the caller's process.
     pub fn samples_child(&self, parent_sampled: bool, trace_id: &[u8]) -> bool {
         if self.follows_parent {
             parent_sampled
