@@ -1,11 +1,12 @@
-//! RocksDB's properties for metrics. It has them anyway; its statistics stay off, since they make every read slower.
+//! RocksDB's properties, for metrics. It maintains them anyway. Its statistics stay off, since they slow every read.
 
 use mainstay_storage::StoreFigures;
 use rocksdb::{DB, properties};
 
+/// Level 0, into which flushes write.
 const FIRST_LEVEL: usize = 0;
 
-/// Reads the properties. One that is not known counts as 0.
+/// Reads a database's properties. One that cannot be read counts as 0.
 pub fn of(db: &DB) -> StoreFigures {
     let number = |name| {
         db.property_int_value(name)
@@ -13,10 +14,11 @@ pub fn of(db: &DB) -> StoreFigures {
             .flatten()
             .unwrap_or_default()
     };
-    let files = db
+    let first_level_files = db
         .property_value(properties::num_files_at_level(FIRST_LEVEL))
         .ok()
         .flatten();
+
     StoreFigures {
         live_bytes: number(properties::ESTIMATE_LIVE_DATA_SIZE),
         table_bytes: number(properties::TOTAL_SST_FILES_SIZE),
@@ -33,7 +35,7 @@ pub fn of(db: &DB) -> StoreFigures {
         cache_capacity_bytes: number(properties::BLOCK_CACHE_CAPACITY),
         readers_bytes: number(properties::ESTIMATE_TABLE_READERS_MEM),
         keys: number(properties::ESTIMATE_NUM_KEYS),
-        first_level_files: files
+        first_level_files: first_level_files
             .and_then(|text| text.trim().parse().ok())
             .unwrap_or_default(),
         pending_compaction_bytes: number(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
@@ -45,6 +47,7 @@ pub fn of(db: &DB) -> StoreFigures {
     }
 }
 
+/// The total size of a database's blob files.
 pub fn blob_bytes(db: &DB) -> u64 {
     db.property_int_value("rocksdb.total-blob-file-size")
         .ok()

@@ -1,8 +1,8 @@
-//! The two stores on RocksDB, as two databases: the log with a write-ahead log that is synced per batch, the state
-//! without one, flushed now and then. The only crate that names RocksDB.
+//! The log store and the state store on RocksDB, as two databases. The log has a write-ahead log that is synced for each
+//! batch. The state has none, and is flushed from time to time. No other crate depends on RocksDB.
 //!
-//! Both begin small: a development server uses a few megabytes of memory, and more with its load. This crate does not
-//! decide whether a store may grow. `usage` reports the sizes, and the node refuses commands before the disk is full.
+//! Both start small: a development server uses a few megabytes of memory, and more under load. This crate does not limit
+//! a store's growth. `usage` reports the sizes, and the node refuses commands before the disk is full.
 
 mod allocator;
 mod figures;
@@ -25,9 +25,9 @@ use std::{fs, io};
 
 use mainstay_storage::StorageError;
 
-/// Opens a database, or makes one where there is none. Where only the file `CURRENT` is lost, RocksDB would make a new one too, and remove
-/// the old files at the next start.
+/// Opens a database, or creates one in a directory without data.
 fn open(options: &rocksdb::Options, directory: &Path) -> Result<rocksdb::DB, StorageError> {
+    // If only `CURRENT` is lost, RocksDB would create a new database and delete the old files at the next start.
     let current = directory.join("CURRENT");
     if !current.exists()
         && has_data(directory).map_err(|error| StorageError::Io(error.to_string()))?
@@ -37,21 +37,25 @@ fn open(options: &rocksdb::Options, directory: &Path) -> Result<rocksdb::DB, Sto
             current.display()
         )));
     }
-    rocksdb::DB::open(options, directory).map_err(failed)
+
+    rocksdb::DB::open(options, directory).map_err(storage_error)
 }
 
-/// Whether there are tables or logs with something in them. A server that was killed while it made a database has left none.
+/// Whether a directory has a table, blob file or write-ahead log that is not empty. A server that was killed while it
+/// created the database has left none.
 fn has_data(directory: &Path) -> io::Result<bool> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries?,
     };
+
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
         let is_data = [".sst", ".blob", ".log"]
             .iter()
-            .any(|end| name.to_string_lossy().ends_with(end));
+            .any(|suffix| name.to_string_lossy().ends_with(suffix));
+
         if is_data && entry.metadata()?.len() > 0 {
             return Ok(true);
         }
@@ -59,27 +63,34 @@ fn has_data(directory: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-fn failed(error: rocksdb::Error) -> StorageError {
-    match error.kind() {
-        rocksdb::ErrorKind::Corruption => StorageError::Corrupt(error.into_string()),
-        // RocksDB looks for a blob file only when its value is read.
-        _ if [".blob", "No such file"]
-            .iter()
-            .all(|part| error.as_ref().contains(part)) =>
-        {
-            StorageError::Corrupt(error.into_string())
-        }
-        _ => StorageError::Io(error.into_string()),
+/// Converts an error of RocksDB, distinguishing damaged data from a failing disk.
+fn storage_error(error: rocksdb::Error) -> StorageError {
+    // RocksDB looks for a blob file only when its value is read, and reports a missing one as an I/O error.
+    let message: &str = error.as_ref();
+    let is_blob_missing = message.contains(".blob") && message.contains("No such file");
+
+    if error.kind() == rocksdb::ErrorKind::Corruption || is_blob_missing {
+        StorageError::Corrupt(error.into_string())
+    } else {
+        StorageError::Io(error.into_string())
     }
 }
 
+/// Converts an I/O error into one that names the file.
+fn io_error_at(path: &Path, error: &io::Error) -> StorageError {
+    StorageError::Io(format!("{}: {error}", path.display()))
+}
+
+/// The size at which RocksDB rotates its own diagnostic log.
 const INFO_LOG_BYTES: usize = 1 << 20;
+/// The size at which RocksDB begins a new manifest.
 const MANIFEST_BYTES: usize = 4 << 20;
+/// The most files that a store keeps open.
 const OPEN_FILES_MAX: u64 = 256;
-/// For an export. It is read once from end to end, and each group may have one.
+/// The most files that an export keeps open. It is read once from end to end, and each group may have one.
 const OPEN_FILES_OF_EXPORT: i32 = 32;
 
-/// How many files a store keeps open. If the process may have only few, it is an eighth of them.
+/// How many files a store keeps open: an eighth of the process's limit, but at least 32 and at most [`OPEN_FILES_MAX`].
 fn open_files() -> i32 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     limit
@@ -87,84 +98,93 @@ fn open_files() -> i32 {
         .clamp(32, OPEN_FILES_MAX) as i32
 }
 
-/// Flushes and compactions of a store that run at once: one for four CPUs.
+/// How many flushes and compactions of a store run at once: one for every four CPUs, but 2 to 8.
 fn background_jobs() -> i32 {
-    (std::thread::available_parallelism().map_or(0, usize::from) / 4).clamp(2, 8) as i32
+    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
+    (cpus / 4).clamp(2, 8) as i32
 }
 
 /// With this much memory, caches and write buffers have their full sizes.
 const FULL_MEMORY: u64 = 1 << 30;
+/// The memory for which stores are sized. See [`limit_memory`].
 static MEMORY: AtomicU64 = AtomicU64::new(FULL_MEMORY);
 
-/// Says how much memory the process may use. Below 1 GiB, stores that are opened from now on have smaller caches and
+/// Sets how much memory the process may use. Below 1 GiB, stores that are opened from now on have smaller caches and
 /// write buffers, down to a quarter.
 pub fn limit_memory(bytes: u64) {
     MEMORY.store(bytes.clamp(FULL_MEMORY / 4, FULL_MEMORY), Ordering::Relaxed);
 }
 
+/// Scales the size of a cache or buffer down to the process's memory.
 fn within_memory(full_bytes: usize) -> usize {
     usize::try_from(full_bytes as u64 * MEMORY.load(Ordering::Relaxed) / FULL_MEMORY)
         .unwrap_or(full_bytes)
 }
 
-/// Keys of both databases begin with a group and a kind, five bytes, and the next key of a kind is mostly near the last. So the search for its
-/// place in the write buffer begins there. The bindings have no setter for this.
+/// Keys of both databases begin with five bytes of group and kind, and a new key is mostly near the last one with that
+/// prefix. This option starts the search in the write buffer there. The bindings have no setter for it.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
 
-/// A value of this size has a blob file of its own. Reads of its neighbours and compactions do not touch it, and the file is removed when a
-/// compaction drops the key. Shared files would need garbage collection, whose disk space RocksDB does not bound.
+/// A value of at least this size gets a blob file of its own. Reads of its neighbours and compactions do not touch it, and the
+/// file is removed when a compaction drops the key. Shared files would need garbage collection, whose disk space RocksDB
+/// does not bound.
 const BLOB_BYTES_MIN: u64 = 512 << 10;
 
-/// Options that both databases share: small in memory, quiet on disk.
+/// The options that both databases share.
 fn options(write_buffer_bytes: usize) -> Result<rocksdb::Options, StorageError> {
     let mut options = rocksdb::Options::default()
         .get_options_from_string(INSERT_HINTS)
-        .map_err(failed)?;
+        .map_err(storage_error)?;
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::Lz4);
     options.set_write_buffer_size(within_memory(write_buffer_bytes));
+
+    // A blob file is full after one byte, so each holds one value.
     options.set_enable_blob_files(true);
     options.set_min_blob_size(BLOB_BYTES_MIN);
     options.set_blob_file_size(1);
     options.set_blob_compression_type(rocksdb::DBCompressionType::Lz4);
+
+    // Bound the disk space that compactions and RocksDB's own files take.
     options.set_max_compaction_bytes(usage::COMPACTION_BYTES / 2);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_log_level(rocksdb::LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
     options.set_max_manifest_file_size(MANIFEST_BYTES);
+
     options.set_max_open_files(open_files());
     options.set_max_background_jobs(background_jobs());
     Ok(options)
 }
 
-/// The format of tables. It is chosen here, since RocksDB's default rises with its releases, and an older server could not go back to what a
-/// newer one wrote. A higher one belongs to a higher feature level, and to a release after the one that can first read it.
+/// The format version of tables. It is pinned, since RocksDB's default rises with its releases, which would prevent a
+/// downgrade. A higher version needs a new feature level, in a release after the first one that can read it.
 const TABLE_FORMAT: i32 = 7;
 
-/// Bytes of a part of an index or filter.
-const PART_BYTES: usize = 4 << 10;
+/// The size of a partition of an index or filter.
+const PARTITION_BYTES: usize = 4 << 10;
 
-/// One cache of uncompressed blocks, which also holds indexes and filters, so that it bounds what reads keep in memory.
-///
-/// Indexes and filters are in parts, of which only the list stays in memory. A cache is cut into shards, and a whole
-/// index of a large file does not fit one: it would be read and decompressed again for every read.
-fn table(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
+/// The options of tables, with one cache of uncompressed blocks. The cache also holds indexes and filters, so it bounds
+/// all the memory of reads.
+fn table_options(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     let mut table = rocksdb::BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT);
     table.set_checksum_type(rocksdb::ChecksumType::XXH3);
-    let (mut cache, capacity) = (
-        rocksdb::LruCacheOptions::default(),
-        within_memory(cache_bytes),
-    );
+
+    // Each shard of the cache has room for several of the largest blocks.
+    let capacity = within_memory(cache_bytes);
+    let mut cache = rocksdb::LruCacheOptions::default();
     cache.set_capacity(capacity);
-    // A shard has room for several of the largest blocks.
     cache.set_num_shard_bits((capacity as u64 / (4 * BLOB_BYTES_MIN)).max(1).ilog2() as i32);
     table.set_block_cache(&rocksdb::Cache::new_lru_cache_opts(&cache));
+
+    // Indexes and filters are partitioned, and only their top level is pinned. The whole index of a large file would not
+    // fit a shard of the cache, and would be read and decompressed again for every read.
     table.set_cache_index_and_filter_blocks(true);
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
-    table.set_metadata_block_size(PART_BYTES);
+    table.set_metadata_block_size(PARTITION_BYTES);
     table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table

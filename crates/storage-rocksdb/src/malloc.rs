@@ -1,11 +1,12 @@
-//! The C library's allocator, which only RocksDB uses much, and mimalloc, which the rest of the server uses.
+//! Controls the two allocators of the process: the C library's, which only RocksDB uses much, and mimalloc, which the rest
+//! of the server uses.
 
 #[expect(unsafe_code, reason = "this function takes only a flag")]
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
-/// Returns what was freed to the system now. Neither allocator can reuse the memory of the other.
+/// Returns freed memory to the system now. This matters because neither allocator can reuse the other's memory.
 pub fn release_freed_memory() {
     mi_collect(true);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -16,15 +17,21 @@ pub fn release_freed_memory() {
 mod glibc {
     use std::ffi::{c_int, c_uint};
 
+    /// The parameter for how much free memory at the top of the heap is kept.
     pub const M_TRIM_THRESHOLD: c_int = -1;
+    /// The parameter for the size from which an allocation is mapped by itself.
     pub const M_MMAP_THRESHOLD: c_int = -3;
 
+    /// glibc's `struct mallinfo`. Fields that are not needed are grouped in arrays.
     #[repr(C)]
     pub struct Mallinfo {
+        /// The bytes in arenas.
         pub arena: c_uint,
         counts: [c_int; 3],
+        /// The bytes in allocations that are mapped by themselves.
         pub hblkhd: c_uint,
         small_and_used: [c_int; 3],
+        /// The free bytes in arenas.
         pub fordblks: c_uint,
         keepcost: c_int,
     }
@@ -37,10 +44,10 @@ mod glibc {
     }
 }
 
-/// Has large buffers returned to the system when they are freed. By default glibc raises that threshold to the largest buffer that it
-/// has seen, and then keeps hundreds of megabytes in the arenas of its threads.
+/// Makes glibc return large buffers to the system when they are freed. By default it raises that threshold to the largest
+/// buffer that it has seen, and then keeps hundreds of megabytes in the arenas of its threads.
 ///
-/// To be called before other threads start.
+/// Call this before other threads start.
 pub fn tune_allocator() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -49,16 +56,15 @@ pub fn tune_allocator() {
     }
 }
 
-/// The bytes that the C library has from the system, and how many of them are free. `None` where that is not known.
+/// The bytes that the C library has obtained from the system, and how many of them are free. Returns `None` without glibc.
 #[must_use]
 pub fn malloc_bytes() -> Option<(f64, f64)> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    return Some(glibc::mallinfo()).map(|info| {
-        (
-            f64::from(info.arena) + f64::from(info.hblkhd),
-            info.fordblks.into(),
-        )
-    });
+    {
+        let info = glibc::mallinfo();
+        let obtained = f64::from(info.arena) + f64::from(info.hblkhd);
+        Some((obtained, f64::from(info.fordblks)))
+    }
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
     None
 }

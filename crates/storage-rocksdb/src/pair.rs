@@ -1,5 +1,7 @@
-//! The two databases of a data directory, which belong together. A small file beside them says which ones they are, and how far the log
-//! was synced: so a start notices that a file of the log is missing or ends too early, or that a database is another node's.
+//! The two databases of a data directory, which belong together.
+//!
+//! A small file beside them, the pair file, records their ids and how far the log was synced. With it, a start detects that a
+//! file of the log is missing or truncated, or that a database belongs to another node.
 //!
 //! ```text
 //! synced = 00000000000000012345 in 000000000017.log, sum 5e1f09ab
@@ -7,11 +9,12 @@
 //! state = 0b1f2f7a-…
 //! ```
 //!
-//! The first line is written after each sync of the log, over the old one and without a sync of its own. That costs a commit nothing that
-//! can be measured, and survives the process. After a power loss the line may be half a minute old. It is never ahead of the log.
+//! The first line is overwritten in place after each sync of the log, without a sync of its own. That adds no measurable cost
+//! to a commit, and survives a crash of the process. After a power loss the line may be half a minute old, but it is never
+//! ahead of the log.
 //!
-//! Directories of earlier releases have no such file, and get it at the end of their first start. One that is damaged, as its sum tells,
-//! counts as none: it guards the data, and is none of them.
+//! Directories of earlier releases get the file at the end of their first start. A file with a wrong checksum counts as
+//! missing: it only guards the data, and holds none.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,25 +26,25 @@ use std::time::SystemTime;
 use mainstay_storage::{LogStore, StorageError};
 
 use crate::tail::{self, Tail};
-use crate::{RocksLog, RocksState, has_data};
+use crate::{RocksLog, RocksState, has_data, io_error_at};
 
-/// The file of a RocksDB database that has its id.
+/// The file in which a RocksDB database keeps its id.
 const IDENTITY: &str = "IDENTITY";
-/// After so many changes the newest file of the log may be another one. RocksDB begins one every 16 MiB.
-const LOOK_AFTER: u64 = 4096;
+/// After how many changes the newest file of the log is looked up again. RocksDB begins a new one every 16 MiB.
+const LOOKUP_INTERVAL: u64 = 4096;
 
-/// Where the stores of a data directory are.
+/// The paths of a data directory's stores.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// The directory of the log.
     pub log: PathBuf,
     /// The directory of the state.
     pub state: PathBuf,
-    /// The file that says that they belong together.
+    /// The pair file.
     pub pair: PathBuf,
 }
 
-/// The stores of a data directory.
+/// The open stores of a data directory.
 pub struct Pair {
     /// The log.
     pub log: Arc<RocksLog>,
@@ -51,89 +54,92 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Opens both stores, or makes them where there are none.
+    /// Opens both stores, or creates them if there are none.
     ///
     /// # Errors
-    /// [`StorageError::Lost`] if the log lacks something that was synced, or a store is another directory's. Then no file was changed.
-    /// Otherwise as [`RocksLog::open`].
+    /// [`StorageError::Lost`] if the log lacks something that was synced, or a store belongs to another directory. No file
+    /// has been changed then. Otherwise as [`RocksLog::open`].
     pub fn open(place: Place) -> Result<Self, StorageError> {
         let tail = place.examine()?;
-        let log = RocksLog::open_behind(&place.log, &tail)?;
+        let log = RocksLog::open_with_tail(&place.log, &tail)?;
         let pair = Self {
             log: Arc::new(log),
             state: Arc::new(RocksState::open(&place.state)?),
             place,
         };
+
+        // Without a pair file, recording begins in `started`.
         if pair.place.pair.exists() {
-            pair.note_syncs()?;
+            pair.record_syncs()?;
         }
         Ok(pair)
     }
 
-    /// To be called when a node has started on these stores, and so has found that they belong together: from now on that is remembered,
-    /// and each sync is noted.
+    /// Writes the pair file, unless it is current, and records every later sync in it. Call this when a node has started on
+    /// these stores, which proves that they belong together.
     ///
     /// # Errors
     /// If the file cannot be written.
     pub fn started(&self) -> Result<(), StorageError> {
         let Place { log, state, pair } = &self.place;
-        let known = Note::read(pair)?;
-        let id = |directory| id_of(directory).map_err(|error| told(pair, &error));
+        let note = Note::read(pair)?;
+        let id = |directory| id_of(directory).map_err(|error| io_error_at(pair, &error));
         let ids = Ids {
             log: id(log)?.unwrap_or_default(),
             state: id(state)?.unwrap_or_default(),
         };
-        if known.is_some_and(|known| known.ids == ids) {
+        if note.is_some_and(|note| note.ids == ids) {
             return Ok(());
         }
+
         let note = Note {
             synced: 0,
             file: tail::newest(log).unwrap_or_default(),
             ids,
         };
-        note.write(pair).map_err(|error| told(pair, &error))?;
-        self.note_syncs()
+        note.write(pair)
+            .map_err(|error| io_error_at(pair, &error))?;
+        self.record_syncs()
     }
 
-    fn note_syncs(&self) -> Result<(), StorageError> {
+    /// Makes the log record every sync in the pair file, which must exist.
+    fn record_syncs(&self) -> Result<(), StorageError> {
         let Place { log, pair, .. } = &self.place;
         let file = OpenOptions::new()
             .write(true)
             .open(pair)
-            .map_err(|error| told(pair, &error))?;
+            .map_err(|error| io_error_at(pair, &error))?;
         let ids = Note::read(pair)?.map(|note| note.ids).unwrap_or_default();
-        self.log.note_in(Mark {
+
+        self.log.record_syncs_with(SyncRecorder {
             file,
             log: log.clone(),
             ids,
             newest: 0,
-            look_at: 0,
+            next_lookup: 0,
         });
-        // What is there already is noted now: nothing more may be written for long.
+
+        // Record what the log has now, since it may not be written for a long time.
         self.log.sync()
     }
 }
 
-fn told(path: &Path, error: &io::Error) -> StorageError {
-    StorageError::Io(format!("{}: {error}", path.display()))
-}
-
 impl Place {
-    /// Looks for what was lost, and changes nothing.
+    /// Checks that the stores belong together and that nothing synced is lost. It changes nothing.
     ///
     /// # Errors
-    /// [`StorageError::Lost`] with what is missing; or if the log is damaged or cannot be read.
+    /// [`StorageError::Lost`] with what is missing. Another error if the log is damaged or cannot be read.
     pub fn check(&self) -> Result<(), StorageError> {
         self.examine().map(drop)
     }
 
-    /// Whether there is a note of what belongs here that cannot be understood, so that nothing was compared with it.
+    /// Whether the pair file exists but is damaged, so that the stores cannot be checked against it.
     #[must_use]
     pub fn has_damaged_note(&self) -> bool {
         self.pair.exists() && matches!(Note::read(&self.pair), Ok(None))
     }
 
-    /// When the log was synced last, as far as that is known.
+    /// When the log was last synced, going by the pair file's modification time.
     #[must_use]
     pub fn last_synced(&self) -> Option<SystemTime> {
         fs::metadata(&self.pair)
@@ -141,53 +147,66 @@ impl Place {
             .ok()
     }
 
+    /// [`Self::check`], which also returns the log's tail for opening the log.
     fn examine(&self) -> Result<Tail, StorageError> {
-        let Self { log, state, pair } = self;
-        let known = Note::read(pair)?;
-        let exists = |directory: &Path| {
-            let has_data = has_data(directory).map_err(|error| told(directory, &error))?;
-            Ok(has_data || directory.join("CURRENT").exists())
+        let note = Note::read(&self.pair)?;
+        self.check_stores_exist(note.is_some())?;
+
+        let Some(note) = note else {
+            return tail::read(&self.log);
         };
-        let (has_log, has_state) = (exists(log)?, exists(state)?);
-        if !has_log && (known.is_some() || has_state) {
-            return Err(StorageError::Lost(format!(
-                "{} is missing or empty, and with it what was acknowledged last; is the log lost or an old copy?",
-                log.display()
-            )));
-        }
-        if !has_state && known.is_some() {
-            return Err(StorageError::Lost(format!(
-                "{} is missing or empty",
-                state.display()
-            )));
-        }
-        let Some(known) = known else {
-            return tail::read(log);
-        };
-        for (directory, id) in [(log, &known.ids.log), (state, &known.ids.state)] {
-            if id_of(directory)
-                .map_err(|error| told(directory, &error))?
-                .is_some_and(|found| found != *id)
-            {
-                return Err(StorageError::Lost(format!(
-                    "the files in {} are of another node or another time, and do not belong to the others in this directory",
-                    directory.display()
-                )));
-            }
-        }
-        let tail = tail::read(log)?;
-        if tail.last.is_none_or(|last| last < known.synced) {
-            // The rest may be in tables already.
-            let last = RocksLog::last_change(log)?;
-            if last < known.synced {
-                return Err(StorageError::Lost(known.loss(log, last)));
+        check_id(&self.log, &note.ids.log)?;
+        check_id(&self.state, &note.ids.state)?;
+
+        // Changes that the write-ahead logs lack may have been flushed to tables. Only RocksDB can tell.
+        let tail = tail::read(&self.log)?;
+        if tail.last.is_none_or(|last| last < note.synced) {
+            let last = RocksLog::last_change(&self.log)?;
+            if last < note.synced {
+                return Err(StorageError::Lost(note.describe_loss(&self.log, last)));
             }
         }
         Ok(tail)
     }
+
+    /// Fails if a store is missing that must have existed. The log is created before the state, and both before the pair file.
+    fn check_stores_exist(&self, has_note: bool) -> Result<(), StorageError> {
+        let exists = |directory: &Path| {
+            let has_data = has_data(directory).map_err(|error| io_error_at(directory, &error))?;
+            Ok(has_data || directory.join("CURRENT").exists())
+        };
+        let has_log = exists(&self.log)?;
+        let has_state = exists(&self.state)?;
+
+        if !has_log && (has_note || has_state) {
+            return Err(StorageError::Lost(format!(
+                "{} is missing or empty, and with it what was acknowledged last; is the log lost or an old copy?",
+                self.log.display()
+            )));
+        }
+        if !has_state && has_note {
+            return Err(StorageError::Lost(format!(
+                "{} is missing or empty",
+                self.state.display()
+            )));
+        }
+        Ok(())
+    }
 }
 
-/// The id that a database has, if there is one.
+/// Fails if the database in `directory` has another id than the `expected` one.
+fn check_id(directory: &Path, expected: &str) -> Result<(), StorageError> {
+    let id = id_of(directory).map_err(|error| io_error_at(directory, &error))?;
+    if id.is_some_and(|id| id != expected) {
+        return Err(StorageError::Lost(format!(
+            "the files in {} are of another node or another time, and do not belong to the others in this directory",
+            directory.display()
+        )));
+    }
+    Ok(())
+}
+
+/// The id of the database in `directory`, if it has one.
 fn id_of(directory: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(directory.join(IDENTITY)) {
         Ok(id) => Ok(Some(id.trim().to_owned())),
@@ -203,30 +222,31 @@ struct Ids {
     state: String,
 }
 
-/// What the file says.
+/// The contents of the pair file.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Note {
-    /// The number of the last change that was synced.
+    /// The sequence number of the last change that was synced.
     synced: u64,
-    /// The file of the log that had it, or one shortly before.
+    /// The number of the write-ahead log that held this change, or of one shortly before it.
     file: u64,
     ids: Ids,
 }
 
-/// The line that changes. Its length does not.
-fn line(synced: u64, file: u64, ids: &Ids) -> String {
-    let said = format!("synced = {synced:020} in {file:012}.log");
-    let sum = tail::crc32c(format!("{said}\n{}\n{}", ids.log, ids.state).as_bytes());
-    format!("{said}, sum {sum:08x}\n")
+/// The first line of the pair file. Its length is fixed, so that it can be overwritten in place. Its checksum also covers
+/// the ids.
+fn synced_line(synced: u64, file: u64, ids: &Ids) -> String {
+    let text = format!("synced = {synced:020} in {file:012}.log");
+    let sum = tail::crc32c(format!("{text}\n{}\n{}", ids.log, ids.state).as_bytes());
+    format!("{text}, sum {sum:08x}\n")
 }
 
 impl Note {
-    /// None if there is no file, or one that is damaged.
+    /// Reads the pair file. Returns `None` if it is missing or damaged.
     fn read(path: &Path) -> Result<Option<Self>, StorageError> {
         match fs::read(path) {
             Ok(text) => Ok(Self::parse(&String::from_utf8_lossy(&text))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(told(path, &error)),
+            Err(error) => Err(io_error_at(path, &error)),
         }
     }
 
@@ -235,6 +255,7 @@ impl Note {
             text.lines()
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "))
         };
+
         let (synced, file) = value("synced")?.split_once(" in ")?;
         let (file, _) = file.split_once(".log")?;
         let ids = Ids {
@@ -246,14 +267,17 @@ impl Note {
             file: file.parse().ok()?,
             ids,
         };
-        text.starts_with(&line(note.synced, note.file, &note.ids))
-            .then_some(note)
+
+        // Formatting the line again verifies its checksum.
+        let is_intact = text.starts_with(&synced_line(note.synced, note.file, &note.ids));
+        is_intact.then_some(note)
     }
 
-    /// Writes the file whole or not at all, durably.
+    /// Replaces the pair file atomically and durably.
     fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         let mut file = File::create(&new)?;
+
         let Self {
             synced,
             file: newest,
@@ -262,10 +286,11 @@ impl Note {
         write!(
             file,
             "{}log = {}\nstate = {}\n",
-            line(*synced, *newest, ids),
+            synced_line(*synced, *newest, ids),
             ids.log,
             ids.state
         )?;
+
         file.sync_all()?;
         fs::rename(new, path)?;
         path.parent()
@@ -273,7 +298,7 @@ impl Note {
     }
 
     /// Describes the missing data, given the last sequence number found.
-    fn loss(&self, log: &Path, last: u64) -> String {
+    fn describe_loss(&self, log: &Path, last: u64) -> String {
         let file = log.join(format!("{:06}.log", self.file));
         let newest = tail::newest(log);
         let what = match fs::metadata(&file) {
@@ -287,6 +312,7 @@ impl Note {
                 file.display()
             ),
         };
+
         format!(
             "{what}: the last {} changes that were acknowledged are lost",
             self.synced - last
@@ -294,27 +320,28 @@ impl Note {
     }
 }
 
-/// Notes how far the log is synced.
-pub(crate) struct Mark {
+/// Records in the pair file how far the log is synced.
+pub(crate) struct SyncRecorder {
     file: File,
+    /// The directory of the log.
     log: PathBuf,
     ids: Ids,
-    /// The newest file of the log when it was looked up last.
+    /// The number of the newest write-ahead log, as of the last lookup.
     newest: u64,
-    /// When this change is synced, it is looked up again.
-    look_at: u64,
+    /// The sequence number from which `newest` is looked up again.
+    next_lookup: u64,
 }
 
-impl Mark {
-    /// The log is synced up to this change.
-    pub fn synced(&mut self, last: u64) {
-        if last >= self.look_at {
-            self.look_at = last + LOOK_AFTER;
+impl SyncRecorder {
+    /// Records that the log is synced up to the sequence number `last`.
+    pub fn record(&mut self, last: u64) {
+        if last >= self.next_lookup {
+            self.next_lookup = last + LOOKUP_INTERVAL;
             self.newest = tail::newest(&self.log).unwrap_or(self.newest);
         }
-        // If this fails, the line is older than it could be, and still true.
-        let _noted = self
-            .file
-            .write_all_at(line(last, self.newest, &self.ids).as_bytes(), 0);
+
+        // If the write fails, the old line remains, and is still true.
+        let line = synced_line(last, self.newest, &self.ids);
+        let _ = self.file.write_all_at(line.as_bytes(), 0);
     }
 }

@@ -1,10 +1,10 @@
-//! The state on RocksDB, without a write-ahead log: durable as of the last flush.
+//! The state store on RocksDB. It has no write-ahead log, so it is durable only up to the last flush.
 //!
-//! There is only one column family, so a flush writes whole batches, in order. RocksDB also flushes when its buffer is
-//! full, and when it is closed.
+//! There is one column family, so a flush writes whole batches, in order. RocksDB also flushes when its buffer is full,
+//! and when it is closed.
 //!
 //! A view is a RocksDB snapshot: while it exists, compaction keeps the old rows that it shows. An export is a RocksDB
-//! checkpoint: links to the current files in a directory of their own. Compaction can go on meanwhile.
+//! checkpoint: hard links to the current files in a directory of their own, which do not hold compaction back.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,17 +20,22 @@ use rocksdb::{
     WriteOptions,
 };
 
-use crate::{OPEN_FILES_OF_EXPORT, failed, figures, options, table, usage};
+use crate::{OPEN_FILES_OF_EXPORT, figures, options, storage_error, table_options, usage};
 
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
+/// The bits for each key in the Bloom filters of tables.
 const BLOOM_BITS: f64 = 10.0;
-/// A row that does not fit into a block begins the next one, so a large row shares its block with no other. The bindings have no setter.
+/// Begins a new block for a row that does not fit the current one, so a large row has a block to itself. The bindings have
+/// no setter for this option.
 const OWN_BLOCKS: &str = "block_based_table_factory={block_size_deviation=99}";
-/// The share of a write buffer that its Bloom filter takes. A write-back asks for many keys that are not there.
+/// The share of a write buffer that its Bloom filter takes. A write-back looks up many keys that do not exist.
 const BUFFER_BLOOM_SHARE: f64 = 0.02;
+/// Before a batch of more than this size is written, freed memory is returned to the system.
+const HUGE_BATCH_BYTES: usize = 128 << 20;
 
-/// The rows of workflows resemble each other, but a block holds only those of one. So each table has a dictionary, of samples of its blocks.
+/// The options for Zstandard. The rows of different workflows resemble each other, but a block holds those of only one, so
+/// each table gets a dictionary that is trained on samples of its blocks.
 const ZSTD: [(&str, &str); 2] = [
     ("bottommost_compression", "kZSTD"),
     (
@@ -39,18 +44,19 @@ const ZSTD: [(&str, &str); 2] = [
     ),
 ];
 
-/// A state in a directory.
+/// A state store in a directory.
 pub struct RocksState {
     db: DB,
     directory: PathBuf,
-    /// Numbers exports.
+    /// The number of the next export, which names its directory.
     exports: AtomicU64,
 }
 
-/// The directory of exports, inside that of the state: links do not reach other file systems.
+/// The directory of exports. It is inside that of the state, since hard links cannot cross file systems.
 const EXPORTS: &str = "exports";
-/// A file that says that a checksum has failed. The damaged block stays in its table, and fails every compaction of it.
+/// The file that records that a checksum has failed. The damaged block stays in its table, and fails every compaction of it.
 const DAMAGED: &str = "DAMAGED";
+/// The block cache of each state that is open only for reading.
 const EXPORT_CACHE_BYTES: usize = 4 << 20;
 
 impl RocksState {
@@ -59,8 +65,9 @@ impl RocksState {
     /// # Errors
     /// If the directory cannot be used, another process holds it, or what it holds is damaged.
     pub fn open(directory: &Path) -> Result<Self, StorageError> {
-        let mut table = table(CACHE_BYTES);
+        let mut table = table_options(CACHE_BYTES);
         table.set_bloom_filter(BLOOM_BITS, false);
+
         let mut options = options(WRITE_BUFFER_BYTES)?;
         options.set_atomic_flush(true);
         options.set_memtable_prefix_bloom_ratio(BUFFER_BLOOM_SHARE);
@@ -68,64 +75,68 @@ impl RocksState {
         options.set_block_based_table_factory(&table);
         let options = options
             .get_options_from_string(OWN_BLOCKS)
-            .map_err(failed)?;
+            .map_err(storage_error)?;
         let db = crate::open(&options, directory)?;
-        // Exports of an earlier process that was killed.
-        match fs::remove_dir_all(directory.join(EXPORTS)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(StorageError::Io(error.to_string()))
-            }
-            _ => Ok(Self {
-                db,
-                directory: directory.to_path_buf(),
-                exports: AtomicU64::new(0),
-            }),
+
+        // A killed process may have left exports behind.
+        if let Err(error) = fs::remove_dir_all(directory.join(EXPORTS))
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            return Err(StorageError::Io(error.to_string()));
         }
+
+        Ok(Self {
+            db,
+            directory: directory.to_path_buf(),
+            exports: AtomicU64::new(0),
+        })
     }
 
-    /// Until it is closed, compaction writes its last level, which has most of a large store, with Zstandard. Releases before feature
-    /// level 3 cannot read such tables.
+    /// Makes compaction write the last level, which holds most of a large store, with Zstandard until the store is closed.
+    /// Releases before feature level 3 cannot read such tables.
     ///
     /// # Errors
     /// If RocksDB cannot write its file of options.
     pub fn allow_zstd(&self) -> Result<(), StorageError> {
-        self.db.set_options(&ZSTD).map_err(failed)
+        self.db.set_options(&ZSTD).map_err(storage_error)
     }
 
-    /// Links the current files into a new directory, which then is a state of its own. It must be on the same file system,
-    /// or the files are copied.
+    /// Creates a copy of the state in a new directory, from hard links to the current files. On another file system the files
+    /// are copied.
     ///
     /// # Errors
     /// If the directory exists, or cannot be written.
     pub fn checkpoint(&self, directory: &Path) -> Result<(), StorageError> {
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(directory))
-            .map_err(failed)
+            .map_err(storage_error)
     }
 
-    /// Whether a process has met corruption in the state in this directory.
+    /// Whether a process has found corruption in the state in this directory.
     #[must_use]
     pub fn was_found_damaged(directory: &Path) -> bool {
         directory.join(DAMAGED).exists()
     }
 
-    fn noting_damage<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+    /// Passes a result through, and creates the [`DAMAGED`] file if it reports corruption.
+    fn record_damage<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         if let Err(StorageError::Corrupt(what)) = &result {
-            // If this fails, the damage is met again.
-            let _noted = fs::write(self.directory.join(DAMAGED), what);
+            // If this write fails, the next read of the damaged block tries again.
+            let _ = fs::write(self.directory.join(DAMAGED), what);
         }
         result
     }
 }
 
-/// Opens a state to look at it. No file is changed. A state that its node did not flush lacks what is in the log.
+/// Opens a state read-only, without changing any file. It lacks the changes that its node had not flushed, which only the
+/// log has.
 ///
 /// # Errors
 /// If it cannot be read, or is damaged.
 pub fn open_for_reading(directory: &Path) -> Result<Box<dyn StateView>, StorageError> {
-    Ok(Box::new(Export {
+    Ok(Box::new(ReadOnlyState {
         db: Some(read_only(directory)?),
-        temporary: None,
+        export_directory: None,
     }))
 }
 
@@ -133,10 +144,11 @@ fn read_only(directory: &Path) -> Result<DB, StorageError> {
     let mut options = options(WRITE_BUFFER_BYTES)?;
     options.create_if_missing(false);
     options.set_max_open_files(OPEN_FILES_OF_EXPORT);
-    options.set_block_based_table_factory(&table(EXPORT_CACHE_BYTES));
-    DB::open_for_read_only(&options, directory, false).map_err(failed)
+    options.set_block_based_table_factory(&table_options(EXPORT_CACHE_BYTES));
+    DB::open_for_read_only(&options, directory, false).map_err(storage_error)
 }
 
+/// The options for iterating over the keys `from..to`.
 fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
     let mut read = ReadOptions::default();
     read.set_iterate_lower_bound(from);
@@ -144,7 +156,8 @@ fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
     read
 }
 
-fn ascend(
+/// Visits rows in ascending order until `visit` returns false.
+fn scan_forward(
     mut rows: DBRawIteratorWithThreadMode<'_, DB>,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
@@ -155,10 +168,11 @@ fn ascend(
         }
         rows.next();
     }
-    rows.status().map_err(failed)
+    rows.status().map_err(storage_error)
 }
 
-fn descend(
+/// Visits rows in descending order until `visit` returns false.
+fn scan_backward(
     mut rows: DBRawIteratorWithThreadMode<'_, DB>,
     visit: Visit<'_>,
 ) -> Result<(), StorageError> {
@@ -169,78 +183,72 @@ fn descend(
         }
         rows.prev();
     }
-    rows.status().map_err(failed)
+    rows.status().map_err(storage_error)
 }
 
 impl StateView for RocksState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self
-            .noting_damage(self.db.get(key).map_err(failed))?
-            .map(Bytes::from))
+        let value = self.record_damage(self.db.get(key).map_err(storage_error))?;
+        Ok(value.map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            self.noting_damage(ascend(self.db.raw_iterator_opt(bounded(from, to)), visit))
+            return Ok(());
         }
+        let rows = self.db.raw_iterator_opt(bounded(from, to));
+        self.record_damage(scan_forward(rows, visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            self.noting_damage(descend(self.db.raw_iterator_opt(bounded(from, to)), visit))
+            return Ok(());
         }
+        let rows = self.db.raw_iterator_opt(bounded(from, to));
+        self.record_damage(scan_backward(rows, visit))
     }
 }
 
-/// The state at one moment.
-struct Moment<'a> {
+/// A view of the state at one moment.
+struct Snapshot<'a> {
     snapshot: rocksdb::Snapshot<'a>,
     state: &'a RocksState,
 }
 
-impl StateView for Moment<'_> {
+impl StateView for Snapshot<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self
+        let value = self
             .state
-            .noting_damage(self.snapshot.get(key).map_err(failed))?
-            .map(Bytes::from))
+            .record_damage(self.snapshot.get(key).map_err(storage_error))?;
+        Ok(value.map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            self.state.noting_damage(ascend(
-                self.snapshot.raw_iterator_opt(bounded(from, to)),
-                visit,
-            ))
+            return Ok(());
         }
+        let rows = self.snapshot.raw_iterator_opt(bounded(from, to));
+        self.state.record_damage(scan_forward(rows, visit))
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            self.state.noting_damage(descend(
-                self.snapshot.raw_iterator_opt(bounded(from, to)),
-                visit,
-            ))
+            return Ok(());
         }
+        let rows = self.snapshot.raw_iterator_opt(bounded(from, to));
+        self.state.record_damage(scan_backward(rows, visit))
     }
 }
 
-/// A checkpoint, open for reading; removed when dropped.
-struct Export {
-    /// None only while it is dropped.
+/// A state that is open read-only: an export, or the state of a stopped node.
+struct ReadOnlyState {
+    /// `None` only before the database is opened, and while this is dropped.
     db: Option<DB>,
-    temporary: Option<PathBuf>,
+    /// The checkpoint of an export, which is removed when this is dropped.
+    export_directory: Option<PathBuf>,
 }
 
-impl Export {
+impl ReadOnlyState {
     fn db(&self) -> Result<&DB, StorageError> {
         self.db
             .as_ref()
@@ -248,32 +256,31 @@ impl Export {
     }
 }
 
-impl StateView for Export {
+impl StateView for ReadOnlyState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.db()?.get(key).map_err(failed)?.map(Bytes::from))
+        Ok(self.db()?.get(key).map_err(storage_error)?.map(Bytes::from))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            ascend(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
+            return Ok(());
         }
+        scan_forward(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
     }
 
     fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
         if from >= to {
-            Ok(())
-        } else {
-            descend(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
+            return Ok(());
         }
+        scan_backward(self.db()?.raw_iterator_opt(bounded(from, to)), visit)
     }
 }
 
-impl Drop for Export {
+impl Drop for ReadOnlyState {
     fn drop(&mut self) {
+        // The database must be closed before its files are removed.
         drop(self.db.take());
-        if let Some(directory) = &self.temporary {
+        if let Some(directory) = &self.export_directory {
             // If this fails, the next start removes it.
             let _left = fs::remove_dir_all(directory);
         }
@@ -282,7 +289,7 @@ impl Drop for Export {
 
 impl StateStore for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        // Growing it would copy it. The extra is for the lengths, and for the keys of deletions.
+        // The capacity is reserved, since growing the batch would copy it. The extra is for lengths and the keys of deletions.
         let mut ops =
             WriteBatch::with_capacity_bytes(batch.size() as usize + 128 * batch.ops().len());
         for op in batch.into_ops() {
@@ -293,31 +300,32 @@ impl StateStore for RocksState {
                 StateOp::DeleteRange(..) => {}
             }
         }
-        // Entries below feature level 4 can write so much, and the memtable would be the third copy.
-        if ops.size_in_bytes() > 128 << 20 {
+
+        // Entries below feature level 4 can write this much, and the memtable is about to make a third copy of it.
+        if ops.size_in_bytes() > HUGE_BATCH_BYTES {
             crate::malloc::release_freed_memory();
         }
+
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.noting_damage(self.db.write_opt(ops, &options).map_err(failed))
+        self.record_damage(self.db.write_opt(ops, &options).map_err(storage_error))
     }
 
     fn flush(&self) -> Result<(), StorageError> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.noting_damage(self.db.flush_opt(&options).map_err(failed))
+        self.record_damage(self.db.flush_opt(&options).map_err(storage_error))
     }
 
     fn get_persisted(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
-        Ok(self
-            .noting_damage(self.db.get_opt(key, &read).map_err(failed))?
-            .map(Bytes::from))
+        let value = self.record_damage(self.db.get_opt(key, &read).map_err(storage_error))?;
+        Ok(value.map(Bytes::from))
     }
 
     fn view(&self) -> Box<dyn StateView + '_> {
-        Box::new(Moment {
+        Box::new(Snapshot {
             snapshot: self.db.snapshot(),
             state: self,
         })
@@ -332,11 +340,14 @@ impl StateStore for RocksState {
     fn export(&self) -> Result<Box<dyn StateView>, StorageError> {
         let parent = self.directory.join(EXPORTS);
         fs::create_dir_all(&parent).map_err(|error| StorageError::Io(error.to_string()))?;
+
         let directory = parent.join(self.exports.fetch_add(1, Ordering::Relaxed).to_string());
         self.checkpoint(&directory)?;
-        let mut export = Export {
+
+        // The value exists before the database is opened, so that dropping it removes the checkpoint if opening fails.
+        let mut export = ReadOnlyState {
             db: None,
-            temporary: Some(directory.clone()),
+            export_directory: Some(directory.clone()),
         };
         export.db = Some(read_only(&directory)?);
         Ok(Box::new(export))
@@ -346,9 +357,14 @@ impl StateStore for RocksState {
         let sizes = self
             .db
             .get_approximate_sizes(&[Range::new(from, to), Range::new(&[], &[u8::MAX; 8])]);
-        let [own, all] = sizes[..] else { return 0 };
-        // RocksDB does not know which keys its blob files belong to.
-        own + (figures::blob_bytes(&self.db) as f64 * own as f64 / all.max(1) as f64) as u64
+        let [range_bytes, total_bytes] = sizes[..] else {
+            return 0;
+        };
+
+        // RocksDB does not know which keys its blob files belong to, so the range gets a proportional share of them.
+        let blob_share =
+            figures::blob_bytes(&self.db) as f64 * range_bytes as f64 / total_bytes.max(1) as f64;
+        range_bytes + blob_share as u64
     }
 
     fn figures(&self) -> StoreFigures {
@@ -359,7 +375,7 @@ impl StateStore for RocksState {
         let buffered = self
             .db
             .property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
-            .map_err(failed)?;
+            .map_err(storage_error)?;
         usage::of(&self.db, &self.directory, buffered.unwrap_or(0))
     }
 }

@@ -1,11 +1,14 @@
-//! Tells a torn last record of a write-ahead log, which a power loss may leave, from damage.
+//! Distinguishes a torn last record of a write-ahead log, which a power loss may leave, from damage.
 //!
-//! Each batch is one record, and it is synced before it is acknowledged and before the next one is written. So if the
-//! last record is incomplete, nobody was told that it was stored, and the file is cut before it. If whole records
-//! follow a wrong one, the wrong one had been acknowledged, and the log is refused as damaged.
+//! Each batch is one record, and it is synced before it is acknowledged and before the next one is written. So an
+//! incomplete last record was never acknowledged, and the file is truncated before it. If complete records follow an
+//! invalid one, the invalid one had been acknowledged, and the log is refused as damaged.
 //!
-//! RocksDB's own recovery either drops damaged records silently or refuses a torn last one. So this runs before RocksDB
+//! RocksDB's own recovery either drops damaged records silently or refuses a torn last one, so this runs before RocksDB
 //! opens the log.
+//!
+//! In RocksDB's format, a write-ahead log is a sequence of blocks. A record is split into fragments that do not cross a
+//! block's end, and each fragment has a header with a checksum.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -13,48 +16,58 @@ use std::path::{Path, PathBuf};
 
 use mainstay_storage::StorageError;
 
+use crate::io_error_at;
+
+/// The size of a block.
 const BLOCK: usize = 32 << 10;
-/// Checksum (4 bytes), length (2), kind (1).
+/// The size of a fragment's header: checksum (4 bytes), length (2) and kind (1).
 const HEADER: usize = 7;
+
+/// The kind of a fragment that is a whole record.
 const FULL: u8 = 1;
+/// The kind of a record's first fragment.
 const FIRST: u8 = 2;
+/// The kind of a fragment between the first and the last.
 const MIDDLE: u8 = 3;
+/// The kind of a record's last fragment.
 const LAST: u8 = 4;
 
-/// What the write-ahead logs of a directory hold.
+/// How the write-ahead logs of a directory end.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tail {
-    /// The number of the last change in them.
+    /// The sequence number of their last change.
     pub last: Option<u64>,
-    /// The file whose last record is torn, and where that begins.
+    /// The file whose last record is torn, and the offset of that record.
     pub torn: Option<(PathBuf, usize)>,
 }
 
-/// Reads the write-ahead logs in a directory, and changes nothing.
+/// Reads and verifies the write-ahead logs in a directory. It changes nothing.
 ///
 /// # Errors
 /// If one is damaged before its end or cannot be read, or if changes are missing between two records.
 pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
     let mut tail = Tail::default();
-    for path in logs(directory).map_err(|error| told(directory, &error))? {
-        let bytes = fs::read(&path).map_err(|error| told(&path, &error))?;
+    for path in logs(directory).map_err(|error| io_error_at(directory, &error))? {
+        let bytes = fs::read(&path).map_err(|error| io_error_at(&path, &error))?;
         let (extent, changes) = extent(&bytes);
-        let damaged = match &tail.torn {
-            Some((earlier, at)) if extent.whole > 0 || extent.resumes => {
-                Some((earlier.clone(), *at))
-            }
-            _ => extent.resumes.then(|| (path.clone(), extent.whole)),
+
+        // An invalid record is damage if another record follows it, in a later file or in the same one.
+        let has_records = extent.whole > 0 || extent.resumes;
+        let damage = match &tail.torn {
+            Some((earlier, at)) if has_records => Some((earlier, *at)),
+            _ if extent.resumes => Some((&path, extent.whole)),
+            _ => None,
         };
-        if let Some((path, at)) = damaged {
+        if let Some((path, at)) = damage {
             return Err(StorageError::Corrupt(format!(
                 "{} is damaged at byte {at}",
                 path.display()
             )));
         }
-        if let Some((last, first)) = tail
-            .last
-            .zip(changes.first)
-            .filter(|(last, first)| last + 1 < *first)
+
+        // Sequence numbers have no gaps, so each file must continue where the one before it ended.
+        if let (Some(last), Some(first)) = (tail.last, changes.first)
+            && last + 1 < first
         {
             let missing = first - last - 1;
             return Err(StorageError::Lost(format!(
@@ -62,6 +75,7 @@ pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
                 path.display()
             )));
         }
+
         tail.last = tail.last.max(changes.last);
         if extent.whole < bytes.len() && tail.torn.is_none() {
             tail.torn = Some((path, extent.whole));
@@ -70,7 +84,7 @@ pub(crate) fn read(directory: &Path) -> Result<Tail, StorageError> {
     Ok(tail)
 }
 
-/// Cuts the torn last record off.
+/// Truncates the torn last record, if there is one, durably.
 ///
 /// # Errors
 /// If the file cannot be cut.
@@ -78,19 +92,16 @@ pub(crate) fn cut(tail: &Tail) -> Result<(), StorageError> {
     let Some((path, whole)) = &tail.torn else {
         return Ok(());
     };
+
     let cut = || {
         let file = OpenOptions::new().write(true).open(path)?;
         file.set_len(*whole as u64)?;
         file.sync_all()
     };
-    cut().map_err(|error| told(path, &error))
+    cut().map_err(|error| io_error_at(path, &error))
 }
 
-fn told(path: &Path, error: &io::Error) -> StorageError {
-    StorageError::Io(format!("{}: {error}", path.display()))
-}
-
-/// The number in a write-ahead log's name, of six digits at first and of more later.
+/// The number in a write-ahead log's name. Names grow beyond six digits, so they cannot be sorted as text.
 fn number(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
 }
@@ -100,44 +111,47 @@ pub(crate) fn newest(directory: &Path) -> Option<u64> {
     logs(directory).ok()?.last().and_then(|path| number(path))
 }
 
-/// Write-ahead logs in the order in which they were written.
+/// The write-ahead logs of a directory, oldest first.
 fn logs(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        entries => {
-            for entry in entries? {
-                let path = entry?.path();
-                if path.extension().is_some_and(|ending| ending == "log") {
-                    found.push(path);
-                }
-            }
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "log") {
+            paths.push(path);
         }
     }
-    found.sort_by_key(|path| number(path));
-    Ok(found)
+
+    paths.sort_by_key(|path| number(path));
+    Ok(paths)
 }
 
-/// How much of a write-ahead log is whole.
+/// How much of a write-ahead log is intact.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Extent {
-    /// Where the last whole record ends.
+    /// The offset at which the intact records end.
     whole: usize,
-    /// Whether a record begins somewhere behind something that is not whole.
+    /// Whether another record begins somewhere after an invalid one.
     resumes: bool,
 }
 
-/// The numbers of the first and the last change in a write-ahead log. RocksDB counts every change of a database, without gaps.
+/// The sequence numbers of the first and the last change in a write-ahead log. RocksDB numbers all changes of a database
+/// without gaps.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Changes {
     first: Option<u64>,
     last: Option<u64>,
 }
 
-/// What a record begins with: the number of its first change (8 bytes), and how many it has (4).
+/// The size of a record's own header: the sequence number of its first change (8 bytes), and how many changes it has (4).
 const BATCH_HEADER: usize = 12;
 
 impl Changes {
+    /// Includes the changes of the record that begins with `header`.
     fn add(&mut self, header: &[u8]) {
         let Some((first, count)) = header.split_first_chunk::<8>() else {
             return;
@@ -145,6 +159,7 @@ impl Changes {
         let count = count
             .first_chunk::<4>()
             .map_or(0, |count| u32::from_le_bytes(*count));
+
         if count > 0 {
             let first = u64::from_le_bytes(*first);
             self.first = self.first.or(Some(first));
@@ -153,124 +168,137 @@ impl Changes {
     }
 }
 
-/// A fragment of a record, with the right checksum.
+/// A fragment of a record whose checksum is correct.
 struct Fragment {
     kind: u8,
+    /// The offset after its last byte.
     end: usize,
 }
 
-/// The fragment at a position, if there is a whole one. It never crosses a block.
+/// The valid fragment at the offset `at`, if there is one.
 fn fragment(bytes: &[u8], at: usize) -> Option<Fragment> {
     let header = bytes.get(at..at + HEADER)?;
-    let (length, kind) = (
-        usize::from(u16::from_le_bytes([header[4], header[5]])),
-        header[6],
-    );
+    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+    let kind = header[6];
+
     let end = at + HEADER + length;
-    let block_end = (at / BLOCK + 1) * BLOCK;
-    if kind == 0 || end > block_end {
+    if kind == 0 || end > block_end(at) {
         return None;
     }
+
+    // The checksum covers the kind, which is the header's last byte, and the payload.
     let stored = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
-    (masked(crc32c(bytes.get(at + HEADER - 1..end)?)) == stored).then_some(Fragment { kind, end })
+    let computed = masked(crc32c(bytes.get(at + HEADER - 1..end)?));
+    (computed == stored).then_some(Fragment { kind, end })
 }
 
-/// Where the next fragment may begin: the last few bytes of a block are filler.
+/// The end of the block that contains the offset `at`.
+fn block_end(at: usize) -> usize {
+    (at / BLOCK + 1) * BLOCK
+}
+
+/// Where the fragment begins that follows one ending at `at`. The rest of a block is padding if no header fits in it.
 fn next(at: usize) -> usize {
     if BLOCK - at % BLOCK < HEADER {
-        (at / BLOCK + 1) * BLOCK
+        block_end(at)
     } else {
         at
     }
 }
 
+/// Reads a write-ahead log up to its first invalid or incomplete record.
 fn extent(bytes: &[u8]) -> (Extent, Changes) {
-    let (mut whole, mut at, mut inside) = (0, 0, false);
-    let (mut changes, mut header) = (Changes::default(), Vec::with_capacity(BATCH_HEADER));
+    let mut changes = Changes::default();
+    let mut whole = 0;
+    let mut at = 0;
+    let mut is_inside_record = false;
+    let mut header = Vec::with_capacity(BATCH_HEADER);
+
     while at < bytes.len() {
-        let Some(found) = fragment(bytes, at) else {
+        let Some(fragment) = fragment(bytes, at) else {
             break;
         };
-        let is_last = match (found.kind, inside) {
+        let ends_record = match (fragment.kind, is_inside_record) {
             (FIRST, false) | (MIDDLE, true) => false,
-            (LAST, true) => true,
+            (FULL, false) | (LAST, true) => true,
+            // The fragments are out of order.
             (FIRST..=LAST, _) | (_, true) => break,
+            // Any other kind that RocksDB has is a record by itself.
             (_, false) => true,
         };
+
+        // A record's header may itself be split across fragments.
+        let payload = bytes.get(at + HEADER..fragment.end).unwrap_or_default();
         let missing = BATCH_HEADER - header.len();
-        header.extend(
-            bytes
-                .get(at + HEADER..found.end)
-                .unwrap_or_default()
-                .iter()
-                .take(missing),
-        );
-        inside = !is_last;
-        if is_last {
-            whole = found.end;
+        header.extend(payload.iter().take(missing));
+
+        is_inside_record = !ends_record;
+        if ends_record {
+            whole = fragment.end;
             changes.add(&header);
             header.clear();
         }
-        at = next(found.end);
+        at = next(fragment.end);
     }
-    if !inside && at >= bytes.len() {
-        return (
-            Extent {
-                whole: bytes.len(),
-                resumes: false,
-            },
-            changes,
-        );
-    }
-    (
+
+    let is_intact = !is_inside_record && at >= bytes.len();
+    let extent = if is_intact {
+        Extent {
+            whole: bytes.len(),
+            resumes: false,
+        }
+    } else {
         Extent {
             whole,
             resumes: resumes(bytes, at),
-        },
-        changes,
-    )
+        }
+    };
+    (extent, changes)
 }
 
-/// Whether a record begins behind a position where none does. Lengths are not to be trusted in its block, so every byte
-/// is tried there; each later block begins with a fragment.
+/// Whether a record begins anywhere after the offset `damage`.
 fn resumes(bytes: &[u8], damage: usize) -> bool {
-    let begins = |at: usize| {
-        // The kind first: it is cheap, and spares most checksums.
+    let record_begins_at = |at: usize| {
+        // The kind is checked first: that is cheap, and avoids most checksums.
         bytes
             .get(at + HEADER - 1)
             .is_some_and(|kind| matches!(*kind, FULL | FIRST))
             && fragment(bytes, at).is_some()
     };
-    let block_end = (damage / BLOCK + 1) * BLOCK;
-    if (damage + 1..block_end.min(bytes.len())).any(begins) {
+
+    // Lengths in the damaged block cannot be trusted, so every offset in it is tried.
+    let next_block = block_end(damage);
+    if (damage + 1..next_block.min(bytes.len())).any(record_begins_at) {
         return true;
     }
-    (block_end..bytes.len()).step_by(BLOCK).any(|block| {
+
+    // Every later block begins with a fragment, from which the lengths can be followed.
+    for block in (next_block..bytes.len()).step_by(BLOCK) {
         let mut at = block;
-        while let Some(found) = fragment(bytes, at) {
-            if found.kind == FULL || found.kind == FIRST {
+        while let Some(fragment) = fragment(bytes, at) {
+            if matches!(fragment.kind, FULL | FIRST) {
                 return true;
             }
-            at = next(found.end);
+            at = next(fragment.end);
         }
-        false
-    })
+    }
+    false
 }
 
-/// RocksDB changes checksums in this way before it stores them, because the checksum of data that contain checksums
-/// would be weak.
+/// Masks a checksum as RocksDB does before storing it, because a CRC over data that contains CRCs would be weak.
 fn masked(crc: u32) -> u32 {
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-/// A constant would be copied at each use in a development build.
+/// The lookup table of [`crc32c`]. It is static, since a debug build would copy a constant at each use.
 static TABLE: [u32; 256] = table();
 
 const fn table() -> [u32; 256] {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < 256 {
-        let (mut crc, mut bit) = (byte as u32, 0);
+        let mut crc = byte as u32;
+        let mut bit = 0;
         while bit < 8 {
             crc = if crc & 1 == 1 {
                 crc >> 1 ^ 0x82f6_3b78
@@ -285,7 +313,7 @@ const fn table() -> [u32; 256] {
     table
 }
 
-/// Castagnoli's checksum.
+/// CRC-32C, with the Castagnoli polynomial.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc: u32, byte| {
         TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8

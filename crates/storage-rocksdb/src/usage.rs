@@ -7,20 +7,54 @@ use std::path::Path;
 use mainstay_storage::{StorageError, Usage};
 use rocksdb::{DB, properties};
 
-use crate::{background_jobs, failed, figures};
+use crate::{background_jobs, figures, io_error_at, storage_error};
 
-/// What one compaction writes at most before it frees its input. RocksDB's limit is half of it, since the last table that it adds to a
-/// compaction may overlap as much again. The whole first level with its base level is less.
+/// The most that one compaction writes before it frees its input. RocksDB's own limit is set to half of this, since the
+/// last table that it adds to a compaction may overlap as much again. Level 0 together with its base level is smaller.
 pub(crate) const COMPACTION_BYTES: u64 = 1 << 30;
 
-/// The files of a database, with `in_memory` bytes that are still to be written, and the disk that it is on.
+/// Measures a database and the free space of its disk. `in_memory` bytes are buffered and still to be written.
 pub(crate) fn of(db: &DB, directory: &Path, in_memory: u64) -> Result<Usage, StorageError> {
-    let told = |error: io::Error| StorageError::Io(format!("{}: {error}", directory.display()));
-    let (mut used, mut table_files) = (in_memory + figures::blob_bytes(db), 0);
-    for entry in std::fs::read_dir(directory).map_err(told)? {
-        let entry = entry.map_err(told)?;
+    let failed = |error: io::Error| io_error_at(directory, &error);
+    let blob_bytes = figures::blob_bytes(db);
+    let files = file_sizes(directory).map_err(failed)?;
+
+    let live_table_bytes = db
+        .property_int_value(properties::LIVE_SST_FILES_SIZE)
+        .map_err(storage_error)?
+        .unwrap_or_default();
+
+    // Compactions need room for a copy of their input, less what they have written already. At least one background job
+    // is for flushes.
+    let compactions_max = u64::from(background_jobs().unsigned_abs() - 1);
+    let being_written = files.tables.saturating_sub(live_table_bytes);
+    let for_compaction = live_table_bytes
+        .min(compactions_max * COMPACTION_BYTES)
+        .saturating_sub(being_written);
+
+    let disk = rustix::fs::statvfs(directory).map_err(|errno| failed(errno.into()))?;
+    Ok(Usage {
+        used: in_memory + blob_bytes + files.total,
+        available: disk.f_bavail.saturating_mul(disk.f_frsize),
+        for_compaction,
+    })
+}
+
+/// The bytes of a database's files, without its blob files.
+#[derive(Default)]
+struct FileSizes {
+    total: u64,
+    /// The part of `total` that is in tables.
+    tables: u64,
+}
+
+fn file_sizes(directory: &Path) -> io::Result<FileSizes> {
+    let mut sizes = FileSizes::default();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
         let name = entry.file_name().into_encoded_bytes();
-        // There may be too many to ask the system about each.
+
+        // There may be too many blob files for a system call on each.
         if name.ends_with(b".blob") {
             continue;
         }
@@ -28,25 +62,13 @@ pub(crate) fn of(db: &DB, directory: &Path, in_memory: u64) -> Result<Usage, Sto
             Ok(metadata) => metadata.len(),
             // A compaction may delete a file at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            Err(error) => return Err(told(error)),
+            Err(error) => return Err(error),
         };
-        used += bytes;
-        table_files += if name.ends_with(b".sst") { bytes } else { 0 };
+
+        sizes.total += bytes;
+        if name.ends_with(b".sst") {
+            sizes.tables += bytes;
+        }
     }
-    let live = db
-        .property_int_value(properties::LIVE_SST_FILES_SIZE)
-        .map_err(failed)?
-        .unwrap_or_default();
-    // At least one background job is for flushes.
-    let at_once = u64::from(background_jobs().unsigned_abs() - 1);
-    let being_written = table_files.saturating_sub(live);
-    let for_compaction = live
-        .min(at_once * COMPACTION_BYTES)
-        .saturating_sub(being_written);
-    let disk = rustix::fs::statvfs(directory).map_err(|errno| told(errno.into()))?;
-    Ok(Usage {
-        used,
-        available: disk.f_bavail.saturating_mul(disk.f_frsize),
-        for_compaction,
-    })
+    Ok(sizes)
 }
