@@ -1,4 +1,5 @@
-//! One replica of one Raft group with nothing above it: `mainstay-consensus` and a state machine that the caller supplies.
+//! One replica of one Raft group with nothing above it: `mainstay-consensus` and a state machine that the caller
+//! supplies.
 //!
 //! Scenarios that aim at the mechanisms of a group play such replicas, which cost a fraction of a whole node. The
 //! functions here are neither generic nor `async`, so that openraft and the peers are compiled in this crate.

@@ -52,7 +52,8 @@ impl Directory {
         lock(&self.identity).clone()
     }
 
-    /// Persists the cluster that the node has agreed to. Of its founders it stores only the fields that the real file has.
+    /// Persists the cluster that the node has agreed to. Of its founders it stores only the fields that the real file
+    /// has.
     pub(crate) fn keep(&self, founding: &Founding) {
         let founder = |member: &MemberRecord| MemberRecord {
             node_id: member.node_id,

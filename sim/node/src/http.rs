@@ -1,4 +1,5 @@
-//! HTTP between clusters, over the simulated network: a node's Nexus routes, and the client with which it calls those of others.
+//! HTTP between clusters, over the simulated network: a node's Nexus routes, and the client with which it calls those
+//! of others.
 //!
 //! A host name such as `machines-1-3` stands for these machines, as a DNS name with several addresses does.
 

@@ -140,8 +140,8 @@ impl SimNode {
         self.disk.crash(crash);
     }
 
-    /// Shuts the process down gracefully, as `mainstay` does at SIGTERM: it finishes the calls of its clients, hands over
-    /// what it leads, flushes its state, and ends. After a timeout it is killed.
+    /// Shuts the process down gracefully, as `mainstay` does at SIGTERM: it finishes the calls of its clients, hands
+    /// over what it leads, flushes its state, and ends. After a timeout it is killed.
     pub async fn stop(&self) {
         trace::event(format!("{}: stop", self.name));
         let termination = self.termination.get();
@@ -220,7 +220,8 @@ impl SimNode {
         self.machine.directory.release.install(newest);
     }
 
-    /// Makes this process and all later ones report that their logs may end with entries that another release has applied.
+    /// Makes this process and all later ones report that their logs may end with entries that another release has
+    /// applied.
     pub fn change_engine(&self) {
         self.machine.directory.release.change_engine();
     }

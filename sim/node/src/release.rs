@@ -1,6 +1,7 @@
 //! Which release a machine runs, as far as feature levels go, and what its disk remembers of that.
 //!
-//! An older release is the same code that knows fewer levels: it refuses a directory and entries of a higher one, as a real one does.
+//! An older release is the same code that knows fewer levels: it refuses a directory and entries of a higher one, as a
+//! real one does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

@@ -19,8 +19,8 @@ pub(crate) struct StoreLink {
 }
 
 impl StoreLink {
-    /// Passes a request on, or fails it if the machine is cut off. A request does nothing until it is polled, so one that
-    /// is dropped here never arrives.
+    /// Passes a request on, or fails it if the machine is cut off. A request does nothing until it is polled, so one
+    /// that is dropped here never arrives.
     fn send<'a, T: 'a>(&self, request: Response<'a, T>) -> Response<'a, T> {
         if self.archivers.is_cut_off(self.machine) {
             return Box::pin(async { Err(StoreError::Failed("there is no route to it".into())) });

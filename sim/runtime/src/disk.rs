@@ -356,8 +356,8 @@ impl Disk {
         self.inner().media.state.clone()
     }
 
-    /// Until the next crash, [`Disk::state`] returns the view that `over` builds on the stored rows. A process uses this
-    /// to show the newer rows that it has in memory.
+    /// Until the next crash, [`Disk::state`] returns the view that `over` builds on the stored rows. A process uses
+    /// this to show the newer rows that it has in memory.
     pub fn show_state(&self, over: impl FnOnce(Arc<dyn StateStore>) -> Arc<dyn StateStore>) {
         let mut inner = self.inner();
         inner.live_state = Some(LiveState(over(inner.media.state.clone())));

@@ -1,7 +1,7 @@
 //! A disk that stalls the log alone: its writes and syncs do not return, while the state is read and written as usual.
 //!
-//! The two stores may be on different devices. Whatever must be in the log before it is in the state then has to wait for
-//! the log, and cannot count on the order in which a single disk does its work.
+//! The two stores may be on different devices. Whatever must be in the log before it is in the state then has to wait
+//! for the log, and cannot count on the order in which a single disk does its work.
 
 use std::any::type_name;
 use std::cell::RefCell;

@@ -8,7 +8,8 @@ use madsim::task::NodeId;
 /// How often each mark was reached, by name.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// What a breakpoint does. It gets the node that reached the mark, and returns true once it has acted and can be removed.
+/// What a breakpoint does. It gets the node that reached the mark, and returns true once it has acted and can be
+/// removed.
 type Action = Box<dyn FnMut(NodeId) -> bool>;
 
 thread_local! {

@@ -166,7 +166,8 @@ impl Runtime for SimRuntime {
         result
     }
 
-    /// The same as the trait's own, but the task keeps the name of its type, which supervision would hide from the delays.
+    /// The same as the trait's own, but the task keeps the name of its type, which supervision would hide from the
+    /// delays.
     fn spawn_joinable<T: Send + 'static>(
         name: &'static str,
         task: impl Future<Output = T> + Send + 'static,

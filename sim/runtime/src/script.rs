@@ -1,6 +1,7 @@
 //! A scripted run: one machine draws from a generator of its own, and the wall clock begins at a fixed time.
 //!
-//! So that machine sends the same requests with any seed and any code of the servers, and only the interleaving differs.
+//! So that machine sends the same requests with any seed and any code of the servers, and only the interleaving
+//! differs.
 
 use std::cell::RefCell;
 use std::ops::Range;

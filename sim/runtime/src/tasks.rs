@@ -64,8 +64,8 @@ impl<T: 'static> Task<T> {
 }
 
 impl<T> Drop for Task<T> {
-    /// When madsim restarts a node that is paused, it drops the node's tasks from a timer, where destructors have no clock.
-    /// Those futures are left to [`end_all`].
+    /// When madsim restarts a node that is paused, it drops the node's tasks from a timer, where destructors have no
+    /// clock. Those futures are left to [`end_all`].
     fn drop(&mut self) {
         if world::is_between_tasks() {
             std::mem::forget(Arc::clone(&self.held));

@@ -128,7 +128,8 @@ impl Sleep {
         Self::of(deadline - <SimInstant as openraft_rt::Instant>::now())
     }
 
-    /// Sleeps for exactly `span` of true time, also below a millisecond. It models hardware, which has no timer resolution.
+    /// Sleeps for exactly `span` of true time, also below a millisecond. It models hardware, which has no timer
+    /// resolution.
     pub(crate) fn exact(span: Duration) -> Self {
         // madsim rounds a new sleep up to a millisecond, but not one that is reset.
         let mut inner = madsim::time::sleep(span);

@@ -125,7 +125,8 @@ pub fn draw(range: Range<u64>) -> u64 {
 
 /// Draws a number in `range` from the run's seed, never from a script.
 ///
-/// Use it where the number of draws depends on how tasks interleave, as with a backoff: such draws would shift a script.
+/// Use it where the number of draws depends on how tasks interleave, as with a backoff: such draws would shift a
+/// script.
 #[must_use]
 pub fn jitter(range: Range<u64>) -> u64 {
     range.start + madsim::rand::random::<u64>() % (range.end - range.start)

@@ -1,10 +1,14 @@
 //! Authorization: every node allows what the roles of a valid key permit, and nothing once the key has expired.
+//!
+//! The evidence is the answer to each probe, and the true times at which changes of its key were requested and
+//! acknowledged. Either answer is excused while a change is in flight, and for a grace period after a key's end, since
+//! nodes cache keys.
 
 use std::time::Duration;
 
 use crate::violation::Invariant;
 
-/// For so long a node may accept a key whose end was acknowledged, with what clocks run apart meanwhile.
+/// How long a node may accept a key whose end was acknowledged, including the drift of clocks meanwhile.
 const GRACE: Duration = Duration::from_millis(10_100);
 
 /// When a secret is valid, by true time. Between these bounds a node may accept or deny it.
@@ -33,11 +37,11 @@ impl Validity {
 /// The outcome of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The call was carried out, or refused for a reason of its own.
+    /// The call was carried out, or refused for another reason than authorization.
     Allowed,
     /// The caller may not make it.
     Denied,
-    /// Something else came between.
+    /// The call failed in a way that says nothing about authorization.
     Unknown,
 }
 
@@ -50,34 +54,35 @@ pub struct Probe {
     pub ended: Duration,
     /// Whether the key's roles allow it.
     pub may: bool,
-    /// What it was told.
+    /// How the node answered.
     pub answer: Outcome,
 }
 
-/// Whether an answer is right for a secret, of which all is known that happened before the answer came.
+/// Judges the answer to a probe. `validity` must include every change that was requested before the answer came.
 ///
 /// # Errors
-/// What did not hold, and how.
+/// The violated invariant, and a description.
 pub fn judge(probe: &Probe, validity: Validity) -> Result<(), (Invariant, String)> {
-    let must = probe.may
+    let must_be_allowed = probe.may
         && probe.began >= validity.from
         && validity.ends.is_none_or(|ends| probe.ended < ends);
-    let late = validity
+    let overdue = validity
         .ended
         .map(|ended| probe.began.saturating_sub(ended))
-        .filter(|late| *late > GRACE);
+        .filter(|overdue| *overdue > GRACE);
+
     match probe.answer {
         Outcome::Allowed if !probe.may => {
             Err((Invariant::RolesHold, "its roles do not allow that".into()))
         }
-        Outcome::Allowed => match late {
-            Some(late) => Err((
+        Outcome::Allowed => match overdue {
+            Some(overdue) => Err((
                 Invariant::EndedKeysClose,
-                format!("it was accepted {late:?} after its end"),
+                format!("it was accepted {overdue:?} after its end"),
             )),
             None => Ok(()),
         },
-        Outcome::Denied if must => Err((
+        Outcome::Denied if must_be_allowed => Err((
             Invariant::GoodKeysOpen,
             format!("it was denied and is valid: {validity:?}"),
         )),

@@ -1,5 +1,8 @@
-//! What the server acknowledged is in the final histories, once: what workers saw, what they completed, and every
-//! signal.
+//! What the server acknowledged is in the final histories, once: the events that workers saw, the tasks that they
+//! completed, and every signal.
+//!
+//! The evidence is the ledger of acknowledgements and the journal of calls. A run is excused if a client has tried to
+//! delete it. A retried signal may reach several runs, since a request id is known only within one chain of runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +17,26 @@ use crate::journal::{Call, Entry};
 use crate::ledger::{Ledger, Promises, as_shown, difference};
 use crate::violation::{Invariant, ensure, violated};
 
-/// Holds every promise against the final histories of a cluster that began at this feature level.
+/// Compares every acknowledgement with the final histories of a cluster that began at this feature level.
 ///
 /// # Panics
 /// At the first promise that was not kept.
 pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
     let promises = ledger.promises();
-    let by_id: BTreeMap<&str, &Run> = runs
-        .iter()
-        .map(|run| (run.execution.run_id.as_str(), run))
-        .collect();
-    let named = promises
-        .seen
-        .keys()
-        .chain(&promises.closed)
-        .chain(promises.workflow_tasks.iter().map(|(run, _)| run));
+
+    check_runs_exist(&promises, runs);
+    for run in runs {
+        check_history_is_stable(&promises, run);
+        check_completions(&promises, run);
+    }
+    check_signals(&promises, entries, runs, level);
+}
+
+/// A run whose deletion was acknowledged is gone. Any other that the server has named exists, unless a deletion was
+/// tried.
+fn check_runs_exist(promises: &Promises, runs: &[Run]) {
+    let by_id = Run::by_id(runs);
+
     for (run, deleted) in &promises.doomed {
         ensure(
             !deleted || !by_id.contains_key(run.as_str()),
@@ -36,6 +44,12 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
             || format!("run {run} was deleted, and is there"),
         );
     }
+
+    let named = promises
+        .seen
+        .keys()
+        .chain(&promises.closed)
+        .chain(promises.workflow_tasks.iter().map(|(run, _)| run));
     for run in named.filter(|run| !promises.doomed.contains_key(*run)) {
         ensure(
             by_id.contains_key(run.as_str()),
@@ -43,59 +57,74 @@ pub fn check(ledger: &Ledger, entries: &[Entry], runs: &[Run], level: u32) {
             || format!("run {run} is gone"),
         );
     }
-    for run in runs {
-        let run_id = &run.execution.run_id;
-        let seen = promises
-            .seen
-            .get(run_id)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        let raw = as_shown(&run.raw);
+}
+
+/// The events that workers have seen are a prefix of the final history, byte for byte.
+fn check_history_is_stable(promises: &Promises, run: &Run) {
+    let run_id = &run.execution.run_id;
+    let seen = promises
+        .seen
+        .get(run_id)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let raw = as_shown(&run.raw);
+
+    ensure(
+        raw.get(..seen.len()) == Some(seen),
+        Invariant::HistoryIsStable,
+        || {
+            let differs = difference(seen, &raw);
+            format!(
+                "a worker saw {} events of {:?}, which are others now: {differs}",
+                seen.len(),
+                run.execution
+            )
+        },
+    );
+}
+
+/// Each acknowledged completion of an activity or a workflow task is in the history.
+fn check_completions(promises: &Promises, run: &Run) {
+    let run_id = &run.execution.run_id;
+    let facts = Facts::of(&run.events);
+
+    for (_, activity) in promises
+        .activities
+        .iter()
+        .filter(|(promised_run, _)| promised_run == run_id)
+    {
+        let times = facts.activities.get(activity).copied().unwrap_or_default();
+        ensure(times == 1, Invariant::AcknowledgedEffects, || {
+            format!(
+                "activity {activity} of {:?} was acknowledged and completed {times} times",
+                run.execution
+            )
+        });
+    }
+
+    for (_, started) in promises
+        .workflow_tasks
+        .iter()
+        .filter(|(promised_run, _)| promised_run == run_id)
+    {
         ensure(
-            raw.get(..seen.len()) == Some(seen),
-            Invariant::HistoryIsStable,
+            facts.workflow_tasks.contains(started),
+            Invariant::AcknowledgedEffects,
             || {
-                let differs = difference(seen, &raw);
                 format!(
-                    "a worker saw {} events of {:?}, which are others now: {differs}",
-                    seen.len(),
+                    "the completion of task {started} of {:?} was acknowledged and is lost",
                     run.execution
                 )
             },
         );
-        let facts = Facts::of(&run.events);
-        for (_, activity) in promises.activities.iter().filter(|(of, _)| of == run_id) {
-            let times = facts.activities.get(activity).copied().unwrap_or_default();
-            ensure(times == 1, Invariant::AcknowledgedEffects, || {
-                format!(
-                    "activity {activity} of {:?} was acknowledged and completed {times} times",
-                    run.execution
-                )
-            });
-        }
-        for (_, started) in promises
-            .workflow_tasks
-            .iter()
-            .filter(|(of, _)| of == run_id)
-        {
-            ensure(
-                facts.workflow_tasks.contains(started),
-                Invariant::AcknowledgedEffects,
-                || {
-                    format!(
-                        "the completion of task {started} of {:?} was acknowledged and is lost",
-                        run.execution
-                    )
-                },
-            );
-        }
     }
-    signals(&promises, entries, runs, level);
 }
 
-/// An acknowledged signal is in some run, and in none twice. It is in no more runs than it was sent times: without a
-/// request id a later try may find a later run. A reset takes signals along. A try that was discarded does not count.
-fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
+/// An acknowledged signal is in some run, and in none twice.
+///
+/// It is in no more runs than it had tries: without a request id a later try may find a later run. Copies that a reset
+/// has made do not count, and neither do tries that were discarded.
+fn check_signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     let mut tries: BTreeMap<&str, usize> = BTreeMap::new();
     let mut sent_at_level_1 = BTreeSet::new();
     for entry in entries {
@@ -106,27 +135,30 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
         {
             *tries.entry(name).or_default() += 1;
             if level < features::REQUESTS_PER_WORKFLOW
-                && recent::any_since(entry.invoked, |it| it == "old-level")
+                && recent::any_since(entry.invoked, |fault| fault == "old-level")
             {
                 sent_at_level_1.insert(name.as_str());
             }
         }
     }
+
+    // The runs that have each signal, by workflow id and signal name. A run is listed once for each event.
     let mut places: BTreeMap<(&str, &str), Vec<&Run>> = BTreeMap::new();
     for run in runs {
         for event in &run.events {
             // Signals of other workflows and of batch jobs have oracles of their own.
-            if let Some(Event::WorkflowExecutionSignaledEventAttributes(it)) =
+            if let Some(Event::WorkflowExecutionSignaledEventAttributes(signaled)) =
                 event.attributes.as_ref()
-                && tries.contains_key(it.signal_name.as_str())
+                && tries.contains_key(signaled.signal_name.as_str())
             {
                 places
-                    .entry((&run.execution.workflow_id, &it.signal_name))
+                    .entry((&run.execution.workflow_id, &signaled.signal_name))
                     .or_default()
                     .push(run);
             }
         }
     }
+
     for (workflow, signal) in &promises.signals {
         if !places.contains_key(&(workflow.as_str(), signal.as_str())) {
             violated(
@@ -135,8 +167,9 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
             );
         }
     }
+
     for ((workflow, signal), runs) in places {
-        let own = runs.iter().filter(|run| run.reset.is_none()).count();
+        let originals = runs.iter().filter(|run| run.reset.is_none()).count();
         let discarded = promises
             .discarded_signals
             .get(signal)
@@ -147,12 +180,14 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
             .copied()
             .unwrap_or_default()
             .saturating_sub(discarded);
+
         let mut times: BTreeMap<&str, usize> = BTreeMap::new();
-        let fits = runs.iter().all(|run| {
+        let is_once_per_run = runs.iter().all(|run| {
             let times = times.entry(&run.execution.run_id).or_default();
             *times += 1;
             *times <= 1
         });
+
         // A run knows the request ids of the one that continued as it, unless that one took them at feature level 1.
         let continued = runs
             .iter()
@@ -166,11 +201,12 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
             "rare excuse: at level 1 a retried signal reaches the continued run too"
         );
         sometimes!(
-            own > 1,
+            originals > 1,
             "excuse: a retried signal has found another workflow of its id"
         );
+
         ensure(
-            own <= sent && fits && (!is_repeated || is_excused),
+            originals <= sent && is_once_per_run && (!is_repeated || is_excused),
             Invariant::AcknowledgedEffects,
             || {
                 let places: Vec<_> = runs
@@ -186,10 +222,12 @@ fn signals(promises: &Promises, entries: &[Entry], runs: &[Run], level: u32) {
     }
 }
 
-/// What a history says happened.
+/// The completions in one history.
 #[derive(Default)]
 struct Facts {
+    /// How often each activity was completed, by its id.
     activities: BTreeMap<String, u32>,
+    /// The started events of the completed workflow tasks.
     workflow_tasks: BTreeSet<i64>,
 }
 
@@ -199,18 +237,18 @@ impl Facts {
         let mut scheduled = BTreeMap::new();
         for event in events {
             match event.attributes.as_ref() {
-                Some(Event::ActivityTaskScheduledEventAttributes(it)) => {
-                    scheduled.insert(event.event_id, it.activity_id.clone());
+                Some(Event::ActivityTaskScheduledEventAttributes(attributes)) => {
+                    scheduled.insert(event.event_id, attributes.activity_id.clone());
                 }
-                Some(Event::ActivityTaskCompletedEventAttributes(it)) => {
+                Some(Event::ActivityTaskCompletedEventAttributes(attributes)) => {
                     let id = scheduled
-                        .get(&it.scheduled_event_id)
+                        .get(&attributes.scheduled_event_id)
                         .cloned()
                         .unwrap_or_default();
                     *facts.activities.entry(id).or_default() += 1;
                 }
-                Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
-                    facts.workflow_tasks.insert(it.started_event_id);
+                Some(Event::WorkflowTaskCompletedEventAttributes(attributes)) => {
+                    facts.workflow_tasks.insert(attributes.started_event_id);
                 }
                 _ => {}
             }

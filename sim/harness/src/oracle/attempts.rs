@@ -1,5 +1,9 @@
-//! What workers have seen of attempts. An attempt is certainly live from its arrival until a heartbeat is sent that succeeds, so the oracle
-//! needs no clock of the cluster.
+//! An attempt of an activity goes to one worker, an activity closes once, and no more attempts are live than the
+//! concurrency limits allow.
+//!
+//! The evidence is what workers and clients report here. An attempt is certainly live from its arrival until the
+//! sending of its last successful heartbeat, so the oracle needs no clock of the cluster. Outside that span it is not
+//! counted, since the server may have timed it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -11,19 +15,23 @@ use mainstay_base::sync::lock;
 use crate::coverage;
 use crate::violation::{Invariant, ensure};
 
-/// From one moment to another, an attempt was live.
+/// An interval of [logical time](Ledger::now) in which an attempt was certainly live.
 #[derive(Debug)]
 struct Span {
+    /// The activity id and the number of the attempt.
     attempt: (String, i32),
+    /// The activity's fairness key.
     key: String,
     from: u64,
     to: u64,
 }
 
+/// What workers and clients have reported so far.
 #[derive(Default)]
 struct Seen {
-    /// Counts the moments.
+    /// The logical clock.
     now: u64,
+    /// The activity id and number of each attempt that a worker has received.
     given: BTreeSet<(String, i32)>,
     live: Vec<Span>,
     /// By activity: the result of the completion that was acknowledged.
@@ -33,6 +41,7 @@ struct Seen {
     is_rule_lifted: bool,
 }
 
+/// Collects and judges the attempts of one task queue with concurrency limits.
 pub(crate) struct Ledger {
     max_running: usize,
     max_running_per_key: Option<usize>,
@@ -55,15 +64,17 @@ impl Ledger {
         }
     }
 
+    /// Advances the logical clock, and returns a time that is later than all earlier ones.
     pub(crate) fn now(&self) -> u64 {
         let mut seen = lock(&self.seen);
         seen.now += 1;
         seen.now
     }
 
-    /// A worker has got an attempt.
+    /// Records that a worker has received an attempt, which must be new and not paused by the rule.
     pub(crate) fn given(&self, task: &Task) {
         coverage::met("limited-attempt");
+
         let mut seen = lock(&self.seen);
         let is_new = seen.given.insert((task.activity_id.clone(), task.attempt));
         ensure(is_new, Invariant::AttemptsEndOnce, || {
@@ -72,6 +83,7 @@ impl Ledger {
                 task.attempt, task.activity_id
             )
         });
+
         let is_ruled = task
             .activity_type
             .as_ref()
@@ -83,15 +95,16 @@ impl Ledger {
         );
     }
 
+    /// Allows attempts of the ruled type from now on. Call it before the request that lifts the rule.
     pub(crate) fn lift_rule(&self) {
         lock(&self.seen).is_rule_lifted = true;
     }
 
+    /// Records that an attempt was live between two logical times. This replaces its earlier span.
     pub(crate) fn was_live(&self, task: &Task, from: u64, to: u64) {
-        let (attempt, key) = (
-            (task.activity_id.clone(), task.attempt),
-            task.priority.clone().unwrap_or_default().fairness_key,
-        );
+        let attempt = (task.activity_id.clone(), task.attempt);
+        let key = task.priority.clone().unwrap_or_default().fairness_key;
+
         let live = &mut lock(&self.seen).live;
         live.retain(|span| span.attempt != attempt);
         live.push(Span {
@@ -102,7 +115,7 @@ impl Ledger {
         });
     }
 
-    /// A completion was acknowledged.
+    /// Records an acknowledged completion, of which an activity may have only one.
     pub(crate) fn completed(&self, activity_id: &str, result: Payloads) {
         let mut seen = lock(&self.seen);
         let earlier = seen.completed.insert(activity_id.into(), result);
@@ -112,7 +125,7 @@ impl Ledger {
         seen.check_outcome(activity_id);
     }
 
-    /// A client has got an outcome.
+    /// Records the outcome that a client has received.
     pub(crate) fn closed(&self, activity_id: &str, result: Option<&Payloads>) {
         let mut seen = lock(&self.seen);
         seen.closed.insert(activity_id.into(), result.cloned());
@@ -129,6 +142,7 @@ impl Ledger {
             .any(|span| seen.live_at(span.from).filter(holding).count() >= self.max_running)
     }
 
+    /// Checks the number of live attempts at the start of each span, which is where it can rise.
     pub(crate) fn check_limits(&self) {
         let seen = lock(&self.seen);
         for span in &seen.live {
@@ -153,6 +167,7 @@ impl Seen {
             .filter(move |span| (span.from..=span.to).contains(&moment))
     }
 
+    /// Once both are known, an activity's outcome must be the result of its acknowledged completion.
     fn check_outcome(&self, activity_id: &str) {
         if let (Some(acknowledged), Some(outcome)) = (
             self.completed.get(activity_id),

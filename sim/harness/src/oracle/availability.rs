@@ -1,5 +1,8 @@
 //! Liveness with a bound: while a healthy majority is connected, it serves, however long the fault lasts. And what a
 //! node says of its health agrees with what its clients experience.
+//!
+//! The evidence is how long the probe of each node has waited, and the timeline of faults. Injected delays of tasks are
+//! not counted. A node that a fault can be blamed on may stall, and so may all nodes while no majority is healthy.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,10 +15,10 @@ use crate::fault::recent;
 use crate::fault::timeline::{Period, Timeline};
 use crate::violation::{Invariant, ensure};
 
-/// A probe's step takes no longer, counted from when the last fault began or ended: 5 s for a failover, and a call that
-/// the fault has swallowed and a task that must time out.
+/// The longest that a probe's step may take, counted from when the last fault began or ended. It allows 5 s for a
+/// failover, and the rest for a call that the fault has swallowed and a task that must time out.
 pub const BOUND: Duration = Duration::from_secs(10);
-/// The bounds of kinds of faults that must cost less. With several of them the largest counts.
+/// Tighter bounds for the kinds of faults that must cost less, in ascending order. Of several, the largest applies.
 const BOUNDS: [(Duration, &[&str]); 2] = [
     // Nothing has to be detected: leaders and queues are handed over, or not touched.
     (
@@ -47,7 +50,7 @@ const BOUNDS: [(Duration, &[&str]); 2] = [
     ),
 ];
 /// Without faults, a task reaches a waiting poll within this time.
-const DISPATCH_WITHIN: Duration = Duration::from_millis(1_500);
+const DISPATCH_BOUND: Duration = Duration::from_millis(1_500);
 
 /// What the probe of a node has seen.
 #[derive(Clone, Debug, Default)]
@@ -64,7 +67,7 @@ pub struct Observation {
     pub content_since: Option<Duration>,
 }
 
-/// The bound for a step that began then, by the faults that the cluster may not have recovered from.
+/// Returns the bound for a step that began at this time, from the faults that the cluster may not have recovered from.
 fn bound_since(began: Duration) -> Duration {
     let has_only = |last: &usize| {
         !recent::any_since(began.saturating_sub(BOUND), |fault| {
@@ -78,51 +81,58 @@ fn bound_since(began: Duration) -> Duration {
         .map_or(BOUND, |last| BOUNDS[last].0)
 }
 
-/// Judges the probes of the cluster's members, each with its node's number. `pairs`: those on which the faults can be blamed, where two may fail.
+/// Judges the probes of the cluster's members, each with its node's number.
+///
+/// `pairs` are the pairs of nodes on which the faults can be blamed, in a cluster that tolerates two failures.
 pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observation)]) {
     let lasted = |since: Duration| undelayed(since.max(period.since)..trace::now());
     let is_late = |since: Duration| lasted(since) > bound_since(since);
     let stalled = Vec::from_iter(
         probes
             .iter()
-            .filter(|(_, seen)| seen.waits.is_some_and(|(_, since)| is_late(since))),
+            .filter(|(_, observation)| observation.waits.is_some_and(|(_, since)| is_late(since))),
     );
+
     if stalled.is_empty() {
         return;
     }
+
     let has_majority = period.faults.is_empty() || (probes.len() >= 3 && period.has_majority(8));
     let is_owed = has_majority || !pairs.is_empty();
     sometimes!(
         !is_owed,
         "excuse: a probe waits while more nodes fail than the replicas bear"
     );
-    ensure(
-        !is_owed
-            || matches!(stalled[..], [(node, _)] if period.blames(*node))
-            || pairs
-                .iter()
-                .any(|pair| stalled.iter().all(|(node, _)| pair.contains(node))),
-        Invariant::MajorityServes,
-        || {
-            format!(
-                "since {:?} the faults are {:?}, and these nodes wait beyond their bound: {stalled:?}",
-                period.since, period.faults
-            )
-        },
-    );
-    for (node, seen) in stalled.into_iter().filter(|_| !period.is_slow()) {
-        let waited = seen.waits.map_or(Duration::ZERO, |(_, since)| since);
+
+    let is_excused = !is_owed
+        || matches!(stalled[..], [(node, _)] if period.blames(*node))
+        || pairs
+            .iter()
+            .any(|pair| stalled.iter().all(|(node, _)| pair.contains(node)));
+    ensure(is_excused, Invariant::MajorityServes, || {
+        format!(
+            "since {:?} the faults are {:?}, and these nodes wait beyond their bound: {stalled:?}",
+            period.since, period.faults
+        )
+    });
+
+    // A node that has served nothing for so long must not report that it is healthy.
+    for (node, observation) in stalled.into_iter().filter(|_| !period.is_slow()) {
+        let waited = observation.waits.map_or(Duration::ZERO, |(_, since)| since);
         let claims =
             |since: Option<Duration>| since.is_some_and(|since| lasted(since.max(waited)) > BOUND);
+
         // If every shard has its majority, the fault is the node's own. Otherwise the probe may wait for a lost shard,
         // which must not take the node out of the load balancer.
-        let is_wrongly_ready = is_owed && claims(seen.ready_since);
+        let is_wrongly_ready = is_owed && claims(observation.ready_since);
         ensure(
-            !is_wrongly_ready && !claims(seen.all_shards_since) && !claims(seen.content_since),
+            !is_wrongly_ready
+                && !claims(observation.all_shards_since)
+                && !claims(observation.content_since),
             Invariant::HealthIsTrue,
             || {
                 format!(
-                    "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {seen:?}",
+                    "under {:?} node {node} serves nothing for {BOUND:?} and reports no problem: {observation:?}",
                     period.faults
                 )
             },
@@ -130,12 +140,13 @@ pub fn check(period: &Period, pairs: &[[usize; 2]], probes: &[(usize, Observatio
     }
 }
 
-/// A poll came back empty although it had waited during all of `span`, when there was a task for it.
+/// Judges a poll that came back empty although a task was there for it during all of `span`. Only a recent fault
+/// excuses that.
 pub fn check_dispatch(timeline: &Timeline, workflow_id: &str, span: &Range<Duration>) {
     let period = timeline.now();
     let is_calm = period.faults.is_empty() && period.since + BOUND < span.start;
     ensure(
-        !is_calm || undelayed(span.clone()) < DISPATCH_WITHIN,
+        !is_calm || undelayed(span.clone()) < DISPATCH_BOUND,
         Invariant::PromptDispatch,
         || {
             format!(

@@ -1,56 +1,56 @@
 //! Chains of runs: what retries and cron schedules begin comes in order, not early, and no more often than it may.
-
-use std::collections::BTreeMap;
+//!
+//! The evidence is the final histories. A run that a reset has made is not judged, since its start is a copy.
 
 use mainstay_api::temporal::enums::v1::{
     ContinueAsNewInitiator as Initiator, EventType, WorkflowExecutionStatus as Status,
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::WorkflowExecutionStartedEventAttributes as Started;
-use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
 use super::Run;
 use crate::conventions::TRIES_OF_A_RUN;
 use crate::ledger::Ledger;
 use crate::violation::{Invariant, ensure};
 
-/// Holds each run against the one that it follows.
+/// Compares each run with its predecessor.
 ///
 /// # Panics
 /// If it does not follow as the policy or schedule says.
 pub fn check(ledger: &Ledger, runs: &[Run]) {
     let updated = ledger.promises().updated.clone();
-    let by_id: BTreeMap<&str, &Run> = runs
-        .iter()
-        .map(|run| (run.execution.run_id.as_str(), run))
-        .collect();
+    let by_id = Run::by_id(runs);
+
     for run in runs.iter().filter(|run| run.reset.is_none()) {
-        let Some(started) = started(run) else {
+        let Some(started) = run.started() else {
             continue;
         };
-        // An update that is rejected hurries a run, too, and leaves nothing.
+
+        // A rejected update also ends the backoff, and leaves no event.
         if !updated.contains(&run.execution.workflow_id) {
-            backoff(run, started);
+            check_backoff(run, started);
         }
-        let Some(before) = by_id.get(started.continued_execution_run_id.as_str()) else {
+
+        let Some(predecessor) = by_id.get(started.continued_execution_run_id.as_str()) else {
             continue;
         };
         must(
-            before.fate.successor.as_deref() == Some(run.execution.run_id.as_str())
-                || was_reset(before, runs),
+            predecessor.fate.successor.as_deref() == Some(run.execution.run_id.as_str())
+                || was_reset(predecessor, runs),
             || {
                 format!(
                     "{:?} follows {:?}, which says {:?}",
-                    run.execution, before.execution, before.fate
+                    run.execution, predecessor.execution, predecessor.fate
                 )
             },
         );
+
         match started.initiator() {
-            Initiator::Retry => retry(run, started, before),
-            Initiator::CronSchedule => must(before.fate.status != Status::Terminated, || {
+            Initiator::Retry => check_retry(run, started, predecessor),
+            Initiator::CronSchedule => must(predecessor.fate.status != Status::Terminated, || {
                 format!(
                     "{:?} follows the terminated {:?}",
-                    run.execution, before.execution
+                    run.execution, predecessor.execution
                 )
             }),
             _ => {}
@@ -62,38 +62,24 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::ChainsFollowPolicies, detail);
 }
 
-fn started(run: &Run) -> Option<&Started> {
-    match run.events.first()?.attributes.as_ref()? {
-        Event::WorkflowExecutionStartedEventAttributes(it) => Some(it),
-        _ => None,
-    }
-}
-
-/// A run that was reset has ended another way than its copy.
+/// Whether a run is the base or the result of a reset. Such a run need not end as the one that it shares events with.
 fn was_reset(run: &Run, runs: &[Run]) -> bool {
-    run.reset.is_some()
-        || runs.iter().any(|other| {
-            other
-                .reset
-                .as_ref()
-                .is_some_and(|(base, _)| *base == run.execution.run_id)
-        })
+    run.reset.is_some() || run.is_base_of_reset(runs)
 }
 
-fn retry(run: &Run, started: &Started, before: &Run) {
+/// A retry follows a failure or a timeout, with the next attempt number, up to the policy's limit.
+fn check_retry(run: &Run, started: &Started, predecessor: &Run) {
     must(
-        matches!(before.fate.status, Status::Failed | Status::TimedOut),
+        matches!(predecessor.fate.status, Status::Failed | Status::TimedOut),
         || {
             format!(
                 "{:?} is another try of {:?}, which is {:?}",
-                run.execution, before.execution, before.fate
+                run.execution, predecessor.execution, predecessor.fate
             )
         },
     );
-    let last = before
-        .events
-        .first()
-        .map_or(0, |_| self::started(before).map_or(0, |it| it.attempt));
+
+    let last = predecessor.started().map_or(0, |started| started.attempt);
     must(
         started.attempt == last + 1 && started.attempt <= TRIES_OF_A_RUN,
         || {
@@ -107,7 +93,7 @@ fn retry(run: &Run, started: &Started, before: &Run) {
 
 /// The first task waits for the retry's pause or the schedule's time, unless a signal with a start, an update or a
 /// cancel request wants it sooner.
-fn backoff(run: &Run, started: &Started) {
+fn check_backoff(run: &Run, started: &Started) {
     let hurries = |event: &HistoryEvent| {
         use EventType as E;
         let kind = event.event_type();
@@ -121,6 +107,7 @@ fn backoff(run: &Run, started: &Started) {
     if run.events.iter().any(hurries) {
         return;
     }
+
     let nanos = |seconds: i64, nanos: i32| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     let pause = started
         .first_workflow_task_backoff
@@ -132,6 +119,7 @@ fn backoff(run: &Run, started: &Started) {
             .as_ref()
             .map_or(0, |time| nanos(time.seconds, time.nanos))
     };
+
     let first = run
         .events
         .iter()

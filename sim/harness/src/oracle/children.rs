@@ -1,8 +1,8 @@
 //! Children: each starts once, ends as its parent is told, and its parent's end does to it what the parent's policy
 //! says.
 //!
-//! A child knows its parent by run and initiated event. A parent that is reset leaves its children to themselves, and a
-//! run that begins by the reset knows only children of its own.
+//! The evidence is the final histories of both sides. A child knows its parent by run and initiated event. Resets are
+//! excused: a parent that is reset leaves its children to themselves, and the new run has only copies of their events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,42 +17,44 @@ use crate::conventions::text;
 use crate::violation::{Invariant, ensure};
 
 /// A parent's end reaches its children within this time after the last fault.
-const WITHIN: Duration = Duration::from_secs(30);
+const CLOSE_POLICY_BOUND: Duration = Duration::from_secs(30);
 
 /// What a parent's history says of a child.
 #[derive(Default)]
-struct Told {
+struct ChildInParent {
     workflow_id: String,
     policy: ParentClosePolicy,
+    /// The id of the child's first run, once the parent knows of its start.
     first_run: Option<String>,
     failed_to_start: bool,
+    /// The child's final status, and its result if it completed.
     end: Option<(Status, String)>,
 }
 
-/// Holds parents and children against each other; what a parent's end does, only if it is told when faults were over.
+/// Compares the histories of parents and children. Parent close policies are checked only with `quiet_since`, the time
+/// at which the last fault ended.
 ///
 /// # Panics
 /// If they differ.
 pub fn check(runs: &[Run], quiet_since: Option<Duration>) {
+    // The first runs of children, by their parent's run id and initiated event.
     let mut begun: BTreeMap<(String, i64), Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else {
+        let Some(started) = run.started() else {
             continue;
         };
-        let Some(parent) = it.parent_workflow_execution.as_ref() else {
+        let Some(parent) = started.parent_workflow_execution.as_ref() else {
             continue;
         };
-        if it.continued_execution_run_id.is_empty() && run.reset.is_none() {
+        if started.continued_execution_run_id.is_empty() && run.reset.is_none() {
             begun
-                .entry((parent.run_id.clone(), it.parent_initiated_event_id))
+                .entry((parent.run_id.clone(), started.parent_initiated_event_id))
                 .or_default()
                 .push(run);
         }
     }
-    let by_id: BTreeMap<&str, &Run> = runs
-        .iter()
-        .map(|run| (run.execution.run_id.as_str(), run))
-        .collect();
+
+    let by_id = Run::by_id(runs);
     for ((parent, initiated), children) in &begun {
         must(children.len() == 1, || {
             format!(
@@ -60,81 +62,93 @@ pub fn check(runs: &[Run], quiet_since: Option<Duration>) {
                 children.len()
             )
         });
-        let known = by_id
+
+        let is_known = by_id
             .get(parent.as_str())
-            .is_some_and(|parent| told(&parent.events).contains_key(initiated));
-        must(known, || {
+            .is_some_and(|parent| children_in(&parent.events).contains_key(initiated));
+        must(is_known, || {
             format!(
                 "{:?} has a parent {parent} that does not know it",
                 children[0].execution
             )
         });
     }
+
     for parent in runs {
-        for (initiated, told) in told(&parent.events) {
+        for (initiated, recorded) in children_in(&parent.events) {
             let child = begun
                 .get(&(parent.execution.run_id.clone(), initiated))
                 .map(|children| children[0]);
-            one(parent, initiated, &told, child, &by_id);
-            let reset = runs.iter().any(|run| {
-                run.reset
-                    .as_ref()
-                    .is_some_and(|(base, _)| *base == parent.execution.run_id)
-            });
-            if let (Some(child), Some(quiet_since), false) = (child, quiet_since, reset) {
-                policy(parent, &told, last(child, &by_id), quiet_since);
+            check_child(parent, initiated, &recorded, child, &by_id);
+
+            if let Some(child) = child
+                && let Some(quiet_since) = quiet_since
+                && !parent.is_base_of_reset(runs)
+            {
+                check_close_policy(parent, &recorded, last_of_chain(child, &by_id), quiet_since);
             }
         }
     }
 }
 
-/// The same after the loss of a majority: a parent may have forgotten a child, and found it again by another event. Here, the id of a child
-/// is that of one parent and one step.
+/// As [`check`], after the loss of a majority. A parent may have forgotten a child and found it again by another event,
+/// so children are identified by their workflow id, which belongs to one parent and one step.
 ///
-/// How a child ended is not compared: one whose shard has lost that ends once more, and perhaps otherwise. Lost children are not missed if their
-/// parent knows their end, or has brought it about by its own.
+/// How a child ended is not compared: if its shard has lost the end, it ends once more, and perhaps differently. A lost
+/// child is excused if its parent knows its end, or would have ended it by its close policy.
 ///
 /// # Panics
 /// If they differ.
-pub fn check_recovered(runs: &[Run], left: &Remembered) {
+pub fn check_recovered(runs: &[Run], remembered: &Remembered) {
     let mut begun: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
-        let Some(Event::WorkflowExecutionStartedEventAttributes(it)) = first(run) else {
+        let Some(started) = run.started() else {
             continue;
         };
-        let is_first = it.continued_execution_run_id.is_empty() && run.reset.is_none();
-        if is_first && it.parent_workflow_execution.is_some() {
+        let is_first = started.continued_execution_run_id.is_empty() && run.reset.is_none();
+        if is_first && started.parent_workflow_execution.is_some() {
             begun
                 .entry(&run.execution.workflow_id)
                 .or_default()
                 .push(run);
         }
     }
+
     for (workflow_id, children) in &begun {
         must(children.len() == 1, || {
             format!("{workflow_id} began {} times", children.len())
         });
     }
+
     for parent in runs {
-        for (initiated, told) in told(&parent.events) {
-            let found = begun
-                .get(told.workflow_id.as_str())
+        for (initiated, recorded) in children_in(&parent.events) {
+            let first_run_id = begun
+                .get(recorded.workflow_id.as_str())
                 .map(|children| &children[0].execution.run_id);
             let what = || format!("event {initiated} of {:?}", parent.execution);
-            must(!told.failed_to_start || found.is_none(), || {
+            must(!recorded.failed_to_start || first_run_id.is_none(), || {
                 format!("{} failed, and began a child", what())
             });
-            let Some(first) = told.first_run.as_ref().filter(|_| parent.reset.is_none()) else {
+
+            let Some(first) = recorded
+                .first_run
+                .as_ref()
+                .filter(|_| parent.reset.is_none())
+            else {
                 continue;
             };
-            let has_ended = told.end.is_some() || left.ended.contains(&told.workflow_id);
-            let is_over = has_ended || told.policy != ParentClosePolicy::Abandon;
-            must(found == Some(first) || (found.is_none() && is_over), || {
-                format!(
-                    "{} is told to have begun {first}, and began {found:?}",
-                    what()
-                )
-            });
+            let has_ended =
+                recorded.end.is_some() || remembered.ended.contains(&recorded.workflow_id);
+            let is_over = has_ended || recorded.policy != ParentClosePolicy::Abandon;
+            must(
+                first_run_id == Some(first) || (first_run_id.is_none() && is_over),
+                || {
+                    format!(
+                        "{} is told to have begun {first}, and began {first_run_id:?}",
+                        what()
+                    )
+                },
+            );
         }
     }
 }
@@ -143,13 +157,8 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::ChildrenFollowParents, detail);
 }
 
-fn first(run: &Run) -> Option<&Event> {
-    run.events.first()?.attributes.as_ref()
-}
-
-/// The last run of a chain.
-fn last<'a>(run: &'a Run, by_id: &BTreeMap<&str, &'a Run>) -> &'a Run {
-    let mut run = run;
+/// Follows a run's successors to the last run of its chain.
+fn last_of_chain<'a>(mut run: &'a Run, by_id: &BTreeMap<&str, &'a Run>) -> &'a Run {
     while let Some(next) = run
         .fate
         .successor
@@ -161,32 +170,36 @@ fn last<'a>(run: &'a Run, by_id: &BTreeMap<&str, &'a Run>) -> &'a Run {
     run
 }
 
-fn one(
+/// Compares what a parent has recorded of a child's start and end with the child's own history.
+fn check_child(
     parent: &Run,
     initiated: i64,
-    told: &Told,
+    recorded: &ChildInParent,
     child: Option<&Run>,
     by_id: &BTreeMap<&str, &Run>,
 ) {
     let what = || format!("event {initiated} of {:?}", parent.execution);
-    if told.failed_to_start {
+    if recorded.failed_to_start {
         must(child.is_none(), || {
             format!("{} is told to have failed and began a child", what())
         });
     }
-    // A parent that was reset copies what another run initiated.
-    let own = parent.reset.is_none();
-    if let (Some(run_id), true) = (&told.first_run, own) {
-        let found = child.map(|child| child.execution.run_id.as_str());
-        must(found == Some(run_id), || {
+
+    // A run that a reset has made has copies of what another run initiated.
+    if let Some(run_id) = &recorded.first_run
+        && parent.reset.is_none()
+    {
+        let first_run_id = child.map(|child| child.execution.run_id.as_str());
+        must(first_run_id == Some(run_id), || {
             format!(
-                "{} is told to have begun {run_id}, and began {found:?}",
+                "{} is told to have begun {run_id}, and began {first_run_id:?}",
                 what()
             )
         });
     }
-    if let (Some((status, result)), Some(child)) = (&told.end, child) {
-        let last = last(child, by_id);
+
+    if let (Some((status, result)), Some(child)) = (&recorded.end, child) {
+        let last = last_of_chain(child, by_id);
         must(last.fate.status == *status, || {
             format!(
                 "{} is told to have ended as {status:?}, and is {:?}",
@@ -195,18 +208,18 @@ fn one(
             )
         });
         if *status == Status::Completed {
-            let own = match last
+            let actual = match last
                 .events
                 .last()
                 .and_then(|event| event.attributes.as_ref())
             {
-                Some(Event::WorkflowExecutionCompletedEventAttributes(it)) => {
-                    text(it.result.as_ref())
+                Some(Event::WorkflowExecutionCompletedEventAttributes(attributes)) => {
+                    text(attributes.result.as_ref())
                 }
                 _ => String::new(),
             };
-            must(own == *result, || {
-                format!("{} is told the result {result} of {own}", what())
+            must(actual == *result, || {
+                format!("{} is told the result {result} of {actual}", what())
             });
         }
     }
@@ -218,24 +231,26 @@ fn time(event: &HistoryEvent) -> i64 {
     })
 }
 
-/// A child that outlived its parent for long, once faults were over, was not told of its end.
-fn policy(parent: &Run, told: &Told, child: &Run, quiet_since: Duration) {
+/// A child that its parent's end must terminate or cancel does not outlive the parent and the last fault for long.
+fn check_close_policy(parent: &Run, recorded: &ChildInParent, child: &Run, quiet_since: Duration) {
     let close = |run: &Run| run.events.last().map_or(0, time);
     let must_end = matches!(
-        told.policy,
+        recorded.policy,
         ParentClosePolicy::Terminate | ParentClosePolicy::RequestCancel
     );
-    if must_end && told.end.is_none() {
-        let latest = server_time::latest(close(parent)).max(quiet_since) + WITHIN;
-        // Who was asked to cancel ends when its workers see to it, and those may forget their tasks.
-        let asked = told.policy == ParentClosePolicy::RequestCancel
+    if must_end && recorded.end.is_none() {
+        let latest = server_time::latest(close(parent)).max(quiet_since) + CLOSE_POLICY_BOUND;
+        // A canceled child ends only when its workers react, and those may forget their tasks. So the request is
+        // enough.
+        let is_cancel_requested = recorded.policy == ParentClosePolicy::RequestCancel
             && child.events.iter().any(|event| {
                 is_cancel_request(event) && server_time::earliest(time(event)) <= latest
             });
+
         must(
-            asked || server_time::earliest(close(child)) <= latest,
+            is_cancel_requested || server_time::earliest(close(child)) <= latest,
             || {
-                let policy = told.policy;
+                let policy = recorded.policy;
                 format!(
                     "{:?} went on after the end of {:?}, against {policy:?}",
                     child.execution, parent.execution
@@ -252,58 +267,76 @@ fn is_cancel_request(event: &HistoryEvent) -> bool {
     )
 }
 
-fn told(events: &[HistoryEvent]) -> BTreeMap<i64, Told> {
-    let mut children: BTreeMap<i64, Told> = BTreeMap::new();
+/// Returns what a parent's history says of its children, by their initiated events.
+fn children_in(events: &[HistoryEvent]) -> BTreeMap<i64, ChildInParent> {
+    let mut children: BTreeMap<i64, ChildInParent> = BTreeMap::new();
     let run_id =
         |execution: &Option<WorkflowExecution>| execution.clone().unwrap_or_default().run_id;
+
     for event in events {
-        let mut over = |initiated: i64, status, result| {
+        let mut record_end = |initiated: i64, status, result| {
             let child = children.entry(initiated).or_default();
             must(child.end.is_none(), || {
                 format!("child {} ended twice", child.workflow_id)
             });
             child.end = Some((status, result));
         };
+
         match event.attributes.as_ref() {
-            Some(Event::StartChildWorkflowExecutionInitiatedEventAttributes(it)) => {
-                let (workflow_id, policy) = (it.workflow_id.clone(), it.parent_close_policy());
+            Some(Event::StartChildWorkflowExecutionInitiatedEventAttributes(attributes)) => {
+                let workflow_id = attributes.workflow_id.clone();
+                let policy = attributes.parent_close_policy();
                 children.insert(
                     event.event_id,
-                    Told {
+                    ChildInParent {
                         workflow_id,
                         policy,
-                        ..Told::default()
+                        ..ChildInParent::default()
                     },
                 );
             }
-            Some(Event::StartChildWorkflowExecutionFailedEventAttributes(it)) => {
+            Some(Event::StartChildWorkflowExecutionFailedEventAttributes(attributes)) => {
                 children
-                    .entry(it.initiated_event_id)
+                    .entry(attributes.initiated_event_id)
                     .or_default()
                     .failed_to_start = true;
             }
-            Some(Event::ChildWorkflowExecutionStartedEventAttributes(it)) => {
-                children.entry(it.initiated_event_id).or_default().first_run =
-                    Some(run_id(&it.workflow_execution));
+            Some(Event::ChildWorkflowExecutionStartedEventAttributes(attributes)) => {
+                children
+                    .entry(attributes.initiated_event_id)
+                    .or_default()
+                    .first_run = Some(run_id(&attributes.workflow_execution));
             }
-            Some(Event::ChildWorkflowExecutionCompletedEventAttributes(it)) => {
-                over(
-                    it.initiated_event_id,
+            Some(Event::ChildWorkflowExecutionCompletedEventAttributes(attributes)) => {
+                record_end(
+                    attributes.initiated_event_id,
                     Status::Completed,
-                    text(it.result.as_ref()),
+                    text(attributes.result.as_ref()),
                 );
             }
-            Some(Event::ChildWorkflowExecutionFailedEventAttributes(it)) => {
-                over(it.initiated_event_id, Status::Failed, String::new());
+            Some(Event::ChildWorkflowExecutionFailedEventAttributes(attributes)) => {
+                record_end(attributes.initiated_event_id, Status::Failed, String::new());
             }
-            Some(Event::ChildWorkflowExecutionCanceledEventAttributes(it)) => {
-                over(it.initiated_event_id, Status::Canceled, String::new());
+            Some(Event::ChildWorkflowExecutionCanceledEventAttributes(attributes)) => {
+                record_end(
+                    attributes.initiated_event_id,
+                    Status::Canceled,
+                    String::new(),
+                );
             }
-            Some(Event::ChildWorkflowExecutionTimedOutEventAttributes(it)) => {
-                over(it.initiated_event_id, Status::TimedOut, String::new());
+            Some(Event::ChildWorkflowExecutionTimedOutEventAttributes(attributes)) => {
+                record_end(
+                    attributes.initiated_event_id,
+                    Status::TimedOut,
+                    String::new(),
+                );
             }
-            Some(Event::ChildWorkflowExecutionTerminatedEventAttributes(it)) => {
-                over(it.initiated_event_id, Status::Terminated, String::new());
+            Some(Event::ChildWorkflowExecutionTerminatedEventAttributes(attributes)) => {
+                record_end(
+                    attributes.initiated_event_id,
+                    Status::Terminated,
+                    String::new(),
+                );
             }
             _ => {}
         }

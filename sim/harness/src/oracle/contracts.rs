@@ -1,6 +1,9 @@
-//! Contracts at inner boundaries, checked with what no node knows: what was really delivered, and how far each group has come.
+//! Contracts at inner boundaries, checked with what no node knows: what was really delivered, and how far each group
+//! has come.
 //!
-//! A mistake is found where it is made, without the second coincidence that its harm may need.
+//! An outbox acknowledges only messages that were delivered, and a read sees every entry that any node had applied when
+//! it began. The evidence is the [`Fact`]s that production code reports. So a mistake is found where it is made,
+//! without the second coincidence that its harm may need. The only excuse is a loss that the simulator has planted.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,18 +18,21 @@ use crate::fault::{delays, outbox_mistakes};
 use crate::observations;
 use crate::violation::{Invariant, violated};
 
+/// What the watched nodes have reported so far.
 #[derive(Default)]
 struct Facts {
+    /// The machines of the watched nodes. A node's number is its index here.
     machines: Vec<NodeId>,
     /// When an entry of a group was first applied, anywhere.
     applied: BTreeMap<(u32, u64), Duration>,
+    /// The source slot and sequence number of each message that was delivered.
     delivered: BTreeSet<(u16, u64)>,
-    /// Kept for [`check`], since a node would take a panic in apply for a bug of the engine.
+    /// The first breach. It waits for [`check`], since a node would take a panic in apply for a bug of the engine.
     breach: Option<String>,
     listeners: Vec<Listener>,
 }
 
-/// Is told each fact with the number of its node. It runs inside production code, so it must not panic.
+/// Gets each fact with the number of its node. It runs inside production code, so it must not panic.
 type Listener = Box<dyn FnMut(usize, Fact<'_>)>;
 
 thread_local! {
@@ -39,15 +45,18 @@ pub fn begin(machines: Vec<NodeId>) {
         machines,
         ..Facts::default()
     });
+
     mark::observe_facts(Some(|fact| {
         FACTS.with_borrow_mut(|facts| {
             let Some(node) = facts.machines.iter().position(|id| *id == marks::machine()) else {
                 return;
             };
+
             delays::charge_apply(node, &fact);
             for listener in &mut facts.listeners {
                 listener(node, fact);
             }
+
             if !facts.admits(node, fact) {
                 facts.breach.get_or_insert_with(|| {
                     format!("at {:?} node {node} is wrong: {fact:?}", trace::now())
@@ -57,20 +66,20 @@ pub fn begin(machines: Vec<NodeId>) {
     }));
 }
 
-/// Tells another oracle the facts of the watched nodes from now on. The listener must not call into this module.
+/// Passes the facts of the watched nodes to another oracle from now on. The listener must not call into this module.
 pub fn listen(listener: impl FnMut(usize, Fact<'_>) + 'static) {
     FACTS.with_borrow_mut(|facts| facts.listeners.push(Box::new(listener)));
 }
 
 impl Facts {
+    /// Records a fact, and returns whether it keeps the contracts.
     fn admits(&mut self, node: usize, fact: Fact<'_>) -> bool {
         match fact {
             Fact::Clock { ns } => server_time::note(node, ns),
             Fact::Applied { group, index } => {
-                _ = self
-                    .applied
+                self.applied
                     .entry((group, index))
-                    .or_insert_with(trace::now)
+                    .or_insert_with(trace::now);
             }
             Fact::Delivered { slot, sequence } => _ = self.delivered.insert((slot, sequence)),
             Fact::Called { service, body } => observations::count_peer_call(service, body),
@@ -87,8 +96,10 @@ impl Facts {
                 index,
                 waited,
             } => {
-                // The node's clock drifts.
+                // The node has measured the wait with its own clock, which drifts.
                 let began = trace::now().saturating_sub(waited + waited / 1_000);
+
+                // No later entry than the one that was read may have been applied before the read began.
                 return self
                     .applied
                     .range((group, index.saturating_add(1))..(group + 1, 0))
@@ -111,6 +122,8 @@ pub fn last_applied(group: u32) -> Option<u64> {
     })
 }
 
+/// Reports the first breach of a contract since the last call.
+///
 /// # Panics
 /// If a contract was broken.
 pub fn check() {

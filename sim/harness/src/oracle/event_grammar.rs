@@ -1,9 +1,10 @@
 //! What every finished history looks like, whatever the workflow did.
 //!
 //! Ids count up without a gap, time does not go back, every event follows from the event that it names, nothing ends
-//! twice, and nothing fires early. What came while a worker held a task is written after the task's end, with the time
-//! when it came; so is an activity's start, which is written with its end. Only of the other events does the order tell
-//! the time.
+//! twice, and nothing fires early. The evidence is the history alone.
+//!
+//! Buffered events are excused from the order of times. What came while a worker held a task is written after the
+//! task's end, with the time when it came. So is an activity's start, which is written with its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::history::v1::history_event::Attributes as Event;
 
-/// Nanoseconds of a message's time or span.
+/// Converts a protobuf timestamp or duration to nanoseconds.
 fn nanos(seconds: i64, nanos: i32) -> i64 {
     seconds
         .saturating_mul(1_000_000_000)
@@ -25,8 +26,8 @@ fn time(event: &HistoryEvent) -> i64 {
         .map_or(0, |time| nanos(time.seconds, time.nanos))
 }
 
-/// Whether such an event may have come while a worker held a task.
-fn comes_at_any_time(kind: EventType) -> bool {
+/// Whether an event of this type may be buffered, so that its position does not tell its time.
+fn may_be_buffered(kind: EventType) -> bool {
     matches!(
         kind,
         EventType::ActivityTaskStarted
@@ -63,7 +64,7 @@ fn comes_at_any_time(kind: EventType) -> bool {
     )
 }
 
-/// The request of a task that a reset began, to end it at once.
+/// The request id of a task that a reset starts only to fail it at once.
 const NO_REQUEST: &str = "emptyUuid";
 
 /// Checks a closed run's history.
@@ -76,33 +77,38 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
         if event.event_id != expected {
             return Err(format!("event {expected} has id {}", event.event_id));
         }
-        if !comes_at_any_time(event.event_type()) {
+
+        if !may_be_buffered(event.event_type()) {
             if time(event) < walk.now {
                 return Err(format!("event {expected} is earlier than one before"));
             }
             walk.now = time(event);
         }
+
         if walk.closed {
             return Err(format!(
                 "event {expected} ({:?}) comes after the end",
                 event.event_type()
             ));
         }
-        walk.at = time(event);
+
+        walk.event_time = time(event);
         // An id is free when its holder ends, which may be written after the commands of a task that was running then.
         if event.event_type() == EventType::WorkflowTaskScheduled
-            || walk.at > walk.completed_at
+            || walk.event_time > walk.completed_at
             || expected == events.len() as i64
         {
             walk.check_ids()
                 .map_err(|offence| format!("before event {expected}: {offence}"))?;
         }
+
         if event.event_type() == EventType::WorkflowTaskCompleted {
-            walk.completed_at = walk.at;
+            walk.completed_at = walk.event_time;
         }
         walk.take(event)
             .map_err(|offence| format!("event {expected} ({:?}): {offence}", event.event_type()))?;
     }
+
     if walk.closed {
         Ok(())
     } else {
@@ -110,17 +116,19 @@ pub fn check(events: &[HistoryEvent]) -> Result<(), String> {
     }
 }
 
+/// The state of a run after the events that have been read so far.
 #[derive(Default)]
 struct Walk<'a> {
-    /// Time of the last event whose place tells its time.
+    /// The time of the last event that cannot have been buffered.
     now: i64,
-    /// Time of the event at hand.
-    at: i64,
+    /// The time of the current event.
+    event_time: i64,
     /// Time of the last completion of a workflow task.
     completed_at: i64,
     closed: bool,
+    /// The events so far, by id.
     events: BTreeMap<i64, &'a HistoryEvent>,
-    /// Scheduled events of activities that are not over, with their activity ids.
+    /// The scheduled events of open activities, with their activity ids.
     activities: BTreeMap<i64, &'a str>,
     started_activities: BTreeSet<i64>,
     /// Open timers, by the event that began them: their id, and when they are due.
@@ -142,6 +150,7 @@ fn expect(holds: bool, offence: &str) -> Result<(), String> {
 }
 
 impl<'a> Walk<'a> {
+    /// Checks that no two open timers, and no two open activities, share an id.
     fn check_ids(&self) -> Result<(), String> {
         let timers: BTreeSet<&str> = self.timers.values().map(|(id, _)| *id).collect();
         expect(
@@ -154,6 +163,7 @@ impl<'a> Walk<'a> {
         )
     }
 
+    /// Checks the next event against the state, and applies it.
     fn take(&mut self, event: &'a HistoryEvent) -> Result<(), String> {
         let id = event.event_id;
         let attributes = event.attributes.as_ref().ok_or("no attributes")?;
@@ -169,17 +179,17 @@ impl<'a> Walk<'a> {
             Event::TimerStartedEventAttributes(_)
             | Event::TimerFiredEventAttributes(_)
             | Event::TimerCanceledEventAttributes(_) => self.timer(id, attributes),
-            Event::WorkflowExecutionCompletedEventAttributes(it) => {
-                self.close(it.workflow_task_completed_event_id)
+            Event::WorkflowExecutionCompletedEventAttributes(fields) => {
+                self.close(fields.workflow_task_completed_event_id)
             }
-            Event::WorkflowExecutionFailedEventAttributes(it) => {
-                self.close(it.workflow_task_completed_event_id)
+            Event::WorkflowExecutionFailedEventAttributes(fields) => {
+                self.close(fields.workflow_task_completed_event_id)
             }
-            Event::WorkflowExecutionCanceledEventAttributes(it) => {
-                self.close(it.workflow_task_completed_event_id)
+            Event::WorkflowExecutionCanceledEventAttributes(fields) => {
+                self.close(fields.workflow_task_completed_event_id)
             }
-            Event::WorkflowExecutionContinuedAsNewEventAttributes(it) => {
-                self.close(it.workflow_task_completed_event_id)
+            Event::WorkflowExecutionContinuedAsNewEventAttributes(fields) => {
+                self.close(fields.workflow_task_completed_event_id)
             }
             Event::WorkflowExecutionTerminatedEventAttributes(_)
             | Event::WorkflowExecutionTimedOutEventAttributes(_) => {
@@ -187,18 +197,18 @@ impl<'a> Walk<'a> {
                 Ok(())
             }
             Event::WorkflowExecutionPausedEventAttributes(_) => expect(
-                self.paused.replace(self.at).is_none(),
+                self.paused.replace(self.event_time).is_none(),
                 "it is paused already",
             ),
             Event::WorkflowExecutionUnpausedEventAttributes(_) => {
                 expect(self.paused.take().is_some(), "it is not paused")
             }
-            Event::MarkerRecordedEventAttributes(it) => self.is(
-                it.workflow_task_completed_event_id,
+            Event::MarkerRecordedEventAttributes(fields) => self.expect_type(
+                fields.workflow_task_completed_event_id,
                 EventType::WorkflowTaskCompleted,
             ),
-            Event::WorkflowPropertiesModifiedEventAttributes(it) => self.is(
-                it.workflow_task_completed_event_id,
+            Event::WorkflowPropertiesModifiedEventAttributes(fields) => self.expect_type(
+                fields.workflow_task_completed_event_id,
                 EventType::WorkflowTaskCompleted,
             ),
             Event::WorkflowExecutionUpdateAcceptedEventAttributes(_)
@@ -209,6 +219,7 @@ impl<'a> Walk<'a> {
                 .activity(id, attributes)
                 .and_then(|()| self.other_workflow(id, attributes)),
         }?;
+
         self.events.insert(id, event);
         expect(
             id == 1 || self.events.contains_key(&1),
@@ -216,113 +227,122 @@ impl<'a> Walk<'a> {
         )
     }
 
-    /// The workflow ends by a command.
+    /// Closes the run by a command of the task whose completion is the event `completed`.
     fn close(&mut self, completed: i64) -> Result<(), String> {
         self.closed = true;
-        self.is(completed, EventType::WorkflowTaskCompleted)
+        self.expect_type(completed, EventType::WorkflowTaskCompleted)
     }
 
-    fn is(&self, id: i64, kind: EventType) -> Result<(), String> {
-        let found = self.events.get(&id).map(|event| event.event_type());
+    /// Checks that an earlier event has this type.
+    fn expect_type(&self, id: i64, kind: EventType) -> Result<(), String> {
+        let actual = self.events.get(&id).map(|event| event.event_type());
         expect(
-            found == Some(kind),
-            &format!("names event {id} as {kind:?}, which is {found:?}"),
+            actual == Some(kind),
+            &format!("names event {id} as {kind:?}, which is {actual:?}"),
         )
     }
 
+    /// Takes an event of a workflow task. At most one task is pending at a time.
     fn task(&mut self, id: i64, attributes: &Event) -> Result<(), String> {
-        let over = |walk: &mut Self, scheduled, started| {
+        let end = |walk: &mut Self, scheduled, started| {
             let pending = walk.task.take();
             expect(
                 pending == Some((scheduled, started)),
                 &format!("ends a task while {pending:?} is pending"),
             )
         };
+
         match attributes {
             Event::WorkflowTaskScheduledEventAttributes(_) => {
                 expect(self.task.is_none(), "a task is pending already")?;
                 self.task = Some((id, None));
                 Ok(())
             }
-            Event::WorkflowTaskStartedEventAttributes(it) => {
+            Event::WorkflowTaskStartedEventAttributes(fields) => {
                 expect(
-                    self.task == Some((it.scheduled_event_id, None)),
+                    self.task == Some((fields.scheduled_event_id, None)),
                     "no such task waits",
                 )?;
                 // What a worker held when the workflow was paused may be written later.
-                let by_reset = it.request_id == NO_REQUEST;
+                let by_reset = fields.request_id == NO_REQUEST;
                 expect(
-                    by_reset || self.paused.is_none_or(|since| self.at <= since),
+                    by_reset || self.paused.is_none_or(|since| self.event_time <= since),
                     "the workflow is paused",
                 )?;
-                self.task = Some((it.scheduled_event_id, Some(id)));
+                self.task = Some((fields.scheduled_event_id, Some(id)));
                 Ok(())
             }
-            Event::WorkflowTaskCompletedEventAttributes(it) => {
-                over(self, it.scheduled_event_id, Some(it.started_event_id))
-            }
-            // One that nobody had started ends when the workflow is paused.
-            Event::WorkflowTaskFailedEventAttributes(it) => over(
+            Event::WorkflowTaskCompletedEventAttributes(fields) => end(
                 self,
-                it.scheduled_event_id,
-                (it.started_event_id != 0).then_some(it.started_event_id),
+                fields.scheduled_event_id,
+                Some(fields.started_event_id),
             ),
-            Event::WorkflowTaskTimedOutEventAttributes(it) => over(
+            // A task that no worker has started fails when the workflow is paused.
+            Event::WorkflowTaskFailedEventAttributes(fields) => end(
                 self,
-                it.scheduled_event_id,
-                (it.started_event_id != 0).then_some(it.started_event_id),
+                fields.scheduled_event_id,
+                (fields.started_event_id != 0).then_some(fields.started_event_id),
+            ),
+            Event::WorkflowTaskTimedOutEventAttributes(fields) => end(
+                self,
+                fields.scheduled_event_id,
+                (fields.started_event_id != 0).then_some(fields.started_event_id),
             ),
             _ => Ok(()),
         }
     }
 
+    /// Takes an event of a timer.
     fn timer(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
         match attributes {
-            Event::TimerStartedEventAttributes(it) => {
-                self.is(
-                    it.workflow_task_completed_event_id,
+            Event::TimerStartedEventAttributes(fields) => {
+                self.expect_type(
+                    fields.workflow_task_completed_event_id,
                     EventType::WorkflowTaskCompleted,
                 )?;
-                let span = it
+                let span = fields
                     .start_to_fire_timeout
                     .as_ref()
                     .map_or(0, |span| nanos(span.seconds, span.nanos));
                 self.timers
-                    .insert(id, (&it.timer_id, self.at.saturating_add(span)));
+                    .insert(id, (&fields.timer_id, self.event_time.saturating_add(span)));
                 Ok(())
             }
-            Event::TimerFiredEventAttributes(it) => {
+            Event::TimerFiredEventAttributes(fields) => {
                 let (timer_id, due) = self
                     .timers
-                    .remove(&it.started_event_id)
+                    .remove(&fields.started_event_id)
                     .ok_or("no such timer is open")?;
                 expect(
-                    timer_id == it.timer_id,
+                    timer_id == fields.timer_id,
                     "it names another event as its start",
                 )?;
                 expect(
-                    self.at >= due,
-                    &format!("it fires {} ns early", due - self.at),
+                    self.event_time >= due,
+                    &format!("it fires {} ns early", due - self.event_time),
                 )
             }
-            Event::TimerCanceledEventAttributes(it) => expect(
+            Event::TimerCanceledEventAttributes(fields) => expect(
                 self.timers
-                    .remove(&it.started_event_id)
-                    .is_some_and(|(id, _)| id == it.timer_id),
+                    .remove(&fields.started_event_id)
+                    .is_some_and(|(id, _)| id == fields.timer_id),
                 "no such timer is open",
             ),
             _ => Ok(()),
         }
     }
 
+    /// Takes an event of an update.
     fn update(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
         match attributes {
-            Event::WorkflowExecutionUpdateAcceptedEventAttributes(it) => {
-                let old = self.updates.insert(&it.protocol_instance_id, (id, false));
+            Event::WorkflowExecutionUpdateAcceptedEventAttributes(fields) => {
+                let old = self
+                    .updates
+                    .insert(&fields.protocol_instance_id, (id, false));
                 expect(old.is_none(), "it was accepted before")
             }
-            Event::WorkflowExecutionUpdateCompletedEventAttributes(it) => {
-                let name = it
+            Event::WorkflowExecutionUpdateCompletedEventAttributes(fields) => {
+                let name = fields
                     .meta
                     .as_ref()
                     .map(|meta| meta.update_id.as_str())
@@ -332,7 +352,7 @@ impl<'a> Walk<'a> {
                     .get_mut(name)
                     .ok_or("no such update was accepted")?;
                 expect(
-                    *accepted == it.accepted_event_id,
+                    *accepted == fields.accepted_event_id,
                     "it names another event as its acceptance",
                 )?;
                 expect(
@@ -344,9 +364,9 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Children, and requests to other workflows.
+    /// Takes an event of a child, or of a request to another workflow. It ignores all others.
     fn other_workflow(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
-        let mut over = |initiated: i64, started: i64| {
+        let mut end = |initiated: i64, started: i64| {
             let known = self.children.remove(&initiated);
             expect(
                 known == Some(Some(started)),
@@ -355,128 +375,135 @@ impl<'a> Walk<'a> {
         };
         let mut answered =
             |initiated: i64| expect(self.externals.remove(&initiated), "no such request is open");
+
         match attributes {
-            Event::StartChildWorkflowExecutionInitiatedEventAttributes(it) => {
+            Event::StartChildWorkflowExecutionInitiatedEventAttributes(fields) => {
                 self.children.insert(id, None);
-                self.is(
-                    it.workflow_task_completed_event_id,
+                self.expect_type(
+                    fields.workflow_task_completed_event_id,
                     EventType::WorkflowTaskCompleted,
                 )
             }
-            Event::StartChildWorkflowExecutionFailedEventAttributes(it) => expect(
-                self.children.remove(&it.initiated_event_id) == Some(None),
+            Event::StartChildWorkflowExecutionFailedEventAttributes(fields) => expect(
+                self.children.remove(&fields.initiated_event_id) == Some(None),
                 "no such child waits for its start",
             ),
-            Event::ChildWorkflowExecutionStartedEventAttributes(it) => {
-                let old = self.children.insert(it.initiated_event_id, Some(id));
+            Event::ChildWorkflowExecutionStartedEventAttributes(fields) => {
+                let old = self.children.insert(fields.initiated_event_id, Some(id));
                 expect(old == Some(None), "no such child waits for its start")
             }
-            Event::ChildWorkflowExecutionCompletedEventAttributes(it) => {
-                over(it.initiated_event_id, it.started_event_id)
+            Event::ChildWorkflowExecutionCompletedEventAttributes(fields) => {
+                end(fields.initiated_event_id, fields.started_event_id)
             }
-            Event::ChildWorkflowExecutionFailedEventAttributes(it) => {
-                over(it.initiated_event_id, it.started_event_id)
+            Event::ChildWorkflowExecutionFailedEventAttributes(fields) => {
+                end(fields.initiated_event_id, fields.started_event_id)
             }
-            Event::ChildWorkflowExecutionCanceledEventAttributes(it) => {
-                over(it.initiated_event_id, it.started_event_id)
+            Event::ChildWorkflowExecutionCanceledEventAttributes(fields) => {
+                end(fields.initiated_event_id, fields.started_event_id)
             }
-            Event::ChildWorkflowExecutionTimedOutEventAttributes(it) => {
-                over(it.initiated_event_id, it.started_event_id)
+            Event::ChildWorkflowExecutionTimedOutEventAttributes(fields) => {
+                end(fields.initiated_event_id, fields.started_event_id)
             }
-            Event::ChildWorkflowExecutionTerminatedEventAttributes(it) => {
-                over(it.initiated_event_id, it.started_event_id)
+            Event::ChildWorkflowExecutionTerminatedEventAttributes(fields) => {
+                end(fields.initiated_event_id, fields.started_event_id)
             }
-            Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(it) => {
+            Event::SignalExternalWorkflowExecutionInitiatedEventAttributes(fields) => {
                 self.externals.insert(id);
-                self.is(
-                    it.workflow_task_completed_event_id,
+                self.expect_type(
+                    fields.workflow_task_completed_event_id,
                     EventType::WorkflowTaskCompleted,
                 )
             }
-            Event::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(it) => {
+            Event::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(fields) => {
                 self.externals.insert(id);
-                self.is(
-                    it.workflow_task_completed_event_id,
+                self.expect_type(
+                    fields.workflow_task_completed_event_id,
                     EventType::WorkflowTaskCompleted,
                 )
             }
-            Event::ExternalWorkflowExecutionSignaledEventAttributes(it) => {
-                answered(it.initiated_event_id)
+            Event::ExternalWorkflowExecutionSignaledEventAttributes(fields) => {
+                answered(fields.initiated_event_id)
             }
-            Event::SignalExternalWorkflowExecutionFailedEventAttributes(it) => {
-                answered(it.initiated_event_id)
+            Event::SignalExternalWorkflowExecutionFailedEventAttributes(fields) => {
+                answered(fields.initiated_event_id)
             }
-            Event::ExternalWorkflowExecutionCancelRequestedEventAttributes(it) => {
-                answered(it.initiated_event_id)
+            Event::ExternalWorkflowExecutionCancelRequestedEventAttributes(fields) => {
+                answered(fields.initiated_event_id)
             }
-            Event::RequestCancelExternalWorkflowExecutionFailedEventAttributes(it) => {
-                answered(it.initiated_event_id)
+            Event::RequestCancelExternalWorkflowExecutionFailedEventAttributes(fields) => {
+                answered(fields.initiated_event_id)
             }
             _ => Ok(()),
         }
     }
 
+    /// Takes an event of an activity. It ignores all others.
     fn activity(&mut self, id: i64, attributes: &'a Event) -> Result<(), String> {
-        let at = self.at;
-        let since = |walk: &BTreeMap<i64, &HistoryEvent>, cause: i64| {
-            let before = walk.get(&cause).is_some_and(|event| time(event) > at);
+        let event_time = self.event_time;
+        let follows = |events: &BTreeMap<i64, &HistoryEvent>, cause: i64| {
+            let is_before_cause = events
+                .get(&cause)
+                .is_some_and(|event| time(event) > event_time);
             expect(
-                !before,
+                !is_before_cause,
                 &format!("it is earlier than event {cause}, from which it follows"),
             )
         };
-        let mut over = |scheduled: i64, started: i64| {
-            since(&self.events, scheduled)?;
-            since(&self.events, started)?;
-            let known = self.activities.remove(&scheduled).is_some();
+        let mut end = |scheduled: i64, started: i64| {
+            follows(&self.events, scheduled)?;
+            follows(&self.events, started)?;
+
+            let is_open = self.activities.remove(&scheduled).is_some();
             expect(
-                known,
+                is_open,
                 &format!("no activity scheduled by event {scheduled} is open"),
             )?;
+
             let start = self
                 .events
                 .get(&started)
                 .and_then(|event| event.attributes.as_ref());
-            let own = matches!(start, Some(Event::ActivityTaskStartedEventAttributes(it))
-                if it.scheduled_event_id == scheduled);
+            let is_its_start = matches!(start, Some(Event::ActivityTaskStartedEventAttributes(fields))
+                if fields.scheduled_event_id == scheduled);
             expect(
-                started == 0 || own,
+                started == 0 || is_its_start,
                 &format!("event {started} does not start it"),
             )
         };
+
         match attributes {
-            Event::ActivityTaskScheduledEventAttributes(it) => {
-                self.activities.insert(id, &it.activity_id);
-                self.is(
-                    it.workflow_task_completed_event_id,
+            Event::ActivityTaskScheduledEventAttributes(fields) => {
+                self.activities.insert(id, &fields.activity_id);
+                self.expect_type(
+                    fields.workflow_task_completed_event_id,
                     EventType::WorkflowTaskCompleted,
                 )
             }
-            Event::ActivityTaskCancelRequestedEventAttributes(it) => {
-                self.is(it.scheduled_event_id, EventType::ActivityTaskScheduled)
+            Event::ActivityTaskCancelRequestedEventAttributes(fields) => {
+                self.expect_type(fields.scheduled_event_id, EventType::ActivityTaskScheduled)
             }
-            Event::ActivityTaskStartedEventAttributes(it) => {
-                since(&self.events, it.scheduled_event_id)?;
+            Event::ActivityTaskStartedEventAttributes(fields) => {
+                follows(&self.events, fields.scheduled_event_id)?;
                 expect(
-                    self.activities.contains_key(&it.scheduled_event_id),
+                    self.activities.contains_key(&fields.scheduled_event_id),
                     "no such activity is open",
                 )?;
                 expect(
-                    self.started_activities.insert(it.scheduled_event_id),
+                    self.started_activities.insert(fields.scheduled_event_id),
                     "it is started twice",
                 )
             }
-            Event::ActivityTaskCompletedEventAttributes(it) => {
-                over(it.scheduled_event_id, it.started_event_id)
+            Event::ActivityTaskCompletedEventAttributes(fields) => {
+                end(fields.scheduled_event_id, fields.started_event_id)
             }
-            Event::ActivityTaskFailedEventAttributes(it) => {
-                over(it.scheduled_event_id, it.started_event_id)
+            Event::ActivityTaskFailedEventAttributes(fields) => {
+                end(fields.scheduled_event_id, fields.started_event_id)
             }
-            Event::ActivityTaskTimedOutEventAttributes(it) => {
-                over(it.scheduled_event_id, it.started_event_id)
+            Event::ActivityTaskTimedOutEventAttributes(fields) => {
+                end(fields.scheduled_event_id, fields.started_event_id)
             }
-            Event::ActivityTaskCanceledEventAttributes(it) => {
-                over(it.scheduled_event_id, it.started_event_id)
+            Event::ActivityTaskCanceledEventAttributes(fields) => {
+                end(fields.scheduled_event_id, fields.started_event_id)
             }
             _ => Ok(()),
         }

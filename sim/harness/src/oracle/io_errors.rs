@@ -1,6 +1,8 @@
-//! Repeats an operation on a shard while one of its reads or writes fails. It must fail too, or do exactly what it does without the error.
+//! An operation on a shard that meets an I/O error must fail too, or do exactly what it does without the error.
 //!
-//! An error that is taken for a missing row makes one replica diverge, or a tool drop what is sound. Faults of disks meet few of those places.
+//! An error that is taken for a missing row makes one replica diverge, or a tool drop what is sound. Injected disk
+//! faults meet few of those places. So the operation is repeated on copies of the state, with one access failing each
+//! time, and its result and writes are compared with those of an undisturbed try.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +17,7 @@ use mainstay_storage::{
 
 use crate::violation::{Invariant, ensure};
 
-/// Of a longer operation, so many accesses are drawn.
+/// The most errors that are tried on one operation. If it has more accesses, the failing ones are drawn.
 const ERRORS_MAX: u64 = 12;
 
 /// What cannot be read or written.
@@ -34,11 +36,14 @@ pub(super) struct DefectiveState(Arc<Shared>);
 struct Shared {
     rows: Scratch,
     defect: Defect,
+    /// The number of accesses so far.
     accesses: AtomicU64,
+    /// The batches that were written, in order.
     written: Mutex<Vec<StateBatch>>,
 }
 
 impl DefectiveState {
+    /// Copies a state, and gives the copy a defect.
     pub(super) fn over(state: &dyn StateStore, defect: Defect) -> Arc<Self> {
         let rows = Scratch::over(state.export().expect("a state in memory is exported"));
         Arc::new(Self(Arc::new(Shared {
@@ -49,6 +54,7 @@ impl DefectiveState {
         })))
     }
 
+    /// Counts an access, and returns the rows unless this is the access that fails.
     fn access(&self) -> Result<&Scratch, StorageError> {
         let number = self.0.accesses.fetch_add(1, Ordering::Relaxed);
         match self.0.defect {
@@ -59,6 +65,7 @@ impl DefectiveState {
         }
     }
 
+    /// Fails if this is the key of the damaged row.
     fn verify(&self, key: &[u8]) -> Result<(), StorageError> {
         match &self.0.defect {
             Defect::Row(damaged) if damaged == key => {
@@ -68,6 +75,7 @@ impl DefectiveState {
         }
     }
 
+    /// Scans until the visitor stops or the damaged row is reached.
     fn read(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), StorageError> {
         let mut verified = Ok(());
         scan.of(self.access()?, &mut |key, value| {
@@ -135,7 +143,16 @@ impl StateStore for DefectiveState {
     }
 }
 
-/// `state` does not change. An operation that fails has written only the first of its usual batches.
+/// What one try of an operation has returned and done.
+struct Attempt<T> {
+    result: Result<T, StorageError>,
+    written: Vec<StateBatch>,
+    accesses: u64,
+}
+
+/// Tries `operation` on copies of `state`, with an I/O error at one access each. `what` names it in messages.
+///
+/// A try that fails must have written a prefix of the usual batches.
 pub(super) fn check<T: PartialEq + Debug>(
     what: &str,
     state: &dyn StateStore,
@@ -145,23 +162,33 @@ pub(super) fn check<T: PartialEq + Debug>(
     let attempt = |defect| {
         let copy = DefectiveState::over(state, defect);
         let result = operation(copy.clone());
-        (
+        let written = std::mem::take(&mut *lock(&copy.0.written));
+        Attempt {
             result,
-            std::mem::take(&mut *lock(&copy.0.written)),
-            copy.0.accesses.load(Ordering::Relaxed),
-        )
+            written,
+            accesses: copy.0.accesses.load(Ordering::Relaxed),
+        }
     };
-    let (usual, batches, accesses) = attempt(Defect::None);
+
+    let Attempt {
+        result: usual,
+        written: batches,
+        accesses,
+    } = attempt(Defect::None);
     ensure(usual.is_ok(), Invariant::IoErrorsAreReported, || {
         format!("{what} fails on a sound state: {usual:?}")
     });
+
     for turn in 0..accesses.min(ERRORS_MAX) {
         let failing = if accesses <= ERRORS_MAX {
             turn
         } else {
             prng.below(accesses)
         };
-        let (result, written, _) = attempt(Defect::Access(failing));
+        let Attempt {
+            result, written, ..
+        } = attempt(Defect::Access(failing));
+
         let holds = if result.is_ok() {
             result == usual && written == batches
         } else {

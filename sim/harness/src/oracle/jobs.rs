@@ -1,4 +1,7 @@
 //! Batch jobs: each ends, signals a run at most once, and leaves out none that was open from its beginning to its end.
+//!
+//! The evidence is each job's description and the final histories. A job may fail on the runs for which the engine
+//! panics, and it may leave out a run that was paused or reset.
 
 use std::collections::BTreeMap;
 
@@ -16,30 +19,31 @@ use crate::violation::{Invariant, ensure};
 
 /// A batch job at its end.
 pub struct Job {
-    /// As it was begun.
+    /// The request that began it.
     pub begun: BegunJob,
-    /// As it is described.
+    /// Its final description.
     pub described: api::DescribeBatchOperationResponse,
 }
 
-/// An event has the time at which it was proposed.
+/// Allows for the delay between an event's time, which is that of its proposal, and its commit.
 const MARGIN: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Holds jobs against the histories; that none is left out, only in the cluster whose clocks were watched.
+/// Compares jobs with the histories. That no run is left out is checked only with `has_clock_readings`: in the cluster
+/// whose clocks were watched.
 ///
 /// # Panics
 /// If they differ.
-pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], told_times: bool) {
+pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], has_clock_readings: bool) {
     for (id, job) in jobs {
         let state = job.described.state();
-        let (total, complete) = (
-            job.described.total_operation_count,
-            job.described.complete_operation_count,
-        );
+        let total = job.described.total_operation_count;
+        let complete = job.described.complete_operation_count;
         let failed = job.described.failure_operation_count;
+
         must(state == BatchOperationState::Completed, || {
             format!("job {id} is {state:?}")
         });
+
         // A job reports the runs that the engine panics for as failed, and no others.
         let struck = runs
             .iter()
@@ -48,55 +52,64 @@ pub fn check(jobs: &BTreeMap<String, Job>, runs: &[Run], told_times: bool) {
         must(failed <= struck as i64, || {
             format!("job {id} did {complete} and failed {failed} of {total}")
         });
+
         if !job.begun.cancels {
-            signals(id, job, runs, told_times);
+            check_signals(id, job, runs, has_clock_readings);
         }
     }
 }
 
-fn signals(id: &str, job: &Job, runs: &[Run], told_times: bool) {
+/// Checks that a job which signals has reached no run twice, and each run that it must have found.
+fn check_signals(id: &str, job: &Job, runs: &[Run], has_clock_readings: bool) {
     let name = signal_name(id);
-    let has = |run: &Run| {
-        let named = |event: &&HistoryEvent| matches!(&event.attributes, Some(Event::WorkflowExecutionSignaledEventAttributes(it)) if it.signal_name == name);
-        run.events.iter().filter(named).count()
+    let is_of_job = |event: &&HistoryEvent| match &event.attributes {
+        Some(Event::WorkflowExecutionSignaledEventAttributes(signaled)) => {
+            signaled.signal_name == name
+        }
+        _ => false,
     };
+    let count_signals = |run: &Run| run.events.iter().filter(is_of_job).count();
     let nanos = |time: Option<prost_types::Timestamp>| {
         time.map_or(0, |time| {
             time.seconds * 1_000_000_000 + i64::from(time.nanos)
         })
     };
-    let (from, to) = (
-        nanos(job.described.start_time),
-        nanos(job.described.close_time),
-    );
+    let from = nanos(job.described.start_time);
+    let to = nanos(job.described.close_time);
+
     for run in runs {
-        let times = has(run);
+        let times = count_signals(run);
         must(times <= 1 || run.reset.is_some(), || {
             format!("job {id} signaled {:?} {times} times", run.execution)
         });
+
         let concerns = job
             .begun
             .workflow_id
             .as_ref()
             .is_none_or(|id| *id == run.execution.workflow_id);
         let time = |event: Option<&HistoryEvent>| nanos(event.and_then(|event| event.event_time));
-        // Its first event has the time at which it was proposed; by its first task it is there for sure.
-        let there = run
+
+        // A run's first event has the time of its proposal. Only by its first task does it certainly exist.
+        let first_task = run
             .events
             .iter()
             .find(|event| event.event_type() == EventType::WorkflowTaskStarted);
-        let open = there.is_some()
-            && latest(time(there)) + MARGIN < earliest(from)
+        let was_open_throughout = first_task.is_some()
+            && latest(time(first_task)) + MARGIN < earliest(from)
             && earliest(time(run.events.last())) > latest(to) + MARGIN;
-        // What is paused is not running.
-        let paused = run
+
+        // A paused run does not count as running, so the job's query may miss it.
+        let was_paused = run
             .events
             .iter()
             .any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
-        // What was reset began by another's history.
         let is_reported =
             job.described.failure_operation_count > 0 && has_struck(&run.execution.workflow_id);
-        if told_times && !is_reported && !paused && concerns && open && run.reset.is_none() {
+
+        // A run that a reset has made is younger than its first events.
+        let is_excused = is_reported || was_paused || run.reset.is_some();
+        if has_clock_readings && concerns && was_open_throughout && !is_excused {
             must(times == 1, || {
                 format!(
                     "job {id} left out {:?}, which was open all the time",

@@ -1,10 +1,12 @@
-//! Client operations on one workflow id have an order that explains every answer.
+//! Linearizability: the client operations on one workflow id have an order that explains every answer.
 //!
-//! The order must put an operation behind every one that was answered before it was asked. The model knows the current
-//! run of the id and whether it is open; a run that ends by itself does so at any moment, as its final history says.
-//! Unanswered operations may have happened at any later moment, or not at all. The search tries the operations that
-//! change the model in every order; those that only look are placed as soon as their answer is right, which never
-//! spoils anything.
+//! The evidence is the journal of calls and the final histories. The order must put an operation after every one that
+//! was answered before it was invoked. The model knows the current run of the id and whether it is open; a run that
+//! ends by itself may do so at any moment, as its final history says. An unanswered operation may have happened at any
+//! later moment, or not at all.
+//!
+//! The search is depth-first. It tries the operations that change the model in every order. Read-only ones are placed
+//! as soon as their answer is right, which never rules out an order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ use crate::engine_panic;
 use crate::journal::{Call, Entry, Outcome};
 use crate::violation::{Invariant, violated};
 
-/// Searches an order for each workflow id.
+/// Searches for an order for each workflow id.
 ///
 /// # Panics
 /// If there is none.
@@ -30,38 +32,46 @@ pub fn check(entries: &[Entry], runs: &[Run]) {
             .or_default()
             .push(entry);
     }
+
     for (workflow_id, entries) in by_workflow {
         let runs: Vec<&Run> = runs
             .iter()
             .filter(|run| run.execution.workflow_id == workflow_id)
             .collect();
+
         let search = Search::new(&entries, &runs);
         if let Err(best) = search.run() {
-            let mut told: Vec<String> = Vec::new();
-            for (place, entry) in entries.iter().enumerate() {
-                told.push(format!(
-                    "  {} {entry}",
-                    if best.contains(&place) {
-                        "placed"
-                    } else {
-                        "open  "
-                    }
-                ));
-            }
-            for run in runs {
-                told.push(format!(
-                    "  run {} by {:?} reset {:?}: {:?}",
-                    run.execution.run_id, run.starter, run.reset, run.fate
-                ));
-            }
+            let lines = describe_failure(&entries, &runs, &best);
             violated(
                 Invariant::Linearizable,
-                format!("no order explains {workflow_id}:\n{}", told.join("\n")),
+                format!("no order explains {workflow_id}:\n{}", lines.join("\n")),
             );
         }
     }
 }
 
+/// Lists the operations, with those that the best partial order has placed, and then the runs.
+fn describe_failure(entries: &[&Entry], runs: &[&Run], best: &Placed) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (place, entry) in entries.iter().enumerate() {
+        let state = if best.contains(&place) {
+            "placed"
+        } else {
+            "open  "
+        };
+        lines.push(format!("  {state} {entry}"));
+    }
+
+    for run in runs {
+        lines.push(format!(
+            "  run {} by {:?} reset {:?}: {:?}",
+            run.execution.run_id, run.starter, run.reset, run.fate
+        ));
+    }
+    lines
+}
+
+/// Whether two entries are unanswered tries of one operation.
 fn is_same_unanswered(one: &Entry, other: &Entry) -> bool {
     one.returned.is_none()
         && other.returned.is_none()
@@ -69,18 +79,23 @@ fn is_same_unanswered(one: &Entry, other: &Entry) -> bool {
         && one.call == other.call
 }
 
-/// What the model knows.
+/// The model of one workflow id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
+    /// The index of the current run in [`Search::runs`].
     current: Option<usize>,
+    /// Whether that run is open.
     open: bool,
 }
 
+/// The indexes of the operations that a partial order contains.
 type Placed = BTreeSet<usize>;
 
+/// The operations and the runs of one workflow id.
 struct Search<'a> {
     entries: &'a [&'a Entry],
     runs: &'a [&'a Run],
+    /// The index in `runs` of each run id.
     index: BTreeMap<&'a str, usize>,
 }
 
@@ -98,7 +113,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The best that was reached, if there is no order.
+    /// Searches for an order of all answered operations. If there is none, it returns the largest partial order.
     fn run(&self) -> Result<(), Placed> {
         let mut stack = vec![(
             Placed::new(),
@@ -107,28 +122,33 @@ impl<'a> Search<'a> {
                 open: false,
             },
         )];
-        let mut known = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         let mut best = Placed::new();
+
         while let Some((mut placed, state)) = stack.pop() {
-            self.look(&mut placed, state);
-            if self
+            self.place_reads(&mut placed, state);
+            let is_complete = self
                 .entries
                 .iter()
                 .enumerate()
-                .all(|(n, entry)| entry.returned.is_none() || placed.contains(&n))
-            {
+                .all(|(place, entry)| entry.returned.is_none() || placed.contains(&place));
+            if is_complete {
                 return Ok(());
             }
-            if !known.insert((placed.clone(), state)) {
+
+            if !visited.insert((placed.clone(), state)) {
                 continue;
             }
             if placed.len() > best.len() {
                 best = placed.clone();
             }
+
+            // Either the current run ends by itself, or an operation changes the model.
             stack.extend(self.ends(state).map(|next| (placed.clone(), next)));
             let eligible = self.eligible(&placed);
             for (count, place) in eligible.iter().copied().enumerate() {
-                // Unanswered tries of one operation are alike. With each tried by itself, the search would grow exponentially.
+                // Unanswered tries of one operation are alike. With each tried by itself, the search would grow
+                // exponentially.
                 if eligible[..count]
                     .iter()
                     .any(|earlier| is_same_unanswered(self.entries[*earlier], self.entries[place]))
@@ -145,23 +165,25 @@ impl<'a> Search<'a> {
         Err(best)
     }
 
-    /// Operations that may come next: none that was answered before they were asked is left out.
+    /// Returns the operations that may come next: every one that was answered before they were invoked is placed.
     fn eligible(&self, placed: &Placed) -> Vec<usize> {
-        let open = || {
+        let unplaced = || {
             self.entries
                 .iter()
                 .enumerate()
                 .filter(|(place, _)| !placed.contains(place))
         };
-        let first = open().filter_map(|(_, entry)| entry.returned).min();
-        open()
-            .filter(|(_, entry)| first.is_none_or(|first| entry.invoked <= first))
+        let first_answer = unplaced().filter_map(|(_, entry)| entry.returned).min();
+        unplaced()
+            .filter(|(_, entry)| {
+                first_answer.is_none_or(|first_answer| entry.invoked <= first_answer)
+            })
             .map(|(place, _)| place)
             .collect()
     }
 
-    /// Places everything that looks and is right.
-    fn look(&self, placed: &mut Placed, state: State) {
+    /// Places every operation that changes nothing and whose answer is right in this state.
+    fn place_reads(&self, placed: &mut Placed, state: State) {
         loop {
             let right: Vec<usize> = self
                 .eligible(placed)
@@ -175,7 +197,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The current run ends by itself.
+    /// Returns the state after the current run has ended by itself, if its history says that it does.
     fn ends(&self, state: State) -> Option<State> {
         let fate = &self.runs[state.current.filter(|_| state.open)?].fate;
         if matches!(fate.status, Status::Terminated | Status::Running) {
@@ -191,11 +213,12 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Whether an answer that changes nothing is right now.
+    /// Whether an operation's answer is right in this state, supposing that the operation changes nothing.
     fn is_right(&self, state: State, entry: &Entry) -> bool {
         let is_current = |run_id: &String| {
             state.current.is_some() && state.current == self.index.get(run_id.as_str()).copied()
         };
+
         match (&entry.call, &entry.outcome) {
             (_, Outcome::Refused(reason)) if reason.contains("set aside") => {
                 engine_panic::has_struck(&entry.workflow_id)
@@ -222,17 +245,19 @@ impl<'a> Search<'a> {
             ) => match outcome {
                 // The same request again finds its run, open or closed; another one uses an open run.
                 Outcome::Run { run_id, .. } if is_current(run_id) => {
-                    let own = state.current.and_then(|run| self.starter(run)) == Some(&entry.label);
-                    let uses = *conflict == Conflict::UseExisting || signal.is_some();
-                    own || (uses && (state.open || self.used_before(entry, run_id)))
+                    let is_its_starter =
+                        state.current.and_then(|run| self.starter(run)) == Some(&entry.label);
+                    let uses_existing = *conflict == Conflict::UseExisting || signal.is_some();
+                    is_its_starter
+                        || (uses_existing && (state.open || self.used_before(entry, run_id)))
                 }
-                // Also if others have followed it.
+                // A retry finds its run also if other runs have followed it.
                 Outcome::Run { run_id, .. } => {
-                    let uses = *conflict == Conflict::UseExisting || signal.is_some();
+                    let uses_existing = *conflict == Conflict::UseExisting || signal.is_some();
                     self.tried_before(entry)
                         && self.follows(state, run_id, |run| {
                             self.starter(run) == Some(&entry.label)
-                                || (uses && self.used_before(entry, run_id))
+                                || (uses_existing && self.used_before(entry, run_id))
                         })
                 }
                 Outcome::AlreadyStarted { run_id } => {
@@ -265,16 +290,18 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Whether the current run came after this one, which this request began.
+    /// Whether the current run came after the run `run_id`, and that one satisfies `begun`.
     fn follows(&self, state: State, run_id: &str, begun: impl Fn(usize) -> bool) -> bool {
         let (Some(current), Some(run)) = (state.current, self.index.get(run_id)) else {
             return false;
         };
         // Run ids begin with their time.
         let time = |run_id: &str| run_id.get(..13).unwrap_or(run_id).to_string();
+
         current != *run && time(run_id) <= time(&self.runs[current].execution.run_id) && begun(*run)
     }
 
+    /// Whether this operation is the reset that made a run. Its label is in the reset's reason.
     fn is_reset_by(&self, run: usize, entry: &Entry) -> bool {
         self.runs[run]
             .reset
@@ -282,7 +309,7 @@ impl<'a> Search<'a> {
             .is_some_and(|(_, reason)| reason.contains(&entry.label))
     }
 
-    /// Who started a run; a run that was reset keeps the request of the one that it comes from.
+    /// Returns the label of the operation that started a run. A run that a reset has made inherits that of its base.
     fn starter(&self, run: usize) -> Option<&String> {
         let mut run = self.runs[run];
         while let Some((base, _)) = &run.reset {
@@ -291,25 +318,23 @@ impl<'a> Search<'a> {
         run.starter.as_ref()
     }
 
-    /// Whether another try of the same operation came first: its effect is this one's.
+    /// Whether another try of the same operation was invoked earlier, whose effect this one may report.
     fn tried_before(&self, entry: &Entry) -> bool {
         self.entries
             .iter()
             .any(|other| other.label == entry.label && other.invoked < entry.invoked)
     }
 
-    /// Whether another try of the same start came first and used this run, or may have: then this one is told the same, whatever became of it.
+    /// Whether an earlier try of the same start has used this run, or may have. Then this try gets the same answer,
+    /// even if the run has closed since.
     fn used_before(&self, entry: &Entry, run_id: &str) -> bool {
         // A reset copies the requests of its base.
         let base = |run_id: &&str| {
-            Some(
-                self.runs[*self.index.get(*run_id)?]
-                    .reset
-                    .as_ref()?
-                    .0
-                    .as_str(),
-            )
+            let run = self.runs[*self.index.get(*run_id)?];
+            let (base_run_id, _) = run.reset.as_ref()?;
+            Some(base_run_id.as_str())
         };
+
         let origins: Vec<&str> = std::iter::successors(Some(run_id), base).collect();
         let tries = self
             .entries
@@ -338,7 +363,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The models that an operation may lead to, if it changes something.
+    /// Returns the states that an operation may lead to, if it changes something.
     fn changes(&self, state: State, entry: &Entry) -> Vec<State> {
         match (&entry.call, &entry.outcome) {
             (
@@ -348,8 +373,8 @@ impl<'a> Search<'a> {
                 outcome,
             ) => {
                 let begun = |run: usize| self.runs[run].starter.as_ref() == Some(&entry.label);
-                let ends = !state.open || self.is_terminated(state, None);
-                if !ends || !self.allows(state, *conflict, *reuse) {
+                let is_id_freed = !state.open || self.is_terminated(state, None);
+                if !is_id_freed || !self.allows(state, *conflict, *reuse) {
                     return Vec::new();
                 }
                 self.becomes(state, outcome, begun)
@@ -373,7 +398,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A new run begins: the one that was answered, or any that this operation can have begun.
+    /// Returns the states in which a new run has begun: the one in the answer, or without an answer any that satisfies
+    /// `begun`.
     fn becomes(
         &self,
         state: State,
@@ -400,7 +426,8 @@ impl<'a> Search<'a> {
         .collect()
     }
 
-    /// Whether the open run is one that a client terminates: this operation, or (none) one that begins another run.
+    /// Whether the current run is open and ends by a termination: with this `label` as its reason, or with any for
+    /// `None`.
     fn is_terminated(&self, state: State, label: Option<&str>) -> bool {
         let Some(fate) = state
             .current

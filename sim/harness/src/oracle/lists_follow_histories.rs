@@ -1,4 +1,7 @@
 //! Lists and counts say of each run what its history says.
+//!
+//! The evidence is the final histories, and the answers to queries that each kind of index serves. The runs have ended
+//! by then, so nothing is excused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,31 +12,34 @@ use super::Run;
 use crate::client::Client;
 use crate::violation::{Invariant, ensure};
 
-/// Workflow ids that are looked for one by one.
-const FILTERED: usize = 12;
+/// How many workflow ids get queries of their own.
+const FILTERED_IDS_MAX: usize = 12;
 
-/// Holds what is listed against the histories, and counts against both.
+/// Compares the unfiltered list with the histories, and then counts and filtered lists.
 ///
 /// # Panics
 /// If they differ.
 pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Run]) {
-    let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
     let rows: BTreeMap<String, &WorkflowExecutionInfo> = listed
         .iter()
         .map(|row| (row.execution.clone().unwrap_or_default().run_id, row))
         .collect();
     let ids: BTreeSet<&String> = runs.iter().map(|run| &run.execution.run_id).collect();
+
     ensure(
         rows.len() == listed.len() && rows.keys().collect::<BTreeSet<_>>() == ids,
         Invariant::ListsFollowHistories,
         || format!("{} rows are listed of {} runs", listed.len(), ids.len()),
     );
+
+    let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
     for run in runs {
         let Some(row) = rows.get(&run.execution.run_id) else {
             continue;
         };
-        let same = row.status() == run.fate.status && row.history_length == run.events.len() as i64;
-        ensure(same, Invariant::ListsFollowHistories, || {
+        let is_same =
+            row.status() == run.fate.status && row.history_length == run.events.len() as i64;
+        ensure(is_same, Invariant::ListsFollowHistories, || {
             format!(
                 "{:?} is listed as {:?} with {} events, and is {:?} with {}",
                 run.execution,
@@ -43,8 +49,9 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
                 run.events.len()
             )
         });
-        *counts.entry(name(run.fate.status)).or_default() += 1;
+        *counts.entry(status_name(run.fate.status)).or_default() += 1;
     }
+
     for status in [
         "Completed",
         "Failed",
@@ -64,12 +71,13 @@ pub async fn check(client: &Client, listed: &[WorkflowExecutionInfo], runs: &[Ru
             format!("{query} counts {counted} of {expected} runs")
         });
     }
-    filters(client, runs).await;
-    time_ranges(client, runs, &rows).await;
+
+    check_filters(client, runs).await;
+    check_time_ranges(client, runs, &rows).await;
 }
 
-/// Filters that indexes answer: by one or several workflow ids, with and without a status, and by the time of the start.
-async fn filters(client: &Client, runs: &[Run]) {
+/// Checks filters that indexes answer: by one or several workflow ids, with and without a status, and by time.
+async fn check_filters(client: &Client, runs: &[Run]) {
     let mut by_workflow: BTreeMap<&str, Vec<&Run>> = BTreeMap::new();
     for run in runs {
         by_workflow
@@ -77,41 +85,45 @@ async fn filters(client: &Client, runs: &[Run]) {
             .or_default()
             .push(run);
     }
-    for (workflow_id, runs) in by_workflow.iter().take(FILTERED) {
-        exact(client, &format!("WorkflowId = '{workflow_id}'"), runs).await;
+
+    for (workflow_id, runs) in by_workflow.iter().take(FILTERED_IDS_MAX) {
+        check_query(client, &format!("WorkflowId = '{workflow_id}'"), runs).await;
         let completed: Vec<&Run> = runs
             .iter()
             .copied()
             .filter(|run| run.fate.status == Status::Completed)
             .collect();
         let query = format!("WorkflowId = '{workflow_id}' AND ExecutionStatus = 'Completed'");
-        exact(client, &query, &completed).await;
+        check_query(client, &query, &completed).await;
     }
-    let some: Vec<(&&str, &Vec<&Run>)> = by_workflow.iter().take(3).collect();
-    if !some.is_empty() {
-        let parts: Vec<String> = some
+
+    let first_three: Vec<(&&str, &Vec<&Run>)> = by_workflow.iter().take(3).collect();
+    if !first_three.is_empty() {
+        let parts: Vec<String> = first_three
             .iter()
             .map(|(workflow_id, _)| format!("WorkflowId = '{workflow_id}'"))
             .collect();
-        let of_any: Vec<&Run> = some
+        let of_any: Vec<&Run> = first_three
             .iter()
             .flat_map(|(_, runs)| runs.iter().copied())
             .collect();
-        exact(client, &parts.join(" OR "), &of_any).await;
+        check_query(client, &parts.join(" OR "), &of_any).await;
     }
+
     let all: Vec<&Run> = runs.iter().collect();
-    exact(
+    check_query(
         client,
         "WorkflowType = 'planned' AND StartTime > '2001-01-01T00:00:00Z'",
         &all,
     )
     .await;
-    exact(client, "StartTime < '2001-01-01T00:00:00Z'", &[]).await;
+    check_query(client, "StartTime < '2001-01-01T00:00:00Z'", &[]).await;
+
     let others: Vec<&Run> = runs
         .iter()
         .filter(|run| run.fate.status != Status::Completed)
         .collect();
-    exact(
+    check_query(
         client,
         "ExecutionStatus != 'Completed' AND CloseTime IS NOT NULL",
         &others,
@@ -119,8 +131,8 @@ async fn filters(client: &Client, runs: &[Run]) {
     .await;
 }
 
-/// Ranges of start and close times that end amid the runs, at the second of the median start.
-async fn time_ranges(
+/// Checks ranges of start and close times that end amid the runs, at the second of the median start.
+async fn check_time_ranges(
     client: &Client,
     runs: &[Run],
     rows: &BTreeMap<String, &WorkflowExecutionInfo>,
@@ -134,6 +146,7 @@ async fn time_ranges(
         return;
     };
     let bound = prost_types::Timestamp { seconds, nanos: 0 };
+
     for (field, operator) in [
         ("StartTime", "<"),
         ("StartTime", ">="),
@@ -150,17 +163,17 @@ async fn time_ranges(
             time.is_some_and(|time| (time.seconds < seconds) == (operator == "<"))
         };
         let within: Vec<&Run> = runs.iter().filter(is_within).collect();
-        exact(client, &format!("{field} {operator} '{bound}'"), &within).await;
+        check_query(client, &format!("{field} {operator} '{bound}'"), &within).await;
     }
 }
 
 /// A filter must list these runs and no others, and count as many.
-async fn exact(client: &Client, query: &str, runs: &[&Run]) {
+async fn check_query(client: &Client, query: &str, runs: &[&Run]) {
     let listed = client
         .list(query)
         .await
         .unwrap_or_else(|refusal| panic!("{query}: {refusal:?}"));
-    let found: BTreeSet<String> = listed
+    let listed_ids: BTreeSet<String> = listed
         .iter()
         .filter_map(|row| Some(row.execution.clone()?.run_id))
         .collect();
@@ -169,10 +182,11 @@ async fn exact(client: &Client, query: &str, runs: &[&Run]) {
         .map(|run| run.execution.run_id.clone())
         .collect();
     ensure(
-        found == expected && found.len() == listed.len(),
+        listed_ids == expected && listed_ids.len() == listed.len(),
         Invariant::ListsFollowHistories,
         || format!("{query} lists {} rows of {} runs", listed.len(), runs.len()),
     );
+
     let counted = client
         .count(query)
         .await
@@ -184,7 +198,8 @@ async fn exact(client: &Client, query: &str, runs: &[&Run]) {
     );
 }
 
-fn name(status: Status) -> &'static str {
+/// Returns a status as a filter spells it.
+fn status_name(status: Status) -> &'static str {
     match status {
         Status::Completed => "Completed",
         Status::Failed => "Failed",

@@ -1,6 +1,9 @@
 //! A log that is applied one entry at a time, to a store without caches, gives the rows that its replicas have.
 //!
-//! Replicas share their mistakes in batches and caches, and so agree. The replay also shows the states between two batches to the oracles of rows.
+//! Replicas share their mistakes in batches and caches, and so agree with each other. The evidence here is a replica's
+//! log and rows on its disk. A group whose log is purged on all nodes cannot be replayed, and is skipped.
+//!
+//! The replay also shows the states between two batches to the oracles of rows, and injects I/O errors into entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,11 +24,12 @@ use prost::Message;
 use super::{io_errors, repairs, replicas_agree, state_follows_history};
 use crate::violation::{Invariant, ensure};
 
-/// Each look reads all rows of the shard.
-const LOOKS_AT_ROWS: u64 = 3;
-const INSTALL_WITHIN: Duration = Duration::from_secs(5);
+/// How often a replay checks the rows on average. Each check reads all rows of the shard.
+const ROW_CHECKS: u64 = 3;
+/// How long the oracle waits for the installation of a snapshot to end.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An operation, and how many effects it had.
+/// The name of an operation, and how many effects it had. I/O errors are tried once for each such case.
 type Case = (&'static str, usize);
 
 /// Replays each group of which some node still has the whole log.
@@ -34,13 +38,14 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
     let installs = |node: &&SimNode| {
         (0..groups).any(|group| state_follows_history::is_being_replaced(&node.disk.state(), group))
     };
-    let deadline = trace::now() + INSTALL_WITHIN;
+    let deadline = trace::now() + INSTALL_TIMEOUT;
     while nodes.iter().any(installs) && trace::now() < deadline {
         SimRuntime::sleep(Duration::from_millis(50)).await;
     }
+
     let mut tried = BTreeSet::new();
     for group in 0..groups {
-        let has_all = |node: &&SimNode| {
+        let has_whole_log = |node: &&SimNode| {
             node.disk
                 .log()
                 .entries(group, 0..1)
@@ -53,9 +58,11 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
                 format!("group {group} of {}: {problem:?}", node.name)
             });
         }
-        let Some(node) = holders.into_iter().find(has_all) else {
+
+        let Some(node) = holders.into_iter().find(has_whole_log) else {
             continue;
         };
+
         sometimes!("replay: whole log applied again");
         let replayed = marks::unobserved(|| replay(&node.disk, group, &mut tried));
         ensure(replayed.is_ok(), Invariant::StateFollowsLog, || {
@@ -82,11 +89,11 @@ pub fn whole_log(nodes: &[&SimNode], group: u32) -> Option<BTreeMap<u64, Entry>>
 
 /// What `mainstay data check` would find wrong with a replica's log.
 fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageError> {
-    let (log, shard) = (disk.log(), Shard::new(group, disk.state()));
-    let (stand, applied) = (
-        offline::stand(&*log, group)?,
-        offline::applied(shard.applied()?)?,
-    );
+    let log = disk.log();
+    let shard = Shard::new(group, disk.state());
+    let stand = offline::stand(&*log, group)?;
+    let applied = offline::applied(shard.applied()?)?;
+
     let count = offline::read(&*log, group)?;
     let stored = log.entries(group, 0..u64::MAX)?.len() as u64;
     if count != stored || stand.last.max(stand.purged) < applied.index || stand.vote.is_none() {
@@ -94,6 +101,7 @@ fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageErr
             "{count} of {stored} entries are read; {stand:?}, {applied:?}"
         )));
     }
+
     let (store, from, to, mark) = shard.range();
     let range = StateRange {
         store,
@@ -104,12 +112,15 @@ fn offline_problem(disk: &Disk, group: u32) -> Result<Option<String>, StorageErr
     Ok(offline::quarantined(group, &range)?.or(offline::unusable_reason(group, &range)?))
 }
 
+/// Applies a group's log to an empty state, up to the replica's position, and compares the result with the replica.
 fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), StorageError> {
     let replica = Shard::new(group, disk.state());
     let Some(position) = replica.applied()? else {
         return Ok(());
     };
-    let (mut entries, mut is_reached) = (Vec::new(), false);
+
+    let mut entries = Vec::new();
+    let mut is_reached = false;
     offline::replay(&*disk.log(), group, None, &mut |read, after| {
         entries.extend(
             read.into_iter()
@@ -122,10 +133,12 @@ fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), Sto
     ensure(is_reached, Invariant::StateFollowsLog, || {
         format!("the log of group {group} does not lead to {position:?}")
     });
+
     let discards: BTreeSet<u64> = entries
         .iter()
         .flat_map(|(_, entry)| confirmed_by(entry))
         .collect();
+
     let apply = |state: Arc<dyn StateStore>, entries: &[(u64, Bytes)]| {
         let outcomes = Shard::new(group, state)
             .discarding(discards.clone())
@@ -136,37 +149,40 @@ fn replay(disk: &Disk, group: u32, tried: &mut BTreeSet<Case>) -> Result<(), Sto
                 .map(|outcome| (outcome.reply, outcome.effects)),
         ))
     };
-    // The second stays behind, since only the outcome tells whether a case is new.
+
+    // I/O errors need the state before an entry, but only the entry's outcome tells whether its case is new. So a
+    // second state lags behind, and catches up when it is needed.
     let [state, before] = [(); 2].map(|()| Arc::new(MemoryState::default()) as Arc<dyn StateStore>);
-    let (shard, prng) = (
-        Shard::new(group, Arc::clone(&state)),
-        &mut Prng::new(replica.digest()?.into()),
-    );
-    let mut behind = 0;
+    let mut applied_to_before = 0;
+    let shard = Shard::new(group, Arc::clone(&state));
+    let prng = &mut Prng::new(replica.digest()?.into());
+
     for (at, (index, encoded)) in entries.iter().enumerate() {
         let entry = &entries[at..=at];
         let effects = apply(Arc::clone(&state), entry)?
             .pop()
             .map_or(0, |(_, effects)| effects.len());
+
         let op = Entry::decode(encoded.clone())
             .ok()
             .and_then(|entry| entry.command?.op);
         let name = OpSpec::of(op.as_ref()).metric;
         if tried.insert((name, effects)) {
-            apply(
-                Arc::clone(&before),
-                &entries[std::mem::replace(&mut behind, at)..at],
-            )?;
+            apply(Arc::clone(&before), &entries[applied_to_before..at])?;
+            applied_to_before = at;
+
             let what = format!("entry {index} of group {group} ({name})");
-            // A NaN in a reply differs from itself.
+            // Replies are compared as text, since a NaN in one differs from itself.
             io_errors::check(&what, &*before, prng, &|state| {
                 Ok(format!("{:?}", apply(state, entry)?))
             });
         }
-        if prng.below(entries.len() as u64) < LOOKS_AT_ROWS {
+
+        if prng.below(entries.len() as u64) < ROW_CHECKS {
             state_follows_history::check_shard(group, &shard, &format!("at entry {index}"));
         }
     }
+
     apply(state, &[])?;
     repairs::ensure_same(
         Invariant::StateFollowsLog,

@@ -31,10 +31,10 @@ pub(crate) fn search(nodes: &[SimNode], first_shards: u32) -> Option<Vec<LostMes
         placement: &placement,
         are_consistent: true,
     };
-    let mut found = Vec::new();
-    marks::unobserved(|| find_lost_messages(&replicas, &mut |_| (), &mut |lost| found.push(lost)))
+    let mut losses = Vec::new();
+    marks::unobserved(|| find_lost_messages(&replicas, &mut |_| (), &mut |lost| losses.push(lost)))
         .ok()?;
-    Some(found)
+    Some(losses)
 }
 
 /// Returns a node whose replica has every entry of the group that was applied anywhere.
@@ -52,13 +52,13 @@ fn newest_holder<'a>(group: u32, nodes: &[&'a SimNode]) -> Option<&'a SimNode> {
         .find(is_newest)
 }
 
-/// Whatever the workloads and faults of a run did, the search must not take it for a loss.
+/// Checks that the search finds nothing, whatever the workloads and faults of the run did.
 ///
 /// # Panics
-/// If it does, or a message really is lost.
+/// If it raises a false alarm, or a message really is lost.
 pub(crate) fn check_none_is_found(nodes: &[SimNode], first_shards: u32) {
-    let found = search(nodes, first_shards).unwrap_or_default();
-    ensure(found.is_empty(), Invariant::RepairsAreExact, || {
-        format!("the search for lost messages finds {found:?}")
+    let losses = search(nodes, first_shards).unwrap_or_default();
+    ensure(losses.is_empty(), Invariant::RepairsAreExact, || {
+        format!("the search for lost messages finds {losses:?}")
     });
 }

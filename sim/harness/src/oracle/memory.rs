@@ -1,7 +1,8 @@
-//! A node's memory is a cache of its rows, and nothing stays in it behind a call.
+//! A node's memory is a cache of its rows, and nothing stays in it after a call has ended.
 //!
-//! A forgotten removal changes no response, and a forgotten addition only with a second coincidence. Both show here. Calls and entries are
-//! under way meanwhile, so a finding counts only if every look has it.
+//! A forgotten removal changes no response, and a forgotten addition only with a second coincidence. Both show in the
+//! evidence, which is each node's audit of its memory against its rows. Calls and entries are in flight meanwhile, so a
+//! finding counts only if every audit has it until a timeout.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use mainstay_sim_runtime::{SimRuntime, marks, trace};
 use crate::fault::outbox_mistakes;
 use crate::violation::{Invariant, ensure};
 
-/// Longer than the long poll of a worker that is gone.
-const GONE_WITHIN: Duration = Duration::from_secs(90);
-const LOOK_EVERY: Duration = Duration::from_millis(700);
+/// How long a finding may last. It is longer than the long poll of a worker that is gone.
+const FINDING_TIMEOUT: Duration = Duration::from_secs(90);
+const AUDIT_INTERVAL: Duration = Duration::from_millis(700);
 
+/// The name and the audit of each node that has answered.
 type Audits<'a> = [(&'a str, MemoryAudit)];
 
 /// A node corrects a wrong cache or low-water mark by itself, which would hide the mistake from all other oracles.
@@ -43,7 +45,7 @@ pub fn check_needed_no_correction() {
     }
 }
 
-/// While workers still work.
+/// Checks that caches and task queues agree with the rows. Workers may still be at work.
 pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {
     check(nodes, Invariant::MemoryFollowsRows, &|audits| {
         differences(audits, had_faults)
@@ -51,7 +53,7 @@ pub async fn check_follows_rows(nodes: &[SimNode], had_faults: bool) {
     .await;
 }
 
-/// When a node has returned by a snapshot.
+/// Checks that each node's caches agree with its rows. Call it when a node has caught up by a snapshot.
 pub async fn check_caches_are_fresh(nodes: &[SimNode]) {
     check(nodes, Invariant::MetadataCachesAreFresh, &|audits| {
         own_differences(audits).collect()
@@ -59,30 +61,31 @@ pub async fn check_caches_are_fresh(nodes: &[SimNode]) {
     .await;
 }
 
-/// When all clients and workers have gone.
+/// Checks also that nothing is held for calls any more. Call it when all clients and workers have gone.
 pub async fn check_is_released(nodes: &[SimNode], had_faults: bool) {
     check(nodes, Invariant::MemoryIsReleased, &|audits| {
         let held = audits.iter().flat_map(|(name, audit)| {
             audit
                 .in_use
                 .iter()
-                .map(move |it| format!("{name} has {it}"))
+                .map(move |finding| format!("{name} has {finding}"))
         });
         held.chain(differences(audits, had_faults)).collect()
     })
     .await;
 }
 
-/// Where the memory of a node differs from its own rows.
+/// Returns where the memory of each node differs from its own rows.
 fn own_differences<'a>(audits: &'a Audits<'_>) -> impl Iterator<Item = String> + 'a {
     audits.iter().flat_map(|(name, audit)| {
         audit
             .differences
             .iter()
-            .map(move |it| format!("{name}: {it}"))
+            .map(move |finding| format!("{name}: {finding}"))
     })
 }
 
+/// Returns the differences within each node, and those between the tasks that leaders offer and those in queues.
 fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let queued: BTreeSet<_> = audits.iter().flat_map(|(_, audit)| &audit.queued).collect();
     let offered: BTreeSet<_> = audits
@@ -92,14 +95,16 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
     let lost = offered
         .difference(&queued)
         .map(|task| format!("task {task:?} is in no queue"));
-    // The notice that a task is gone may be lost with its leader, or come before a poll that has ended gives the task back. The task then
-    // stays until a poller tries to start it.
+
+    // The notice that a task is gone may be lost with its leader, or come before a poll that has ended gives the task
+    // back. The task then stays until a poller tries to start it.
     let is_excused = (had_faults && audits.len() > 1)
         || marks::was_reached("matching: task given back unstarted");
     sometimes!(
         is_excused && !queued.is_subset(&offered),
         "excuse: a task that is gone stays in its queue"
     );
+
     let stale = queued.difference(&offered).filter(|_| !is_excused);
     own_differences(audits)
         .chain(lost)
@@ -107,13 +112,15 @@ fn differences(audits: &Audits<'_>, had_faults: bool) -> BTreeSet<String> {
         .collect()
 }
 
-/// Audits the nodes until no finding has lasted.
+/// Audits the nodes repeatedly, until none of the findings of `find` has been in every audit.
 pub(super) async fn check(
     nodes: &[SimNode],
     invariant: Invariant,
     find: &dyn Fn(&Audits<'_>) -> BTreeSet<String>,
 ) {
-    let (began, mut lasting) = (trace::now(), None::<BTreeSet<String>>);
+    let began = trace::now();
+    let mut lasting: Option<BTreeSet<String>> = None;
+
     loop {
         let audit = async |node: &SimNode| node.audit_memory().await;
         let up: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
@@ -123,15 +130,17 @@ pub(super) async fn check(
             .zip(audits)
             .filter_map(|(node, audit)| Some((node.name.as_str(), audit?)))
             .collect();
-        let found = find(&audits);
-        let left = lasting.map_or_else(|| found.clone(), |before| &before & &found);
-        if left.is_empty() {
+
+        let findings = find(&audits);
+        let still_there = lasting.map_or_else(|| findings.clone(), |before| &before & &findings);
+        if still_there.is_empty() {
             return;
         }
-        ensure(trace::now() < began + GONE_WITHIN, invariant, || {
-            format!("for {GONE_WITHIN:?}: {left:?}")
+
+        ensure(trace::now() < began + FINDING_TIMEOUT, invariant, || {
+            format!("for {FINDING_TIMEOUT:?}: {still_there:?}")
         });
-        lasting = Some(left);
-        SimRuntime::sleep(LOOK_EVERY).await;
+        lasting = Some(still_there);
+        SimRuntime::sleep(AUDIT_INTERVAL).await;
     }
 }

@@ -1,4 +1,8 @@
-//! Metrics agree with each other, with the rows, and with what clients and histories say. Selectors are those of [`Scrape::sum`].
+//! Metrics agree with each other, with the rows, and with what clients and histories say.
+//!
+//! The evidence is a scrape of each process, with the selectors of [`Scrape::sum`]. A mismatch within a node counts
+//! only if it lasts, since gauges lag. Against clients and histories a metric is only a lower bound: it also counts
+//! what they have not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +19,7 @@ use super::{Run, memory, replicas_agree};
 use crate::client::{NAMESPACE, tally};
 use crate::violation::{Invariant, ensure};
 
-/// In each process, at any time.
+/// Equations that hold in each process.
 const EQUATIONS: &[&str] = &[
     "service_requests,service_name=frontend + service_requests,service_name=history == #service_latency + service_pending_requests",
     "persistence_requests == #persistence_latency",
@@ -38,7 +42,7 @@ const EQUATIONS: &[&str] = &[
     "#mainstay_apply_batch_entries == #mainstay_apply_latency_seconds",
 ];
 
-/// In each process, at any time.
+/// Inequalities that hold in each process.
 const INEQUALITIES: &[&str] = &[
     "client_errors <= #client_latency <= client_requests",
     "poll_success <= service_requests,service_name=matching",
@@ -48,10 +52,12 @@ const INEQUALITIES: &[&str] = &[
     "mainstay_peer_writes_total <= mainstay_peer_sent_frames_total <= mainstay_peer_sent_bytes_total",
 ];
 
+/// The selectors, separated by spaces, that must be 0 in a cluster without clients and workers.
 const ZERO_AT_REST: &str = "mainstay_admission_waiting mainstay_matching_pollers mainstay_raft_pending_proposals \
     mainstay_outbound_connections mainstay_raft_divergences_total mainstay_memory_used_bytes,part=requests \
     mainstay_memory_used_bytes,part=apply_batches";
 
+/// The selectors, separated by spaces, that must be above 0.
 const ALWAYS_POSITIVE: &str = "mainstay_admission_window mainstay_disk_used_bytes mainstay_disk_room_bytes mainstay_memory_share_bytes";
 
 /// Events of the main namespace, and the metric that counts each.
@@ -84,14 +90,14 @@ const TIMEOUTS: &str = "schedule_to_start_timeout + start_to_close_timeout + sch
 
 /// A latency of decades is the difference of a time and an unset one, or the sum of two.
 const SAMPLE_MAX: f64 = 1e9;
-/// Beyond so many, task queues share their labels.
+/// Beyond this number, task queues share their labels.
 const LABELLED_QUEUES: usize = 200;
 
-/// When all clients and workers have gone.
+/// Checks the metrics of each node, and those of the whole run. Call it when all clients and workers have gone.
 pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
     let up: Vec<&SimNode> = nodes.iter().filter(|node| node.is_up()).collect();
     memory::check(nodes, Invariant::MetricsAreTrue, &|audits| {
-        let mut found = BTreeSet::new();
+        let mut findings = BTreeSet::new();
         for (name, audit) in audits {
             let node = up
                 .iter()
@@ -100,20 +106,22 @@ pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
             let is_held = |group: &u32| {
                 replicas_agree::holders(*group, &up)
                     .iter()
-                    .any(|it| it.name == *name)
+                    .any(|holder| holder.name == *name)
             };
+
             let scrape = Scrape::of(&[node.handle.id()]);
             let gauges = gauges(node, (0..groups).filter(is_held)).unwrap_or_default();
             let backlogs = backlogs(&up, groups, &audit.queued).unwrap_or_default();
-            found.extend(
+            findings.extend(
                 mistakes(&scrape, &gauges, &backlogs)
                     .into_iter()
-                    .map(|it| format!("{name}: {it}")),
+                    .map(|mistake| format!("{name}: {mistake}")),
             );
         }
-        found
+        findings
     })
     .await;
+
     let of_run = Scrape::of_run();
     check_ranges(&of_run);
     // Injected faults answer calls that no handler has seen.
@@ -122,70 +130,81 @@ pub async fn check(nodes: &[SimNode], groups: u32, has_chaos: bool) {
     }
 }
 
+/// Returns what is wrong in one node's scrape, given the expected gauges and the backlogs of its queues.
 fn mistakes(
     scrape: &Scrape,
     gauges: &[(String, u64)],
     backlogs: &BTreeMap<String, u64>,
 ) -> Vec<String> {
+    let mut findings = broken_laws(scrape);
+    let mut expect = |selector: &str, expected: &str, holds: &dyn Fn(f64) -> bool| {
+        let got = scrape.get(selector);
+        if !got.is_some_and(holds) {
+            findings.push(format!("{selector}: expected {expected}, got {got:?}"));
+        }
+    };
+
+    for selector in ZERO_AT_REST.split(' ') {
+        expect(selector, "0", &|got| got == 0.0);
+    }
+    for selector in ALWAYS_POSITIVE.split(' ') {
+        expect(selector, "more than 0", &|got| got > 0.0);
+    }
+    for (selector, value) in gauges {
+        expect(selector, &value.to_string(), &|got| got as u64 == *value);
+    }
+
+    let labelled_queues = scrape
+        .0
+        .iter()
+        .filter(|(key, _)| key.name() == "approximate_backlog_count")
+        .count();
+    if labelled_queues < LABELLED_QUEUES {
+        for (labels, count) in backlogs {
+            let of_queue = format!("approximate_backlog_count,{labels}");
+            for selector in [of_queue.as_str(), "mainstay_matching_tasks"] {
+                expect(selector, &format!("{count} or more"), &|got| {
+                    got as u64 >= *count
+                });
+            }
+        }
+    }
+
+    for (key, reading) in &scrape.0 {
+        if key.name() == "service_pending_requests" && reading.value > 0.0 {
+            findings.push(format!("{key} stays above 0"));
+        }
+    }
+    findings
+}
+
+/// Returns the [`EQUATIONS`] and [`INEQUALITIES`] that a scrape breaks.
+fn broken_laws(scrape: &Scrape) -> Vec<String> {
     let sides =
         |law: &str, sign: &str| Vec::from_iter(law.split(sign).map(|side| scrape.sum(side) as u64));
     let unequal = EQUATIONS
         .iter()
         .filter(|law| sides(law, " == ").windows(2).any(|pair| pair[0] != pair[1]));
-    let broken = unequal.chain(
-        INEQUALITIES
-            .iter()
-            .filter(|law| !sides(law, " <= ").is_sorted()),
-    );
-    let mut found = Vec::from_iter(broken.map(|law| format!("expected {law}")));
-    let mut expect = |selector: &str, expected: &str, holds: &dyn Fn(f64) -> bool| {
-        let got = scrape.get(selector);
-        found.extend(
-            (!got.is_some_and(holds))
-                .then(|| format!("{selector}: expected {expected}, got {got:?}")),
-        );
-    };
-    ZERO_AT_REST
-        .split(' ')
-        .for_each(|selector| expect(selector, "0", &|got| got == 0.0));
-    ALWAYS_POSITIVE
-        .split(' ')
-        .for_each(|selector| expect(selector, "more than 0", &|got| got > 0.0));
-    gauges.iter().for_each(|(selector, value)| {
-        expect(selector, &value.to_string(), &|got| got as u64 == *value)
-    });
-    if scrape
-        .0
+    let unordered = INEQUALITIES
         .iter()
-        .filter(|(key, _)| key.name() == "approximate_backlog_count")
-        .count()
-        < LABELLED_QUEUES
-    {
-        for (labels, count) in backlogs {
-            let counts = [
-                &format!("approximate_backlog_count,{labels}"),
-                "mainstay_matching_tasks",
-            ];
-            counts.iter().for_each(|it| {
-                expect(it, &format!("{count} or more"), &|got| got as u64 >= *count)
-            });
-        }
-    }
-    let pending = scrape
-        .0
-        .iter()
-        .filter(|(key, it)| key.name() == "service_pending_requests" && it.value > 0.0);
-    found.extend(pending.map(|(key, _)| format!("{key} stays above 0")));
-    found
+        .filter(|law| !sides(law, " <= ").is_sorted());
+
+    unequal
+        .chain(unordered)
+        .map(|law| format!("expected {law}"))
+        .collect()
 }
 
-/// What a node's disk says.
+/// Returns the value that each gauge must have at rest, according to the node's disk.
 fn gauges(
     node: &SimNode,
     groups: impl Iterator<Item = u32>,
 ) -> Result<Vec<(String, u64)>, StorageError> {
-    let (metadata, mut gauges) = (Shard::new(METADATA_GROUP, node.disk.state()), Vec::new());
+    let mut gauges = Vec::new();
+
+    let metadata = Shard::new(METADATA_GROUP, node.disk.state());
     let cluster = metadata.members()?;
+
     let members = cluster.members.iter().filter(|member| !member.removed);
     let of_cluster = [
         ("cluster_members", members.clone().count().max(1) as u64),
@@ -197,6 +216,7 @@ fn gauges(
         ("namespaces", namespace_names(node)?.len() as u64),
     ];
     gauges.extend(of_cluster.map(|(name, value)| (format!("mainstay_{name}"), value)));
+
     for group in groups {
         let log = offline::stand(&*node.disk.log(), group)?;
         let applied = offline::applied(Shard::new(group, node.disk.state()).applied()?)?.index;
@@ -219,7 +239,8 @@ fn gauges(
     Ok(gauges)
 }
 
-/// How many of the workflow tasks in a node's queues have each set of labels.
+/// Counts the workflow tasks in a node's queues by their labels. `queued` has the group and sequence number of each
+/// task.
 fn backlogs(
     up: &[&SimNode],
     groups: u32,
@@ -232,6 +253,7 @@ fn backlogs(
         };
         let names = namespace_names(holder)?;
         Shard::new(group, holder.disk.state()).tasks(&mut |row| {
+            // A queue with a comma in its name cannot be written as a selector.
             let is_counted = row.kind() == Kind::Workflow
                 && !row.sticky
                 && queued.contains(&(group, row.sequence));
@@ -252,27 +274,30 @@ fn backlogs(
     Ok(backlogs)
 }
 
+/// Returns the name of each namespace by its id.
 fn namespace_names(node: &SimNode) -> Result<BTreeMap<String, String>, StorageError> {
     let mut names = BTreeMap::new();
     Shard::new(METADATA_GROUP, node.disk.state())
-        .namespaces(&mut |it| names.insert(it.id, it.name).is_none())?;
+        .namespaces(&mut |namespace| names.insert(namespace.id, namespace.name).is_none())?;
     Ok(names)
 }
 
+/// Checks that no series has had an impossible value.
 fn check_ranges(scrape: &Scrape) {
-    for (key, it) in &scrape.0 {
+    for (key, reading) in &scrape.0 {
         // A workflow that skips time may take centuries.
-        let is_bounded = it.count > 0.0 && key.name() != "workflow_schedule_to_close_latency";
+        let is_bounded = reading.count > 0.0 && key.name() != "workflow_schedule_to_close_latency";
         let is_signed = key.name() == "mainstay_disk_room_bytes";
-        let is_possible = !it.value.is_nan()
-            && (it.min >= 0.0 || is_signed)
-            && (it.max < SAMPLE_MAX || !is_bounded);
+        let is_possible = !reading.value.is_nan()
+            && (reading.min >= 0.0 || is_signed)
+            && (reading.max < SAMPLE_MAX || !is_bounded);
         ensure(is_possible, Invariant::MetricsAreTrue, || {
-            format!("{key} has {it:?}")
+            format!("{key} has {reading:?}")
         });
     }
 }
 
+/// Checks that the frontends have counted at least the successes and NOT_FOUND errors that clients have received.
 fn check_answers(scrape: &Scrape) {
     for (method, answers) in tally::all() {
         let of = |name: &str| {
@@ -284,6 +309,7 @@ fn check_answers(scrape: &Scrape) {
         } else {
             "service_errors_entity_not_found"
         };
+
         let counted = [
             of("#service_latency") - of("service_error_with_type"),
             of(not_found),
@@ -296,13 +322,16 @@ fn check_answers(scrape: &Scrape) {
     }
 }
 
-/// Only a leader counts, so this holds if no group has changed its leader.
+/// Checks that the metrics count the events in the histories. Only a leader counts, so the check is skipped if any
+/// group has changed its leader.
 pub fn check_events(runs: &[Run], groups: u32) {
     let scrape = Scrape::of_run();
     if scrape.sum("sharditem_created_count") > f64::from(groups) {
         return;
     }
+
     sometimes!("metrics: compared with histories");
+
     // The call counts the commands of a workflow task, and they may be applied after it has ended.
     let ended_by = |name| {
         scrape.sum(&format!(
@@ -311,12 +340,15 @@ pub fn check_events(runs: &[Run], groups: u32) {
     };
     let abandoned =
         ended_by("service_errors_context_timeout") + ended_by("service_errors_context_canceled");
+
     for (kind, selector) in EVENTS {
-        // A reset copies events, and one timer task fires all that are due.
-        let has = |run: &&Run| {
+        // Runs are counted and not events, since one timer task fires all timers that are due. A reset copies events.
+        let has_event = |run: &&Run| {
             run.reset.is_none() && run.events.iter().any(|event| event.event_type() == kind)
         };
-        let (expected, got) = (runs.iter().filter(has).count(), scrape.sum(selector));
+        let expected = runs.iter().filter(has_event).count();
+        let got = scrape.sum(selector);
+
         let uncounted = if selector.starts_with("command,") {
             abandoned
         } else {

@@ -1,5 +1,8 @@
-//! The oracles: one file for each invariant that is checked from outside, on what the clients, the workers and the disk
-//! saw.
+//! The oracles: one module for each invariant that is checked from outside, on what the clients, the workers and the
+//! disks saw.
+//!
+//! An oracle reports a violation by panicking, unless it returns a `Result`. Where it excuses something, a coverage
+//! mark whose name has `excuse` usually counts how often.
 
 pub mod access;
 pub mod acknowledged_effects;

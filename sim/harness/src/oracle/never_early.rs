@@ -1,7 +1,8 @@
 //! Nothing fires before its time: true time, less the tolerance that clocks are allowed.
 //!
-//! A worker cannot see the server's moment; but a timer is wanted no later than its request is sent, and it fired no
-//! later than a worker is told.
+//! A worker cannot see when the server sets or fires a timer. But it is set no earlier than the worker sends the
+//! command, and has fired no later than a worker sees the event: those two times are the evidence. A timer that was set
+//! by the earlier of two disagreeing clocks is excused, by as much as that clock was behind.
 
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ use mainstay_sim_runtime::{marks, trace};
 use crate::ledger::Ledger;
 use crate::violation::{Invariant, ensure};
 
-/// What a clock may be ahead of true time.
+/// How far a clock may be ahead of true time.
 pub const TOLERANCE: Duration = Duration::from_millis(500);
 
-/// Holds the timers that a worker is shown as fired against the moments when they were wanted.
+/// Checks that each timer which a worker sees as fired is due by now.
 ///
 /// # Panics
 /// If one fired early.
@@ -31,6 +32,7 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
         let Some(due) = promises.timers.get(&key) else {
             continue;
         };
+
         let early = due.saturating_sub(trace::now() + promises.tolerance);
         // Two nodes cannot tell which clock is right, and the time jumps ahead when the third returns.
         let is_excused = early <= promises.clock_behind
@@ -39,6 +41,7 @@ pub fn timers(ledger: &Ledger, execution: &WorkflowExecution, events: &[HistoryE
             !early.is_zero() && is_excused,
             "rare excuse: a timer was set by the earlier of two clocks"
         );
+
         ensure(early.is_zero() || is_excused, Invariant::NeverEarly, || {
             format!(
                 "timer {} of {execution:?} fired {early:?} before {due:?}, tolerance included",

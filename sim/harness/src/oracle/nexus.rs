@@ -1,4 +1,9 @@
-//! No operation is completed twice, forgotten, or given another one's result; and none makes its handler work twice.
+//! No Nexus operation is completed twice, forgotten, or given another one's result; and none makes its handler work
+//! twice.
+//!
+//! The evidence is the histories and descriptions of callers and handlers, so the oracle also works on a restored
+//! cluster. An operation's name tells its expected outcome. In a run that was reset, it may end in the next run
+//! instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,12 +22,13 @@ use crate::client::namespace::{Namespace, ids, succeed};
 use crate::conventions::nexus::{Behaviour, CALLER, Outcome, ended, result_of, text};
 use crate::violation::{Invariant, ensure};
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::OperationsEndOnce, detail);
 }
 
+/// Checks that an operation has exactly one outcome, the one that its name and its input `label` call for.
 fn check_outcome(operation: &str, label: &str, outcomes: &[Outcome]) {
     let behaviour = Behaviour::named(operation);
     let expected = match behaviour {
@@ -41,14 +47,16 @@ fn check_outcome(operation: &str, label: &str, outcomes: &[Outcome]) {
     });
 }
 
+/// Waits until all workflows and operations in these namespaces have ended, and judges them.
+///
 /// A forgotten operation keeps this from returning.
 pub(crate) async fn await_and_check(callers: &[&Namespace], handlers: &[&Namespace]) {
     // Callers first: when they have ended, they start nothing more.
     let namespaces = callers.iter().chain(handlers);
     for namespace in namespaces.clone() {
-        for looks in 1_u32.. {
+        for polls in 1_u32.. {
             let mut open = ids(&namespace.list("ExecutionStatus = 'Running'", 100).await);
-            open.extend(standalone(namespace, "ExecutionStatus = 'Running'").await);
+            open.extend(list_standalone(namespace, "ExecutionStatus = 'Running'").await);
             if open.is_empty()
                 && namespace
                     .list("ExecutionStatus = 'Running'", 100)
@@ -57,24 +65,27 @@ pub(crate) async fn await_and_check(callers: &[&Namespace], handlers: &[&Namespa
             {
                 break;
             }
-            if looks.is_multiple_of(30) {
+
+            if polls.is_multiple_of(30) {
                 trace::event(format!("still open in {}: {open:?}", namespace.name));
             }
-            SimRuntime::sleep(LOOK_EVERY).await;
+            SimRuntime::sleep(POLL_INTERVAL).await;
         }
     }
+
     for namespace in namespaces {
         let mut first_runs = BTreeSet::new();
         for run in namespace.list("", 100).await {
             check_run(namespace, run, &mut first_runs).await;
         }
-        for operation_id in standalone(namespace, "").await {
+        for operation_id in list_standalone(namespace, "").await {
             check_standalone(namespace, operation_id).await;
         }
     }
 }
 
-async fn standalone(namespace: &Namespace, query: &str) -> Vec<String> {
+/// Returns the ids of the standalone operations that match a query.
+async fn list_standalone(namespace: &Namespace, query: &str) -> Vec<String> {
     let mut request = api::ListNexusOperationExecutionsRequest {
         namespace: namespace.name.into(),
         query: query.into(),
@@ -82,6 +93,7 @@ async fn standalone(namespace: &Namespace, query: &str) -> Vec<String> {
         ..Default::default()
     };
     let mut listed = Vec::new();
+
     loop {
         let page = succeed!(
             namespace,
@@ -100,6 +112,7 @@ async fn standalone(namespace: &Namespace, query: &str) -> Vec<String> {
     }
 }
 
+/// Checks the outcome of a standalone operation, whose id is its input.
 async fn check_standalone(namespace: &Namespace, operation_id: String) {
     let request = api::DescribeNexusOperationExecutionRequest {
         namespace: namespace.name.into(),
@@ -108,6 +121,7 @@ async fn check_standalone(namespace: &Namespace, operation_id: String) {
         ..Default::default()
     };
     let described = succeed!(namespace, stub.describe_nexus_operation_execution, request);
+
     let info = described.info.unwrap_or_default();
     let outcome = match (info.status(), described.outcome) {
         (Status::Completed, Some(Described::Result(result))) => {
@@ -121,25 +135,32 @@ async fn check_standalone(namespace: &Namespace, operation_id: String) {
     check_outcome(&info.operation, &info.operation_id, outcome.as_slice());
 }
 
+/// Checks the run of a caller or of a handler. `first_runs` collects the ids of the handlers' workflows.
 async fn check_run(
     namespace: &Namespace,
     run: WorkflowExecutionInfo,
     first_runs: &mut BTreeSet<String>,
 ) {
-    let (status, execution, kind) = (
-        run.status(),
-        run.execution.unwrap_or_default(),
-        run.r#type.unwrap_or_default().name,
-    );
+    let status = run.status();
+    let execution = run.execution.unwrap_or_default();
+    let kind = run.r#type.unwrap_or_default().name;
     let events = namespace.history(&execution).await;
     if kind == CALLER {
         return check_caller(&events, status == WorkflowExecutionStatus::Terminated);
     }
+
+    // A handler starts its workflow once, however often the start is retried.
     let behaviour = Behaviour::named(&kind);
-    let is_first = matches!(&events[0].attributes, Some(Event::WorkflowExecutionStartedEventAttributes(it)) if it.continued_execution_run_id.is_empty());
+    let is_first = match &events[0].attributes {
+        Some(Event::WorkflowExecutionStartedEventAttributes(started)) => {
+            started.continued_execution_run_id.is_empty()
+        }
+        _ => false,
+    };
     let is_only = !is_first
         || behaviour == Behaviour::Shares
         || first_runs.insert(execution.workflow_id.clone());
+
     let signals = events
         .iter()
         .filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled)
@@ -148,6 +169,8 @@ async fn check_run(
         is_only && signals == usize::from(behaviour == Behaviour::Signals),
         || format!("{execution:?} was started or signalled twice"),
     );
+
+    // The callbacks of a workflow wait until its last run has ended, and no longer.
     let request = api::DescribeWorkflowExecutionRequest {
         namespace: namespace.name.into(),
         execution: Some(execution.clone()),
@@ -168,55 +191,70 @@ async fn check_run(
     );
 }
 
+/// Whether an event records the start of this operation.
 fn starts(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
-    matches!(&event.attributes, Some(Event::NexusOperationStartedEventAttributes(it)) if it.scheduled_event_id == scheduled_event_id)
-}
-
-fn answers_cancellation(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
     match &event.attributes {
-        Some(Event::NexusOperationCancelRequestCompletedEventAttributes(it)) => {
-            it.scheduled_event_id == scheduled_event_id
-        }
-        Some(Event::NexusOperationCancelRequestFailedEventAttributes(it)) => {
-            it.scheduled_event_id == scheduled_event_id
+        Some(Event::NexusOperationStartedEventAttributes(started)) => {
+            started.scheduled_event_id == scheduled_event_id
         }
         _ => false,
     }
 }
 
-/// `was_reset`: then its operations may have ended in the next run instead.
+/// Whether an event records the handler's answer to the cancellation of this operation.
+fn answers_cancellation(event: &HistoryEvent, scheduled_event_id: i64) -> bool {
+    match &event.attributes {
+        Some(Event::NexusOperationCancelRequestCompletedEventAttributes(answer)) => {
+            answer.scheduled_event_id == scheduled_event_id
+        }
+        Some(Event::NexusOperationCancelRequestFailedEventAttributes(answer)) => {
+            answer.scheduled_event_id == scheduled_event_id
+        }
+        _ => false,
+    }
+}
+
+/// Checks the operations in a caller's history. With `was_reset`, they may have ended in the next run instead.
 fn check_caller(events: &[HistoryEvent], was_reset: bool) {
     let mut outcomes = BTreeMap::<i64, Vec<Outcome>>::new();
-    events
-        .iter()
-        .filter_map(ended)
-        .for_each(|(id, outcome)| outcomes.entry(id).or_default().push(outcome));
+    for (scheduled_event_id, outcome) in events.iter().filter_map(ended) {
+        outcomes
+            .entry(scheduled_event_id)
+            .or_default()
+            .push(outcome);
+    }
+
     for event in events {
-        if let Some(Event::NexusOperationScheduledEventAttributes(it)) = &event.attributes {
+        if let Some(Event::NexusOperationScheduledEventAttributes(scheduled)) = &event.attributes {
             // The state machines of SDKs fail on a second event of either kind.
             for is_of_kind in [starts, answers_cancellation] {
                 let alike = events
                     .iter()
                     .filter(|other| is_of_kind(other, event.event_id));
                 must(alike.count() <= 1, || {
-                    format!("the start or the cancellation of {it:?} is recorded twice")
+                    format!("the start or the cancellation of {scheduled:?} is recorded twice")
                 });
             }
 
-            let own = outcomes.remove(&event.event_id).unwrap_or_default();
-            if !(own.is_empty() && was_reset) {
-                check_outcome(&it.operation, &text(it.input.as_ref()), &own);
+            let of_operation = outcomes.remove(&event.event_id).unwrap_or_default();
+            if !(of_operation.is_empty() && was_reset) {
+                check_outcome(
+                    &scheduled.operation,
+                    &text(scheduled.input.as_ref()),
+                    &of_operation,
+                );
                 let is_async = matches!(
-                    Behaviour::named(&it.operation),
+                    Behaviour::named(&scheduled.operation),
                     Behaviour::Completes | Behaviour::ContinuesAsNew | Behaviour::FailsLater
                 );
                 must(
                     !is_async || events.iter().any(|other| starts(other, event.event_id)),
-                    || format!("{it:?} has ended without a start"),
+                    || format!("{scheduled:?} has ended without a start"),
                 );
             }
         }
     }
+
     must(outcomes.is_empty(), || {
         format!("{outcomes:?} end no operation")
     });

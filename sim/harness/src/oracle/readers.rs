@@ -1,4 +1,6 @@
-//! What nodes read of a shard outside of apply, under [I/O errors](super::io_errors): a list or a history is whole, or an error.
+//! A read of a shard outside of apply returns a whole list or history, or an error.
+//!
+//! Each kind of read is repeated under [I/O errors](super::io_errors), and what it returns is compared as text.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +18,17 @@ type Read<T = String> = Result<T, StorageError>;
 
 const SPACES: [ListSpace; 2] = [ListSpace::Open, ListSpace::Closed];
 
+/// Tries the reads of settings, of a split, of a random run, and of a random query.
 pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
-    let (mut namespaces, mut runs) = (Vec::new(), Vec::new());
+    let mut namespaces = Vec::new();
+    let mut runs = Vec::new();
     shard.namespaces(&mut |namespace| push(&mut namespaces, namespace.id))?;
     for namespace_id in namespaces {
-        SPACES.into_iter().try_for_each(|space| {
-            shard.list(&namespace_id, space, None, &mut |row| push(&mut runs, row))
-        })?;
+        for space in SPACES {
+            shard.list(&namespace_id, space, None, &mut |row| push(&mut runs, row))?;
+        }
     }
+
     let [run, filter, order] =
         [runs.len().max(1), 5, 5].map(|choices| prng.below(choices as u64) as usize);
     let state = shard.range().0;
@@ -32,6 +37,7 @@ pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
             read(&Shard::new(group, state))
         });
     };
+
     check("reading settings", &settings);
     check("reading rows for a split", &|shard| {
         let empty = Shard::new(group + 1, Arc::new(MemoryState::default()));
@@ -41,10 +47,12 @@ pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
             .len()
             .to_string())
     });
+
     let Some(run) = runs.get(run) else {
         return Ok(());
     };
     check("reading a run", &|shard| history(shard, run));
+
     let of_run = format!("RunId = '{}'", run.run_id);
     let filter = [
         "",
@@ -68,11 +76,13 @@ pub(super) fn check(group: u32, shard: &Shard, prng: &mut Prng) -> Read<()> {
     Ok(())
 }
 
+/// Collects an item in a visitor, and lets the scan go on.
 fn push<T>(all: &mut Vec<T>, item: T) -> bool {
     all.push(item);
     true
 }
 
+/// Reads the settings of the cluster and of its tenants.
 fn settings(shard: &Shard) -> Read {
     let cluster = (
         shard.members()?,
@@ -94,22 +104,23 @@ fn settings(shard: &Shard) -> Read {
     ))
 }
 
+/// Reads a run's record, the second half of its history in both directions, and the state of its workflow.
 fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
     let entity = EntityKey {
         namespace_id: row.namespace_id.clone(),
         workflow_id: row.workflow_id.clone(),
     };
-    let (run, mut batches) = (
-        row.run_id.parse().expect("a listed run has an id"),
-        Vec::new(),
-    );
+    let run = row.run_id.parse().expect("a listed run has an id");
     let record: RunRecord = shard.run(&entity, run)?.unwrap_or_default();
+
+    let mut batches = Vec::new();
     for is_reverse in [false, true] {
         let end = record.next_event_id;
         shard.history(&entity, run, end / 2, end, is_reverse, &mut |_| {
             push(&mut batches, is_reverse)
         })?;
     }
+
     let is_suspended = shard
         .suspended_entities()?
         .has(&row.namespace_id, &row.workflow_id)?;
@@ -119,12 +130,15 @@ fn history(shard: &Shard, row: &VisibilityRecord) -> Read {
     ))
 }
 
+/// Reads the rows and counts of a query.
 fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
     let query = &Query::parse_list(query, &BTreeMap::<String, i32>::new()).expect("it is valid");
-    let (lists, plan) = ([shard.lists()], &query.plan(&mut |_, _| 1));
-    let (mut rows, mut counts) = (Vec::new(), vec![lists[0].counts(namespace_id, 0..0)?.len()]);
+    let lists = [shard.lists()];
+    let plan = &query.plan(&mut |_, _| 1);
+    let mut rows = Vec::new();
+    let mut counts = vec![lists[0].counts(namespace_id, 0..0)?.len()];
+
     if let Some(order) = query.order() {
-        let (has, is_cancelled) = (&|_, _: &VisibilityRecord| true, &|| false);
         let page = OrderedPage {
             namespace_id,
             query,
@@ -134,8 +148,8 @@ fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
             position: None,
             as_of_ns: None,
             size: 5,
-            has,
-            is_cancelled,
+            has: &|_, _: &VisibilityRecord| true,
+            is_cancelled: &|| false,
         };
         rows = match page.read(&lists) {
             Err(PageError::Storage(error)) => return Err(error),
@@ -156,6 +170,7 @@ fn list(shard: &Shard, namespace_id: &str, query: &str) -> Read {
             }
         }
     }
+
     Ok(format!(
         "{counts:?} {:?}",
         Vec::from_iter(rows.iter().map(|row| &row.run_id))

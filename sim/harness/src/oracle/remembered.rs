@@ -1,4 +1,5 @@
-//! What the last node of a cluster knew, beside what histories tell. It is read before anything is repaired.
+//! What the replicas that survived the loss of a majority knew, beyond what histories tell. It is read before any
+//! repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +9,11 @@ use mainstay_engine::Table;
 use mainstay_node::SurvivingReplicas;
 use prost::Message;
 
-/// By this, oracles tell what was lost with the majority from what a recovery has lost.
+/// The evidence by which oracles tell what was lost with the majority from what a recovery has lost.
 #[derive(Default)]
 pub struct Remembered {
-    /// Workflows of whose end a schedule has heard, or a parent after its own. Their work is done, so they do not begin again.
+    /// Workflows of whose end a schedule has heard, or a parent after its own. Their work is done, so they do not begin
+    /// again.
     pub(super) ended: BTreeSet<String>,
     /// The schedules that are left, with the workflows that they know of.
     pub(super) schedules: BTreeMap<String, BTreeSet<String>>,
@@ -22,36 +24,45 @@ pub struct Remembered {
 }
 
 impl Remembered {
+    /// Reads the shards among the surviving replicas.
     pub(crate) fn by(remains: &SurvivingReplicas) -> Self {
-        let mut known = Self::default();
+        let mut remembered = Self::default();
         for group in &remains.groups[1..] {
             let serving = group.shard.serving().expect("memory can be read");
-            let read = group.shard.rows(&mut |entity, row, value| match row.table {
-                _ if !serving.serves(
-                    mainstay_base::Slot::of(&entity.namespace_id, &entity.workflow_id).get(),
-                ) => {}
-                Table::Execution => _ = known.workflows.insert(entity.workflow_id),
-                Table::Child => {
-                    let child = ChildRecord::decode(value).expect("it is a child");
-                    known.ended.extend(child.closed.map(|_| child.workflow_id));
+            let read = group.shard.rows(&mut |entity, row, value| {
+                // During a split a shard has rows of slots that it does not serve.
+                let slot = mainstay_base::Slot::of(&entity.namespace_id, &entity.workflow_id);
+                if !serving.serves(slot.get()) {
+                    return;
                 }
-                Table::Schedule if row.is_schedule() => {
-                    known.add(ScheduleRecord::decode(value).expect("it is one"))
+
+                match row.table {
+                    Table::Execution => _ = remembered.workflows.insert(entity.workflow_id),
+                    Table::Child => {
+                        let child = ChildRecord::decode(value).expect("it is a child");
+                        remembered
+                            .ended
+                            .extend(child.closed.map(|_| child.workflow_id));
+                    }
+                    Table::Schedule if row.is_schedule() => {
+                        remembered.add_schedule(ScheduleRecord::decode(value).expect("it is one"))
+                    }
+                    _ => {}
                 }
-                _ => {}
             });
             read.expect("memory can be read");
         }
-        known
+        remembered
     }
 
-    fn add(&mut self, schedule: ScheduleRecord) {
+    fn add_schedule(&mut self, schedule: ScheduleRecord) {
         let ended = schedule
             .recent
             .iter()
             .filter(|action| action.status() != Status::Running);
         self.ended
             .extend(ended.map(|action| action.workflow_id.clone()));
+
         let starting = schedule
             .starting
             .into_iter()

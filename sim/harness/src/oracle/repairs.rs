@@ -2,6 +2,9 @@
 //!
 //! A salvage changes no row. `mainstay data check` notices a lost row, and names the entity of a damaged one.
 //! Removing an entity, offline or by force, leaves nothing of it and all of the others.
+//!
+//! The evidence is the shard's rows before and after each tool. A salvage may fail if it has said so beforehand, a
+//! fenced shard may refuse a removal, and a repair may drop the leftover queue settings of a deleted namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use super::io_errors::{self, Defect, DefectiveState};
 use super::readers;
 use crate::violation::{Invariant, ensure, violated};
 
-/// Each check reads all rows several times.
+/// Only one shard in so many is checked, since each check reads all rows several times.
 const ONE_IN: u64 = 4;
 const LISTS: [ListSpace; 6] = [
     ListSpace::Open,
@@ -41,16 +44,20 @@ const NEEDED: [&str; 4] = [
 
 type Checked<T = ()> = Result<T, StorageError>;
 
-/// Its choices follow from the shard's time, so that they leave the run's random numbers alone.
+/// Tries the tools on a copy of a shard, at random rows and entities.
+///
+/// The choices are seeded by the shard's time, so that they leave the run's random numbers alone.
 pub(super) fn check(group: u32, shard: &Shard) -> Checked {
     let mut prng = Prng::new(shard.now()?.unsigned_abs().into());
     if prng.below(ONE_IN) != 0 || !shard.discards()?.unconfirmed.is_empty() {
         return Ok(());
     }
+
     let state: Arc<dyn StateStore> = Arc::new(MemoryState::default());
     shard.salvage(&state)?;
     let copy = Shard::new(group, state);
     ensure_same(Invariant::RepairsAreExact, "a salvage", shard, &copy)?;
+
     let rows = raw_rows(shard)?;
     let kinds = by_kind(&rows);
     // A rare kind of row is drawn as often as a common one.
@@ -62,17 +69,24 @@ pub(super) fn check(group: u32, shard: &Shard) -> Checked {
         .1;
         pick(&mut prng, keys.clone())
     };
-    draw_row(&|kind| NEEDED.contains(&kind)).map_or(Ok(()), |key| check_loss(group, &copy, key))?;
-    draw_row(&|_| true).map_or(Ok(()), |key| check_damage(group, &copy, key))?;
+    if let Some(key) = draw_row(&|kind| NEEDED.contains(&kind)) {
+        check_loss(group, &copy, key)?;
+    }
+    if let Some(key) = draw_row(&|_| true) {
+        check_damage(group, &copy, key)?;
+    }
+
     if prng.below(ONE_IN) == 0 {
         check_io_errors(group, &copy, &mut prng)?;
     }
     readers::check(group, &copy, &mut prng)?;
+
     for space in LISTS {
         if let Some(row) = pick(&mut prng, listed(&copy, space)?) {
             check_removal(&copy, space, &row, &mut prng)?;
         }
     }
+
     let alarms = copy.audit(&mut |_| {}).problems;
     ensure(alarms.is_empty(), Invariant::RepairsAreExact, || {
         format!("after removals: {alarms:?}")
@@ -90,14 +104,17 @@ pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard) -> Checked<Unnot
     let store = state_with(rows.clone())?;
     let shard = &Shard::new(group, Arc::clone(&store) as _);
     let kinds = by_kind(&rows);
+
     let mut unnoticed = Unnoticed::new();
     for (kind, key) in kinds
         .iter()
         .flat_map(|((kind, _), keys)| ends(keys).map(move |key| (kind, key)))
     {
         check_damage(group, shard, key)?;
-        let (mut loss, mut garbage) = (StateBatch::new(), StateBatch::new());
+
+        let mut loss = StateBatch::new();
         loss.delete(&key[..]);
+        let mut garbage = StateBatch::new();
         garbage.put(&key[..], vec![u8::MAX; 3]);
         let damage = (Defect::Row(key.clone()), StateBatch::new());
         for (what, (defect, change)) in [
@@ -108,16 +125,17 @@ pub(crate) fn check_each_kind_of_row(group: u32, shard: &Shard) -> Checked<Unnot
             let state = DefectiveState::over(&*store, defect);
             state.write(change)?;
             let copy = Shard::new(group, state);
-            let found = copy.audit(&mut |_| {});
-            unnoticed
-                .entry(what)
-                .or_default()
-                .extend(found.problems.is_empty().then_some(*kind));
+
+            let unnoticed_kinds = unnoticed.entry(what).or_default();
+            if copy.audit(&mut |_| {}).problems.is_empty() {
+                unnoticed_kinds.insert(*kind);
+            }
         }
     }
     Ok(unnoticed)
 }
 
+/// Returns the first and the last element, or the only one.
 fn ends<T: Copy>(all: &[T]) -> impl Iterator<Item = T> {
     all.first()
         .into_iter()
@@ -125,32 +143,40 @@ fn ends<T: Copy>(all: &[T]) -> impl Iterator<Item = T> {
         .copied()
 }
 
+/// Groups keys by the kind of their row and the byte after their group.
 fn by_kind(rows: &BTreeMap<Bytes, Bytes>) -> BTreeMap<(&'static str, u8), Vec<&Bytes>> {
     let mut kinds: BTreeMap<_, Vec<&Bytes>> = BTreeMap::new();
-    rows.keys().for_each(|key| {
+    for key in rows.keys() {
         kinds
             .entry((kind_of_row(key), key[4]))
             .or_default()
-            .push(key)
-    });
+            .push(key);
+    }
     kinds
 }
 
+/// Draws one element, unless there is none.
 fn pick<T>(prng: &mut Prng, mut all: Vec<T>) -> Option<T> {
     (!all.is_empty()).then(|| all.swap_remove(prng.below(all.len() as u64) as usize))
 }
 
+/// Builds a state in memory with these rows.
 pub(crate) fn state_with(
     rows: impl IntoIterator<Item = (impl Into<Vec<u8>>, Bytes)>,
 ) -> Checked<Arc<MemoryState>> {
-    let (state, mut batch) = (Arc::<MemoryState>::default(), StateBatch::new());
-    rows.into_iter()
-        .for_each(|(key, value)| batch.put(key, value));
+    let mut batch = StateBatch::new();
+    for (key, value) in rows {
+        batch.put(key, value);
+    }
+
+    let state = Arc::<MemoryState>::default();
     state.write(batch).map(|()| state)
 }
 
+/// Returns all keys and values of a shard.
 fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {
-    let ((store, from, to, _), mut rows) = (shard.range(), BTreeMap::new());
+    let (store, from, to, _) = shard.range();
+    let mut rows = BTreeMap::new();
     store.scan(&from, &to, &mut |key, value| {
         rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
             .is_none()
@@ -158,6 +184,7 @@ fn raw_rows(shard: &Shard) -> Checked<BTreeMap<Bytes, Bytes>> {
     Ok(rows)
 }
 
+/// Checks that two shards have the same rows, and reports the first difference. `what` names what has made the copy.
 pub(super) fn ensure_same(
     invariant: Invariant,
     what: &str,
@@ -167,7 +194,9 @@ pub(super) fn ensure_same(
     if original.digest()? == copy.digest()? {
         return Ok(());
     }
-    let (rows, copied) = (raw_rows(original)?, raw_rows(copy)?);
+
+    let rows = raw_rows(original)?;
+    let copied = raw_rows(copy)?;
     let changed = rows
         .keys()
         .chain(copied.keys())
@@ -181,42 +210,35 @@ pub(super) fn ensure_same(
     )
 }
 
+/// Deletes a row in a copy of a sound shard. `mainstay data check` must notice that.
 fn check_loss(group: u32, sound: &Shard, key: &Bytes) -> Checked {
-    let (store, mut loss) = (
-        DefectiveState::over(&*sound.range().0, Defect::None),
-        StateBatch::new(),
-    );
+    let store = DefectiveState::over(&*sound.range().0, Defect::None);
     let value = store.get(key)?;
+    let mut loss = StateBatch::new();
     loss.delete(&key[..]);
     store.write(loss)?;
+
     sometimes!("repair: lost row is looked for");
-    ensure(
-        !Shard::new(group, store)
-            .audit(&mut |_| {})
-            .problems
-            .is_empty(),
-        Invariant::RepairsAreExact,
-        || {
-            format!(
-                "data check does not miss {}: {key:?} = {value:?}",
-                kind_of_row(key)
-            )
-        },
-    );
+    let problems = Shard::new(group, store).audit(&mut |_| {}).problems;
+    ensure(!problems.is_empty(), Invariant::RepairsAreExact, || {
+        format!(
+            "data check does not miss {}: {key:?} = {value:?}",
+            kind_of_row(key)
+        )
+    });
     Ok(())
 }
 
-/// The steps of `mainstay data repair` for a row that cannot be read. Only the entities that it names may be lost.
+/// Takes the steps of `mainstay data repair` for a row that cannot be read. Only the entity that it names may be lost.
 fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     let shard = Shard::new(
         group,
         DefectiveState::over(&*sound.range().0, Defect::Row(key.clone())),
     );
-    let (state, what) = (
-        Arc::new(MemoryState::default()) as Arc<dyn StateStore>,
-        kind_of_row(key),
-    );
+    let state: Arc<dyn StateStore> = Arc::new(MemoryState::default());
+    let what = kind_of_row(key);
     let salvaged = shard.salvage(&state);
+
     ensure(
         !shard.is_whole() && shard.can_be_salvaged() == salvaged.is_ok(),
         Invariant::RepairsAreExact,
@@ -225,7 +247,9 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     if salvaged.is_err() {
         return Ok(());
     }
-    let (repaired, mut expected) = (Shard::new(group, state), items(sound)?);
+
+    let repaired = Shard::new(group, state);
+    let mut expected = items(sound)?;
     let mut named = shard.audit(&mut |_| {}).damaged;
     named.extend(
         shard
@@ -240,27 +264,30 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
             workflow_id,
         };
         repaired.drop_entity(&entity)?;
-        expected.retain(|item| item.0 != entity);
+        expected.retain(|item| item.entity != entity);
     }
-    let left = items(&repaired)?;
+
+    let remaining = items(&repaired)?;
+
     // Below level 4 the settings of task queues outlive their namespace, and nothing reads them.
     let mut namespaces = BTreeSet::new();
     sound.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
     let was_old =
         crate::fault::recent::any_since(std::time::Duration::ZERO, |fault| fault == "old-level");
-    let is_leftover = |of: &EntityKey| {
+    let is_leftover = |entity: &EntityKey| {
         let is_leftover =
-            was_old && of.workflow_id.is_empty() && !namespaces.contains(&of.namespace_id);
+            was_old && entity.workflow_id.is_empty() && !namespaces.contains(&entity.namespace_id);
         sometimes!(
             is_leftover,
             "excuse: a repair drops the queue settings of a deleted namespace"
         );
         is_leftover
     };
-    let changed = left
+
+    let changed = remaining
         .symmetric_difference(&expected)
-        .find(|it| !is_leftover(&it.0))
-        .map(|it| (&it.0, &it.1, &it.2));
+        .find(|item| !is_leftover(&item.entity))
+        .map(Item::name);
     ensure(
         changed.is_none() && named.len() <= 1,
         Invariant::RepairsAreExact,
@@ -273,9 +300,15 @@ fn check_damage(group: u32, sound: &Shard, key: &Bytes) -> Checked {
     Ok(())
 }
 
+/// Tries one random repair tool under I/O errors.
 fn check_io_errors(group: u32, shard: &Shard, prng: &mut Prng) -> Checked {
-    let (state, tool) = (shard.range().0, prng.below(4));
-    let entity = pick(prng, items(shard)?.into_iter().map(|item| item.0).collect());
+    let state = shard.range().0;
+    let tool = prng.below(4);
+    let entity = pick(
+        prng,
+        items(shard)?.into_iter().map(|item| item.entity).collect(),
+    );
+
     io_errors::check(&format!("repair tool {tool}"), &*state, prng, &|state| {
         let shard = Shard::new(group, state);
         match (tool, &entity) {
@@ -294,9 +327,12 @@ fn check_io_errors(group: u32, shard: &Shard, prng: &mut Prng) -> Checked {
     Ok(())
 }
 
+/// Returns the rows of one list in all namespaces, each with the id of its entity as its workflow id.
 fn listed(shard: &Shard, space: ListSpace) -> Checked<Vec<VisibilityRecord>> {
-    let (mut namespaces, mut rows) = (BTreeSet::new(), Vec::new());
+    let mut namespaces = BTreeSet::new();
     shard.namespaces(&mut |namespace| namespaces.insert(namespace.id))?;
+
+    let mut rows = Vec::new();
     for namespace_id in namespaces {
         shard.list(&namespace_id, space, None, &mut |mut row| {
             if space == ListSpace::Batches {
@@ -309,23 +345,40 @@ fn listed(shard: &Shard, space: ListSpace) -> Checked<Vec<VisibilityRecord>> {
     Ok(rows)
 }
 
-/// A row, task, timer or list row: its entity, its run if it names one, what it is, and its value.
-type Item = (EntityKey, String, String, Vec<u8>);
+/// A row, task, timer or list row of an entity.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Item {
+    entity: EntityKey,
+    /// Empty if it belongs to the entity as a whole.
+    run_id: String,
+    kind: String,
+    value: Vec<u8>,
+}
 
+impl Item {
+    /// Identifies the item in a message.
+    fn name(&self) -> (&EntityKey, &str, &str) {
+        (&self.entity, &self.run_id, &self.kind)
+    }
+}
+
+/// Returns all items of a shard.
 fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
     let mut all = BTreeSet::new();
     let mut add = |kind: &str, value, namespace_id, workflow_id, run_id| {
-        all.insert((
-            EntityKey {
-                namespace_id,
-                workflow_id,
-            },
+        let entity = EntityKey {
+            namespace_id,
+            workflow_id,
+        };
+        all.insert(Item {
+            entity,
             run_id,
-            kind.to_owned(),
+            kind: kind.to_owned(),
             value,
-        ));
+        });
         true
     };
+
     shard.rows(&mut |entity, row, value| {
         let run_id = row.run.map(|run| run.to_string()).unwrap_or_default();
         add(
@@ -354,6 +407,7 @@ fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
             row.run_id,
         )
     })?;
+
     for space in LISTS {
         for row in listed(shard, space)? {
             add(
@@ -368,7 +422,7 @@ fn items(shard: &Shard) -> Checked<BTreeSet<Item>> {
     Ok(all)
 }
 
-/// What ends a listed run by force.
+/// Returns a command that ends a listed run by force.
 fn forced(space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Op {
     let run_id = row.run_id.clone();
     let workflow_execution = Some(WorkflowExecution {
@@ -403,6 +457,7 @@ fn forced(space: ListSpace, row: &VisibilityRecord, prng: &mut Prng) -> Op {
     }
 }
 
+/// Removes a listed entity, offline or by a forced command. Its items must go, and all others stay.
 fn check_removal(
     shard: &Shard,
     space: ListSpace,
@@ -413,7 +468,9 @@ fn check_removal(
         namespace_id: row.namespace_id.clone(),
         workflow_id: row.workflow_id.clone(),
     };
-    let (before, version) = (items(shard)?, shard.level()?);
+    let before = items(shard)?;
+    let version = shard.level()?;
+
     let op =
         (version >= features::NARROW_FORCE && prng.below(3) != 0).then(|| forced(space, row, prng));
     let mut refusal = None;
@@ -445,6 +502,7 @@ fn check_removal(
     } else {
         shard.drop_entity(&entity)?;
     }
+
     if refusal
         .as_ref()
         .is_some_and(|refusal| refusal.to_string().contains("this cluster is fenced"))
@@ -456,24 +514,26 @@ fn check_removal(
         sometimes!("excuse: a fenced shard refuses a forced removal");
         return Ok(());
     }
+
     let is_whole = op.is_none() || matches!(space, ListSpace::Schedules | ListSpace::Batches);
-    let is_meant = |(of, run_id, ..): &Item| *of == entity && (is_whole || *run_id == row.run_id);
+    let is_meant = |item: &Item| item.entity == entity && (is_whole || item.run_id == row.run_id);
+    // A terminated run only leaves the list of open runs.
     let must_go = |item: &&Item| {
-        is_meant(item) && (!matches!(op, Some(Op::Terminate(_))) || item.2 == "Open list")
+        is_meant(item) && (!matches!(op, Some(Op::Terminate(_))) || item.kind == "Open list")
     };
-    let must_stay = |item: &&Item| !is_meant(item) && (item.0 != entity || !item.1.is_empty());
+    // The entity's own rows may change with its run.
+    let must_stay =
+        |item: &&Item| !is_meant(item) && (item.entity != entity || !item.run_id.is_empty());
+
     let after = items(shard)?;
-    let [left, lost] = [
-        after.iter().find(must_go),
-        before.difference(&after).find(must_stay),
-    ]
-    .map(|item| item.map(|it| (&it.0, &it.1, &it.2)));
+    let remaining = after.iter().find(must_go).map(Item::name);
+    let lost = before.difference(&after).find(must_stay).map(Item::name);
     ensure(
-        left.is_none() && lost.is_none(),
+        remaining.is_none() && lost.is_none(),
         Invariant::RepairsAreExact,
         || {
             format!(
-                "removing {entity:?} by {op:?} leaves {left:?} and loses {lost:?}; refusal: {refusal:?}"
+                "removing {entity:?} by {op:?} leaves {remaining:?} and loses {lost:?}; refusal: {refusal:?}"
             )
         },
     );

@@ -1,5 +1,7 @@
-//! Replicas are equal, byte for byte, at equal positions of their log; and once nothing goes on they are at equal
-//! positions.
+//! Replicas are equal, byte for byte, at equal positions of their log, and they reach equal positions once the cluster
+//! is idle.
+//!
+//! The evidence is the digest of each replica's rows on its disk. Nodes to which a group is not assigned are left out.
 
 use std::time::Duration;
 
@@ -11,8 +13,8 @@ use mainstay_sim_runtime::SimRuntime;
 use crate::violation::{Invariant, ensure, violated};
 
 /// How long replicas may differ after the last command.
-const WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all replicas of every group are at one position, and compares them.
 ///
@@ -30,6 +32,7 @@ pub async fn check(nodes: &[&SimNode], groups: u32) {
     }
 }
 
+/// Waits until all replicas of a group have applied the same entries, and returns them.
 async fn converge(group: u32, nodes: &[&SimNode]) -> Vec<Shard> {
     let mut waited = Duration::ZERO;
     loop {
@@ -42,28 +45,30 @@ async fn converge(group: u32, nodes: &[&SimNode]) -> Vec<Shard> {
         if positions.windows(2).all(|pair| pair[0] == pair[1]) {
             return shards;
         }
-        if waited > WITHIN {
+
+        if waited > CONVERGENCE_TIMEOUT {
             violated(
                 Invariant::ReplicasAgree,
                 format!("replicas of group {group} stay apart: {positions:?}"),
             );
         }
-        SimRuntime::sleep(LOOK_EVERY).await;
-        waited += LOOK_EVERY;
+        SimRuntime::sleep(POLL_INTERVAL).await;
+        waited += POLL_INTERVAL;
     }
 }
 
-/// The nodes that have a replica of a group, as the metadata group says by now: in a larger cluster not every one has.
+/// Returns the nodes to which the metadata group assigns a group. In a larger cluster, not every node has a replica.
 pub fn holders<'a>(group: u32, nodes: &[&'a SimNode]) -> Vec<&'a SimNode> {
-    // The metadata group comes first, so any node's record will do.
+    // The metadata group has converged first, so any node's record will do.
     let metadata = nodes.first().map(|node| Shard::new(0, node.disk.state()));
     let record = metadata
         .and_then(|shard| shard.replicas().ok())
         .unwrap_or_default();
-    let known = replicas_of(&record, group);
+    let assigned = replicas_of(&record, group);
+
     nodes
         .iter()
         .copied()
-        .filter(|node| known.is_none_or(|known| known.nodes.contains(&node.id())))
+        .filter(|node| assigned.is_none_or(|assigned| assigned.nodes.contains(&node.id())))
         .collect()
 }

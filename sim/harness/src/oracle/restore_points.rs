@@ -1,5 +1,8 @@
-//! Every restore point is a state that the whole cluster had at its time. This compares log positions only, so it can
-//! look at all restore points of a run, of which only a few are replayed.
+//! Every restore point is a state that the whole cluster had at its time.
+//!
+//! The evidence is samples of how far each group had applied its log. Only positions are compared, so all restore
+//! points of a run are checked, of which only a few are replayed. A point may lack entries that are not commands, and
+//! those within the skew of the clocks before its time.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,8 +26,9 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 #[derive(Clone, Default)]
 pub struct Committed(Arc<Mutex<Vec<Sample>>>);
 
+/// The positions of all groups at one moment.
 struct Sample {
-    /// In true time.
+    /// When it was taken, in true time.
     at_ns: i64,
     /// By group: the last index that any replica had applied.
     applied: Vec<u64>,
@@ -43,7 +47,8 @@ impl Committed {
         }
     }
 
-    /// No restore point lacks a command that was committed by its time, which may be so far ahead of true time.
+    /// Checks that no restore point lacks a command that was committed by its time, which may be `apart_ns` ahead of
+    /// true time.
     ///
     /// # Panics
     /// If one does.
@@ -59,9 +64,10 @@ impl Committed {
                 Invariant::RestorePointsAreWhole,
                 || format!("a restore point is between a discard and its verdict: {undecided:?}"),
             );
+
             let Some(sample) = samples
                 .iter()
-                .rfind(|it| it.at_ns < point.taken_ns - apart_ns)
+                .rfind(|sample| sample.at_ns < point.taken_ns - apart_ns)
             else {
                 continue;
             };
@@ -79,11 +85,13 @@ impl Committed {
     }
 }
 
+/// Returns the index of the last entry of a group that these rows include.
 fn applied(rows: Arc<dyn StateStore>, group: u32) -> Option<u64> {
     applied_index(Shard::new(group, rows).applied().ok()??).ok()?
 }
 
-/// By group: the last index that any replica has applied, in a cluster with so many first shards.
+/// Returns, by group, the last index that any replica has applied. `shards` is the number that the cluster was founded
+/// with.
 pub fn furthest(disks: &[Arc<Disk>], shards: u32) -> Vec<u64> {
     let shards = disks
         .iter()
@@ -101,23 +109,27 @@ pub fn furthest(disks: &[Arc<Disk>], shards: u32) -> Vec<u64> {
         .collect()
 }
 
-/// A backup is of no replica that lagged behind what any had applied when it was requested.
+/// Checks that a backup includes the `furthest` entries that any replica had applied when it was requested.
 ///
 /// # Panics
-/// If it is.
+/// If it lacks one.
 pub fn check_backup(rows: &Arc<dyn StateStore>, furthest: &[u64]) {
     for (group, least) in (0..).zip(furthest) {
-        let held = applied(Arc::clone(rows), group).unwrap_or_default();
-        ensure(held >= *least, Invariant::RestorePointsAreWhole, || {
-            format!(
-                "a backup has group {group} at entry {held}, and a replica was at {least} before"
-            )
-        });
+        let backed_up = applied(Arc::clone(rows), group).unwrap_or_default();
+        ensure(
+            backed_up >= *least,
+            Invariant::RestorePointsAreWhole,
+            || {
+                format!(
+                    "a backup has group {group} at entry {backed_up}, and a replica was at {least} before"
+                )
+            },
+        );
     }
 }
 
-/// A backup is not dated before any of its entries, whichever clock gave them their time. A restored cluster tells by that time
-/// which runs it has inherited.
+/// A backup is not dated before any of its entries, whichever clock gave them their time. A restored cluster tells by
+/// that time which runs it has inherited.
 ///
 /// # Panics
 /// If it is.
@@ -134,8 +146,8 @@ pub fn check_time(point: &BackupPoint, rows: &Arc<dyn StateStore>, invariant: In
     }
 }
 
-/// A log part that completes a restore point ends where one of these does. A restore stops at such a part if the
-/// archiver dies before its next upload.
+/// Checks that a log part which completes a restore point ends where one of `points` does. A restore stops at such a
+/// part if the archiver dies before its next upload.
 ///
 /// # Panics
 /// If it ends elsewhere.

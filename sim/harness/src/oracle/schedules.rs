@@ -1,6 +1,8 @@
 //! Schedules: each acts as often as it says, at times of its own, once at each, and never before.
 //!
-//! The time that an action stands for is in its workflow's id, as `2026-11-26T04:05:06Z`.
+//! The evidence is the runs that a schedule has started. The time that an action stands for is in its workflow's id, as
+//! `2026-11-26T04:05:06Z`. A schedule that was paused may skip times, and one whose creation was not acknowledged may
+//! not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,41 +14,47 @@ use crate::conventions::scheduled_prefix;
 use crate::ledger::{Ledger, MadeSchedule};
 use crate::violation::{Invariant, ensure};
 
+/// The seconds of a day.
 const DAY: i64 = 86_400;
 
-/// Holds every schedule against the runs that it began. `apart` is how far the clocks of two nodes may be: what one
-/// schedules another may begin, whose clock is behind.
+/// Compares every schedule with the runs that it has started. `apart` is the largest skew between two nodes' clocks:
+/// one node may trigger an action, and another whose clock is behind may start its run.
 ///
 /// # Panics
 /// If it acted otherwise than it says.
 pub fn check(ledger: &Ledger, runs: &[Run], apart: Duration) {
     for (id, made) in ledger.promises().schedules.clone() {
-        one(&id, made, &times_of(&id, runs, apart));
+        check_actions(&id, made, &times_of(&id, runs, apart));
     }
 }
 
-/// The same after the loss of a majority, in which a schedule may have forgotten some of its actions, and their workflows may be gone.
+/// As [`check`], after the loss of a majority. A schedule may have forgotten some actions, and their workflows may be
+/// gone.
 ///
 /// # Panics
 /// If it acted twice at one time, or otherwise than the loss explains.
-pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, left: &Remembered) {
+pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, remembered: &Remembered) {
     for (id, made) in ledger.promises().schedules.clone() {
         let mut times = times_of(&id, runs, apart);
-        let there = times_in(&id, &left.workflows);
-        let Some(known) = left.schedules.get(&id) else {
-            once_each(&id, &times);
-            must(times.keys().eq(&there), || {
-                format!("{id} is lost, left {there:?}, and acted at {times:?}")
+        let surviving = times_in(&id, &remembered.workflows);
+
+        let Some(known) = remembered.schedules.get(&id) else {
+            check_once_each(&id, &times);
+            must(times.keys().eq(&surviving), || {
+                format!("{id} is lost, left {surviving:?}, and acted at {times:?}")
             });
             continue;
         };
-        for time in times_in(&id, &left.ended) {
+
+        // An action whose end is remembered counts even if its workflow is lost.
+        for time in times_in(&id, &remembered.ended) {
             times.entry(time).or_insert(1);
         }
-        // One that has forgotten a pause, or its end, acts at other times than before.
-        let forgotten = there.difference(&times_in(&id, known)).count() as u64;
+
+        // A schedule that has forgotten a pause, or the end of one, acts at other times than before.
+        let forgotten = surviving.difference(&times_in(&id, known)).count() as u64;
         if made.paused && forgotten > 0 {
-            once_each(&id, &times);
+            check_once_each(&id, &times);
             must(
                 (made.count..=made.count + forgotten).contains(&(times.len() as u64)),
                 || {
@@ -57,23 +65,25 @@ pub fn check_recovered(ledger: &Ledger, runs: &[Run], apart: Duration, left: &Re
                 },
             );
         } else {
-            one(&id, made, &times);
+            check_actions(&id, made, &times);
         }
     }
 }
 
-/// How often a schedule acted at each time.
+/// Counts how often a schedule acted at each time, and checks that no action was early.
 fn times_of<'a>(id: &str, runs: &'a [Run], apart: Duration) -> BTreeMap<&'a str, usize> {
-    let (prefix, mut times) = (scheduled_prefix(id), BTreeMap::new());
+    let prefix = scheduled_prefix(id);
+    let mut times = BTreeMap::new();
     for run in runs {
         if let Some(time) = run.execution.workflow_id.strip_prefix(&prefix) {
             *times.entry(time).or_default() += 1;
-            not_early(run, time, apart);
+            check_not_early(run, time, apart);
         }
     }
     times
 }
 
+/// Returns the times of a schedule's actions among these workflow ids.
 fn times_in<'a>(id: &str, workflow_ids: &'a BTreeSet<String>) -> BTreeSet<&'a str> {
     let prefix = scheduled_prefix(id);
     workflow_ids
@@ -82,14 +92,16 @@ fn times_in<'a>(id: &str, workflow_ids: &'a BTreeSet<String>) -> BTreeSet<&'a st
         .collect()
 }
 
-fn once_each(id: &str, times: &BTreeMap<&str, usize>) {
+fn check_once_each(id: &str, times: &BTreeMap<&str, usize>) {
     must(times.values().all(|count| *count == 1), || {
         format!("{id} acted twice at one time: {times:?}")
     });
 }
 
-fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
-    once_each(id, times);
+/// Checks the number of a schedule's actions, and the intervals between them.
+fn check_actions(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
+    check_once_each(id, times);
+
     let count = times.len() as u64;
     must(
         count == made.count || (count == 0 && !made.acknowledged),
@@ -100,6 +112,7 @@ fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
             )
         },
     );
+
     let seconds: Vec<i64> = times
         .keys()
         .filter_map(|time| second_of_day(time))
@@ -107,12 +120,13 @@ fn one(id: &str, made: MadeSchedule, times: &BTreeMap<&str, usize>) {
     must(seconds.len() == times.len(), || {
         format!("{id} acted at times that are none: {times:?}")
     });
+
     let interval = made.interval as i64;
-    let due = |pair: &[i64]| {
+    let is_regular = |pair: &[i64]| {
         let apart = (pair[1] - pair[0]).rem_euclid(DAY);
         apart == interval || (made.paused && apart % interval == 0)
     };
-    must(seconds.windows(2).all(due), || {
+    must(seconds.windows(2).all(is_regular), || {
         format!("{id} acts each {interval} s, and acted at {times:?}")
     });
 }
@@ -122,7 +136,7 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
 }
 
 /// An action's run begins no earlier than its time, by the servers' own clocks.
-fn not_early(run: &Run, time: &str, apart: Duration) {
+fn check_not_early(run: &Run, time: &str, apart: Duration) {
     let began = run
         .events
         .first()
@@ -130,6 +144,8 @@ fn not_early(run: &Run, time: &str, apart: Duration) {
     let (Some(began), Some(due)) = (began, second_of_day(time)) else {
         return;
     };
+
+    // Only times of the day are compared, so an early start looks like one that is nearly a day late.
     let day = i128::from(DAY) * 1_000_000_000;
     let began = i128::from(began.seconds) * 1_000_000_000 + i128::from(began.nanos);
     let late = (began - i128::from(due) * 1_000_000_000 + apart.as_nanos() as i128).rem_euclid(day);
@@ -168,7 +184,7 @@ mod tests {
     fn each_time_has_one_action() {
         let times =
             |times: &[(&'static str, usize)]| times.iter().copied().collect::<BTreeMap<_, _>>();
-        one(
+        check_actions(
             "s",
             made(2),
             &times(&[("2026-11-26T23:59:58Z", 1), ("2026-11-27T00:00:00Z", 1)]),
@@ -180,7 +196,7 @@ mod tests {
         ];
         for times in bad {
             assert!(
-                std::panic::catch_unwind(|| one("s", made(2), &times)).is_err(),
+                std::panic::catch_unwind(|| check_actions("s", made(2), &times)).is_err(),
                 "{times:?}"
             );
         }

@@ -1,5 +1,7 @@
 //! Slots and shards: the table names one shard for each slot, that shard and no other says that it serves it, and no
 //! shard has rows of slots that it does not serve.
+//!
+//! The evidence is the disk of a node at rest. Shards of which it has no replica are left out.
 
 use mainstay_base::{SLOT_COUNT, Slot};
 use mainstay_shard::{
@@ -21,7 +23,7 @@ const LISTS: [ListSpace; 6] = [
     ListSpace::Batches,
 ];
 
-/// The table of a cluster with so many first shards, as a node's disk has it.
+/// Reads the table of slots from a node's disk. `shards` is the number that the cluster was founded with.
 ///
 /// # Panics
 /// If it cannot be read.
@@ -34,13 +36,14 @@ pub fn table(disk: &Disk, shards: u32) -> Placement {
     )
 }
 
-/// Holds the table of a node that is at rest against its shards' rows.
+/// Compares the table of a node that is at rest with its shards' rows.
 ///
 /// # Panics
 /// If they differ.
 pub fn check(ledger: &Ledger, node: &SimNode, shards: u32) {
     let disk = &node.disk;
     let table = table(disk, shards);
+
     must(table.under_way().is_none(), || {
         format!("a split is under way: {:?}", table.splits())
     });
@@ -52,12 +55,12 @@ pub fn check(ledger: &Ledger, node: &SimNode, shards: u32) {
             )
         });
     }
-    // What has no replica here says nothing here.
+
     let held = (1..=table.shards()).filter(|number| !holders(*number, &[node]).is_empty());
-    let all: Vec<(u32, Shard)> = held
+    let replicas: Vec<(u32, Shard)> = held
         .map(|number| (number, Shard::new(number, disk.state())))
         .collect();
-    let serving: Vec<(u32, ServedSlots)> = all
+    let serving: Vec<(u32, ServedSlots)> = replicas
         .iter()
         .map(|(number, shard)| {
             (
@@ -66,20 +69,22 @@ pub fn check(ledger: &Ledger, node: &SimNode, shards: u32) {
             )
         })
         .collect();
+
     for slot in 0..SLOT_COUNT {
         let of_table = table.group_of(slot);
         for (number, serving) in &serving {
-            // A shard serves whatever it is asked for but what it gave away; the first ones are never asked for
-            // others'.
-            let asked = *number == of_table || serving.has_left(slot);
+            // A shard claims every slot that it has not given away, even one that was never its own. So its claim
+            // counts only if the table names it, or the slot has left it.
+            let is_claim_relevant = *number == of_table || serving.has_left(slot);
             must(
-                !asked || serving.serves(slot) == (*number == of_table),
+                !is_claim_relevant || serving.serves(slot) == (*number == of_table),
                 || format!("slot {slot} is of shard {of_table}, and {number} says {serving:?}"),
             );
         }
     }
-    for (number, shard) in &all {
-        rows(*number, shard, &table);
+
+    for (number, shard) in &replicas {
+        check_rows(*number, shard, &table);
     }
 }
 
@@ -87,46 +92,54 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::SlotsHaveOneShard, detail);
 }
 
-/// Every row of a shard is of a slot that the table says it serves.
-fn rows(number: u32, shard: &Shard, table: &Placement) {
-    let own = |slot: u16, what: &dyn Fn() -> String| {
-        let of = table.group_of(slot);
-        must(of == number, || {
+/// Checks that every row of a shard is of a slot that the table assigns to it.
+fn check_rows(number: u32, shard: &Shard, table: &Placement) {
+    // It returns true, so that a scan goes on.
+    let check_slot = |slot: u16, what: &dyn Fn() -> String| {
+        let owner = table.group_of(slot);
+        must(owner == number, || {
             format!(
-                "shard {number} has {} of slot {slot}, which is shard {of}'s",
+                "shard {number} has {} of slot {slot}, which is shard {owner}'s",
                 what()
             )
         });
         true
     };
+
     let read = shard.rows(&mut |entity, row, _| {
-        own(
+        check_slot(
             Slot::of(&entity.namespace_id, &entity.workflow_id).get(),
             &|| format!("{row:?} of {entity:?}"),
         );
     });
     read.expect("rows can be read");
-    let read = shard.tasks(&mut |row| own(slot_of_task(&row), &|| format!("{row:?}")));
+
+    let read = shard.tasks(&mut |row| check_slot(slot_of_task(&row), &|| format!("{row:?}")));
     read.expect("tasks can be read");
+
     let read = shard.timers_from(i64::MIN, &mut |row| {
-        own(slot_of_timer(&row), &|| format!("{row:?}"))
+        check_slot(slot_of_timer(&row), &|| format!("{row:?}"))
     });
     read.expect("timers can be read");
-    let read =
-        shard.messages(&mut |message| own(message.source_slot as u16, &|| format!("{message:?}")));
+
+    let read = shard.messages(&mut |message| {
+        check_slot(message.source_slot as u16, &|| format!("{message:?}"))
+    });
     read.expect("messages can be read");
+
     let mut namespaces = Vec::new();
     let read = shard.namespaces(&mut |namespace| {
         namespaces.push(namespace.id);
         true
     });
     read.expect("namespaces can be read");
+
     for (namespace, space) in namespaces
         .iter()
         .flat_map(|id| LISTS.map(|space| (id, space)))
     {
         let read = shard.list(namespace, space, None, &mut |row| {
-            own(slot_of_row(&row), &|| format!("{row:?}"))
+            check_slot(slot_of_row(&row), &|| format!("{row:?}"))
         });
         read.expect("lists can be read");
     }

@@ -1,8 +1,10 @@
-//! Mutable state is what its history says, and every task and timer row has an owner: a scan of the rows, from the
-//! disk; at the end, and whenever a node is dead, since what a dead one left is the state at some entry, in the middle
-//! of everything.
+//! Mutable state is what its history says, and every task and timer row has an owner.
 //!
-//! The check itself is the engine's own test support, which makes state anew from history and knows nothing of how the
+//! The evidence is a scan of the rows on a disk: at the end, and whenever a node is dead, since a dead node leaves the
+//! state at some entry in the middle of everything. Then a missing message is excused if another shard may have it, and
+//! shards amid a split or the installation of a snapshot are skipped.
+//!
+//! The check itself is the engine's own test support, which rebuilds state from history and knows nothing of how the
 //! engine works.
 
 use std::collections::BTreeMap;
@@ -36,21 +38,22 @@ mod rebuild;
 #[path = "../../../../crates/engine/tests/support/store.rs"]
 mod store;
 
-/// What is no problem if the shard of the parent or of the child, which may be at another place of its log, has the
-/// message.
+/// The endings of problems that a look at one shard cannot confirm. The message may be in the shard of the parent or of
+/// the child, which may be at another position of its log.
 const ELSEWHERE: [&str; 2] = [
     "a child waits for its parent, and no message will tell it anything",
     "has ended, and no message tells the run that waits for that",
 ];
 
-/// Holds the rows of a shard on a disk against the histories there; answers how many runs the namespace of the
-/// main workload has.
+/// Compares the rows of a shard on a disk with the histories there. Returns how many runs the namespace of the main
+/// workload has in it.
 ///
 /// # Panics
 /// If they differ.
 pub fn check(disk: &Disk, group: u32) -> usize {
     let shard = Shard::new(group, disk.state());
     let (store, problems) = load(&shard);
+
     // A false alarm of `mainstay data check` makes an operator drop a sound workflow.
     let alarms = shard
         .audit(&mut |_| {})
@@ -65,6 +68,7 @@ pub fn check(disk: &Disk, group: u32) -> usize {
     ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
         format!("group {group}: {}", problems.join("; "))
     });
+
     let counted = id_of_namespace(disk, NAMESPACE);
     let entities = store
         .rows
@@ -73,7 +77,7 @@ pub fn check(disk: &Disk, group: u32) -> usize {
     entities.map(|entity| store.runs(entity).len()).sum()
 }
 
-/// As the metadata group has it, of which every node has a replica.
+/// Looks a namespace up in the metadata group, of which every node has a replica.
 fn id_of_namespace(disk: &Disk, name: &str) -> Option<String> {
     let mut id = None;
     let read = Shard::new(METADATA_GROUP, disk.state()).namespaces(&mut |namespace| {
@@ -84,31 +88,34 @@ fn id_of_namespace(disk: &Disk, name: &str) -> Option<String> {
     id
 }
 
-/// The same of what a dead node left. Shards in the middle of a split are left out: they have rows that are not theirs;
-/// and so are those in the middle of another replica's state.
+/// Checks the shards that a dead node has left. Those amid a split are skipped, since they have rows that are not
+/// theirs, and so are those amid the installation of a snapshot.
 ///
 /// # Panics
-/// If they differ, or a message that began a child is not remembered where it was executed, so that another copy of it begins one more.
+/// If they differ, or a message that began a child is not remembered where it was executed, so that another copy of it
+/// begins one more.
 pub fn check_dead(disk: &Disk, table: &Placement) {
     check_shards(&disk.state(), table);
 }
 
-/// The same of all shards as they were at one moment: then nothing is excused, since no shard is at another place than the others.
+/// Checks all shards as they were at one moment. No shard is ahead of another then, so no missing message is excused.
 ///
 /// # Panics
-/// As above.
+/// As [`check_dead`], or if a message between a parent and a child is missing.
 pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     let stores = check_shards(state, table);
     if stores.len() < table.shards() as usize {
-        // Some were split, and the look at single ones must do.
+        // Some shards are amid a split, so the checks of single shards must do.
         return;
     }
+
     let mut all = MemStore::default();
     for (_, store) in stores.into_values() {
         all.rows.extend(store.rows);
         all.messages.extend(store.messages);
         all.namespaces.extend(store.namespaces);
     }
+
     let problems = rebuild::check_all(&all).into_iter();
     let problems: Vec<String> = problems
         .filter(|problem| ELSEWHERE.iter().any(|end| problem.ends_with(end)))
@@ -120,19 +127,20 @@ pub fn check_restore_point(state: &Arc<dyn StateStore>, table: &Placement) {
     );
 }
 
-/// One shard at any entry. None in the middle of a split.
+/// Checks one shard at any entry, and returns its rows. It returns `None` without a check in the middle of a split.
 pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemStore> {
     shard
         .serving()
         .ok()
         .filter(|serving| !serving.is_splitting())?;
+
     let (store, mut problems) = load(shard);
     let planted = problems_of_planted_losses(&store);
     problems.extend(
         rebuild::check_all(&store)
             .into_iter()
-            .filter(|it| !ELSEWHERE.iter().any(|end| it.ends_with(end)))
-            .filter(|it| !planted.contains(it)),
+            .filter(|problem| !ELSEWHERE.iter().any(|end| problem.ends_with(end)))
+            .filter(|problem| !planted.contains(problem)),
     );
     ensure(problems.is_empty(), Invariant::StateFollowsHistory, || {
         format!("group {group} {when}: {}", problems.join("; "))
@@ -148,8 +156,8 @@ pub(super) fn check_shard(group: u32, shard: &Shard, when: &str) -> Option<MemSt
     Some(store)
 }
 
-/// Returns what the rows show of each start of a child that a leader was made to lose. Its parent lacks the message until an
-/// operator repairs it, which [`check`] demands at the end.
+/// Returns what the rows show of each start of a child that a leader was made to lose. Its parent lacks the message
+/// until an operator repairs it, which [`check`] demands at the end.
 fn problems_of_planted_losses(store: &MemStore) -> Vec<String> {
     let mut problems = Vec::new();
     if !outbox_mistakes::has_hit_any() {
@@ -177,7 +185,7 @@ fn problems_of_planted_losses(store: &MemStore) -> Vec<String> {
     problems
 }
 
-/// Answers the shards that could be checked.
+/// Checks each shard, and the starts of children between them. Returns the shards that could be checked.
 fn check_shards(
     state: &Arc<dyn StateStore>,
     table: &Placement,
@@ -191,6 +199,9 @@ fn check_shards(
             stores.insert(group, (shard, store));
         }
     }
+
+    // A message that is still in an outbox will be delivered again. If it has begun a child, its receiver must know
+    // that.
     for message in stores
         .values()
         .flat_map(|(_, store)| store.messages.values())
@@ -203,6 +214,7 @@ fn check_shards(
         let Some((shard, store)) = stores.get(&group) else {
             continue;
         };
+
         let id = message_id(message);
         let remembers = |rows: &dyn Store| {
             rows.low_water_mark(id.source_slot)
@@ -224,23 +236,25 @@ fn check_shards(
     stores
 }
 
-/// Whether the node died while it put another replica's rows in the place of its own: its start does that again, as the
-/// mark says that `consensus` writes.
+/// Whether a replica is in the middle of installing a snapshot, according to the mark that `consensus` writes. A node
+/// that dies then repeats the installation at its next start.
 pub(super) fn is_being_replaced(state: &Arc<dyn StateStore>, group: u32) -> bool {
     let mark = [&[0xff; 4][..], &group.to_be_bytes(), &[0; 9]].concat();
     !state.get(&mark).is_ok_and(|mark| mark.is_none())
 }
 
+/// Whether a workflow has a run that this message has started as a child.
 fn has_child_of(store: &MemStore, entity: &EntityKey, message: &EntityMessage) -> bool {
     store.runs(entity).into_iter().any(|run| {
         let details: Option<RunDetails> = store.record(entity, Table::RunDetails, Some(run), &[]);
-        details.is_some_and(|it| {
-            it.parent_run_id == message.source_run_id
-                && it.parent_initiated_event_id == message.initiated_event_id
+        details.is_some_and(|details| {
+            details.parent_run_id == message.source_run_id
+                && details.parent_initiated_event_id == message.initiated_event_id
         })
     })
 }
 
+/// Copies a shard's rows into the store of the engine's test support. It also returns the errors of reading them.
 fn load(shard: &Shard) -> (MemStore, Vec<String>) {
     let mut store = MemStore::default();
     let mut problems = Vec::new();
@@ -248,12 +262,15 @@ fn load(shard: &Shard) -> (MemStore, Vec<String>) {
         store.rows.entry(entity).or_default().insert(row, value);
     });
     problems.extend(read.err().map(|error| error.to_string()));
+
     let read = shard.tasks(&mut |row| store.tasks.insert(task_key(&row), row).is_none());
     problems.extend(read.err().map(|error| error.to_string()));
+
     let read = shard.timers_from(i64::MIN, &mut |row| {
         store.timers.insert(timer_key(&row), row).is_none()
     });
     problems.extend(read.err().map(|error| error.to_string()));
+
     let read = shard.messages(&mut |message| {
         store
             .messages
@@ -261,6 +278,7 @@ fn load(shard: &Shard) -> (MemStore, Vec<String>) {
             .is_none()
     });
     problems.extend(read.err().map(|error| error.to_string()));
+
     let read = shard.namespaces(&mut |namespace| {
         store
             .namespaces
@@ -268,6 +286,7 @@ fn load(shard: &Shard) -> (MemStore, Vec<String>) {
             .is_none()
     });
     problems.extend(read.err().map(|error| error.to_string()));
+
     for namespace in store.namespaces.keys().cloned().collect::<Vec<_>>() {
         let read = shard.list(&namespace, ListSpace::Schedules, None, &mut |row| {
             store

@@ -1,4 +1,7 @@
-//! Neither team has changed the other's workflows, except through the endpoint that it may call. The final histories say so.
+//! Neither team has changed the other's workflows, except through the endpoint that it may call.
+//!
+//! The evidence is the final histories, with the principal of each event. The outcome of the replaceable caller is not
+//! judged, since its own team may have terminated it.
 
 use mainstay_api::temporal::enums::v1::EventType;
 use mainstay_api::temporal::history::v1::HistoryEvent;
@@ -14,11 +17,12 @@ struct Team {
     other_name: &'static str,
 }
 
+/// Reports a violation of this invariant unless `holds`. The teams also use it for calls that must be refused at once.
 pub(crate) fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::TeamsStayApart, detail);
 }
 
-/// Waits until a team's workflows have ended, and judges each of them.
+/// Waits until the workflows in `reader`'s namespace have ended, and judges each of them.
 pub(crate) async fn check(reader: &Namespace, other_name: &'static str) {
     let team = &Team {
         name: reader.name,
@@ -65,7 +69,8 @@ fn check_principals(team: &Team, workflow_id: &str, events: &[HistoryEvent]) {
             continue;
         };
         must(principal.name.starts_with(team.name), || {
-            let (team, event_type) = (team.name, event.event_type());
+            let team = team.name;
+            let event_type = event.event_type();
             format!("{workflow_id} of {team} has {event_type:?} by {principal:?}")
         });
     }

@@ -1,4 +1,7 @@
-//! Every time-out was due, and no timer is late without a fault that explains it.
+//! Every timeout was due, and no timer is late without a fault that explains it.
+//!
+//! The evidence is the times in histories and in activity tasks, and the timeline of faults. A timeout may be early by
+//! the tolerance of clocks. Timers of runs that were paused, reset or struck by an engine panic may be late.
 
 use std::time::Duration;
 
@@ -29,12 +32,14 @@ fn since_epoch(time: Option<prost_types::Timestamp>) -> Duration {
     })
 }
 
+/// Converts a timeout of the API, in which zero means none.
 fn span(span: Option<prost_types::Duration>) -> Option<Duration> {
     span.and_then(|span| Duration::try_from(span).ok())
         .filter(|span| !span.is_zero())
 }
 
-/// A worker is given an attempt of an activity: the one before has failed, or its time was over. In the servers' time.
+/// Records that a worker has received an attempt of an activity. The previous attempt must have failed or timed out, by
+/// the servers' time.
 pub fn attempt_begins(
     ledger: &Ledger,
     execution: &WorkflowExecution,
@@ -51,24 +56,28 @@ pub fn attempt_begins(
         heartbeat_after: Duration::ZERO,
         has_failed: false,
     };
+
     let key = (execution.run_id.clone(), task.activity_id.clone());
-    let before = ledger.promises().attempts.insert(key, attempt);
-    let Some(before) = before.filter(|before| before.number < task.attempt && !before.has_failed)
+    let previous = ledger.promises().attempts.insert(key, attempt);
+    let Some(previous) =
+        previous.filter(|previous| previous.number < task.attempt && !previous.has_failed)
     else {
         return;
     };
-    // The heartbeat's time is true time. The servers' time may run a tenth slower while it goes back to a corrected clock, and a
-    // shard's stands still after a leader whose clock was ahead by too little to be outvoted.
+
+    // The heartbeat's time is true time. The servers' time may run a tenth slower while it goes back to a corrected
+    // clock, and a shard's stands still after a leader whose clock was ahead by too little to be outvoted.
     let trusted_jump = ledger.promises().tolerance.saturating_sub(TOLERANCE);
-    let heartbeat_after = (before.heartbeat_after * 9 / 10).saturating_sub(trusted_jump);
-    let silent = before
+    let heartbeat_after = (previous.heartbeat_after * 9 / 10).saturating_sub(trusted_jump);
+    let heartbeat_deadline = previous
         .heartbeat_timeout
         .map(|timeout| heartbeat_after + timeout);
-    let due = before.started
-        + silent.map_or(before.start_to_close, |silent| {
-            silent.min(before.start_to_close)
+    let due = previous.started
+        + heartbeat_deadline.map_or(previous.start_to_close, |heartbeat_deadline| {
+            heartbeat_deadline.min(previous.start_to_close)
         });
-    if started + TOLERANCE < due && ledger.promises().given_up.contains(&before.token) {
+
+    if started + TOLERANCE < due && ledger.promises().given_up.contains(&previous.token) {
         return sometimes!("excuse: chaos has given up an attempt");
     }
     ensure(
@@ -76,7 +85,7 @@ pub fn attempt_begins(
         Invariant::TimeoutsAreDue,
         || {
             format!(
-                "activity {} of {execution:?} was retried {:?} too early: {before:?}",
+                "activity {} of {execution:?} was retried {:?} too early: {previous:?}",
                 task.activity_id,
                 due - started
             )
@@ -84,33 +93,35 @@ pub fn attempt_begins(
     );
 }
 
-/// Holds each time-out in a history against the event from which it counts.
+/// Checks that each timeout and timer in a history fired no earlier than its duration after the event that began it.
 pub fn check_timeouts(run: &Run) {
     let event = |id: i64| {
         run.events
             .get((id - 1) as usize)
             .expect("the grammar was checked")
     };
+
     for timed_out in &run.events {
         let (from, timeout) = match &timed_out.attributes {
-            Some(Event::WorkflowTaskTimedOutEventAttributes(it))
-                if it.timeout_type() == TimeoutType::StartToClose =>
+            Some(Event::WorkflowTaskTimedOutEventAttributes(attributes))
+                if attributes.timeout_type() == TimeoutType::StartToClose =>
             {
                 let Some(Event::WorkflowTaskScheduledEventAttributes(task)) =
-                    &event(it.scheduled_event_id).attributes
+                    &event(attributes.scheduled_event_id).attributes
                 else {
                     continue;
                 };
                 (
-                    event(it.started_event_id),
+                    event(attributes.started_event_id),
                     span(task.start_to_close_timeout),
                 )
             }
-            Some(Event::ActivityTaskTimedOutEventAttributes(it)) => {
-                let (scheduled, info) = (
-                    event(it.scheduled_event_id),
-                    it.failure.as_ref().and_then(|it| it.failure_info.as_ref()),
-                );
+            Some(Event::ActivityTaskTimedOutEventAttributes(attributes)) => {
+                let scheduled = event(attributes.scheduled_event_id);
+                let info = attributes
+                    .failure
+                    .as_ref()
+                    .and_then(|failure| failure.failure_info.as_ref());
                 let (
                     Some(Event::ActivityTaskScheduledEventAttributes(task)),
                     Some(FailureInfo::TimeoutFailureInfo(info)),
@@ -125,12 +136,13 @@ pub fn check_timeouts(run: &Run) {
                 ];
                 match info.timeout_type() {
                     TimeoutType::StartToClose => (
-                        event(it.started_event_id),
+                        event(attributes.started_event_id),
                         span(task.start_to_close_timeout),
                     ),
-                    TimeoutType::Heartbeat => {
-                        (event(it.started_event_id), span(task.heartbeat_timeout))
-                    }
+                    TimeoutType::Heartbeat => (
+                        event(attributes.started_event_id),
+                        span(task.heartbeat_timeout),
+                    ),
                     TimeoutType::ScheduleToStart => {
                         (scheduled, span(task.schedule_to_start_timeout))
                     }
@@ -138,12 +150,13 @@ pub fn check_timeouts(run: &Run) {
                     _ => (scheduled, limits.into_iter().filter_map(span).min()),
                 }
             }
-            Some(Event::TimerFiredEventAttributes(it)) => (
-                event(it.started_event_id),
-                timer(event(it.started_event_id)),
+            Some(Event::TimerFiredEventAttributes(attributes)) => (
+                event(attributes.started_event_id),
+                timer(event(attributes.started_event_id)),
             ),
             _ => continue,
         };
+
         let waited = since_epoch(timed_out.event_time).saturating_sub(since_epoch(from.event_time));
         ensure(
             waited + TOLERANCE >= timeout.unwrap_or_default(),
@@ -158,6 +171,7 @@ pub fn check_timeouts(run: &Run) {
     }
 }
 
+/// Returns the duration of the timer that an event has started.
 fn timer(started: &HistoryEvent) -> Option<Duration> {
     let Some(Event::TimerStartedEventAttributes(timer)) = &started.attributes else {
         return None;
@@ -165,7 +179,7 @@ fn timer(started: &HistoryEvent) -> Option<Duration> {
     span(timer.start_to_fire_timeout)
 }
 
-/// Holds the time at which each timer fired against the faults that were active when it was due.
+/// Checks how late each timer has fired against the faults that were active meanwhile.
 pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
     for run in runs
         .iter()
@@ -175,18 +189,21 @@ pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
             .events
             .iter()
             .any(|event| event.event_type() == EventType::WorkflowExecutionPaused);
-        for fired in run
-            .events
-            .iter()
-            .filter(|_| !was_paused && run.reset.is_none())
-        {
-            let Some(Event::TimerFiredEventAttributes(it)) = &fired.attributes else {
+        if was_paused || run.reset.is_some() {
+            continue;
+        }
+
+        for fired in &run.events {
+            let Some(Event::TimerFiredEventAttributes(attributes)) = &fired.attributes else {
                 continue;
             };
-            let started = &run.events[(it.started_event_id - 1) as usize];
+
+            // In true time, the timer was certainly due and had not fired during `late`.
+            let started = &run.events[(attributes.started_event_id - 1) as usize];
             let due = since_epoch(started.event_time) + timer(started).unwrap_or_default();
             let due = server_time::latest(due.as_nanos() as i64);
             let late = due..server_time::earliest(since_epoch(fired.event_time).as_nanos() as i64);
+
             let with_majority = timeline.longest(&late, |period| {
                 period.has_majority(nodes) && !period.is_slow()
             });
@@ -199,7 +216,7 @@ pub fn check_timers(timeline: &Timeline, nodes: usize, runs: &[Run]) {
                 || {
                     format!(
                         "timer {} of {:?} was due and did not fire during {late:?}",
-                        it.timer_id, run.execution
+                        attributes.timer_id, run.execution
                     )
                 },
             );

@@ -1,4 +1,8 @@
-//! Updates: what a client was told is in the history of the run that it was told of, once; what was rejected is not.
+//! An update that a client saw accepted or completed is in the history of the run that the response named, once. A
+//! rejected one is not.
+//!
+//! The evidence is the ledger of responses and the final histories. An update may fail without a completion event,
+//! since the end of its workflow cuts it short.
 
 use std::collections::BTreeMap;
 
@@ -14,70 +18,79 @@ use crate::violation::{Invariant, ensure};
 
 /// What a history says of an update.
 #[derive(Default)]
-struct Kept {
-    /// A reset brought it back.
+struct Recorded {
+    /// Whether a reset has reapplied it.
     admitted: bool,
+    /// How often it was accepted.
     accepted: usize,
-    /// The answers, or the failures' texts.
+    /// The result or the failure message of each completion.
     completed: Vec<Result<String, String>>,
 }
 
-/// Holds every answer to an update against the histories.
+/// Compares every response to an update with the histories.
 ///
 /// # Panics
 /// If one was not kept.
 pub fn check(ledger: &Ledger, runs: &[Run]) {
-    let mut kept: BTreeMap<&str, BTreeMap<String, Kept>> = BTreeMap::new();
+    let mut by_run: BTreeMap<&str, BTreeMap<String, Recorded>> = BTreeMap::new();
     for run in runs {
-        let updates = of(run);
+        let updates = updates_in(run);
         for (id, update) in &updates {
-            let accepted = update.accepted == 1 || update.admitted && update.accepted == 0;
-            let sound = accepted && update.completed.len() <= update.accepted;
-            must(sound, || {
-                let (accepted, completed) = (update.accepted, &update.completed);
+            let is_accepted_once = update.accepted == 1 || update.admitted && update.accepted == 0;
+            let is_sound = is_accepted_once && update.completed.len() <= update.accepted;
+            must(is_sound, || {
+                let Recorded {
+                    accepted,
+                    completed,
+                    ..
+                } = update;
                 format!(
                     "update {id} of {:?} was accepted {accepted} times and completed {completed:?}",
                     run.execution
                 )
             });
-            let right = update
+
+            let has_own_result = update
                 .completed
                 .iter()
                 .flatten()
                 .all(|answered| *answered == update_result(id));
-            must(right, || {
+            must(has_own_result, || {
                 format!(
                     "update {id} of {:?} answers {:?}",
                     run.execution, update.completed
                 )
             });
         }
-        kept.insert(&run.execution.run_id, updates);
+        by_run.insert(&run.execution.run_id, updates);
     }
+
     for update in &ledger.promises().updates {
-        let found = kept
+        let recorded = by_run
             .get(update.execution.run_id.as_str())
             .and_then(|run| run.get(&update.id));
-        let completed = found.and_then(|found| found.completed.first());
+        let completed = recorded.and_then(|recorded| recorded.completed.first());
         let holds = match &update.told {
-            Told::Accepted => found.is_some_and(|found| found.accepted > 0),
+            Told::Accepted => recorded.is_some_and(|recorded| recorded.accepted > 0),
             Told::Completed(answer) => completed == Some(&Ok(answer.clone())),
             // One that its workflow's end cut short has no end of its own.
             Told::Failed(_) => {
-                found.is_some_and(|found| found.accepted > 0) && !matches!(completed, Some(Ok(_)))
+                recorded.is_some_and(|recorded| recorded.accepted > 0)
+                    && !matches!(completed, Some(Ok(_)))
             }
-            Told::Rejected => found.is_none_or(|found| found.accepted == 0),
+            Told::Rejected => recorded.is_none_or(|recorded| recorded.accepted == 0),
             // Scripted workers answer all that they are sent, but do not look for updates in histories.
-            Told::PassedOver => found.is_some_and(|found| found.admitted),
+            Told::PassedOver => recorded.is_some_and(|recorded| recorded.admitted),
         };
         must(holds, || {
             format!("{update:?} was told, and the history says {completed:?}")
         });
     }
+
     check_aborted(ledger, runs);
 }
 
-/// Who is told that a workflow task failed finds one in a history of the workflow.
+/// Checks that a workflow task has really failed wherever an update was aborted for that reason.
 fn check_aborted(ledger: &Ledger, runs: &[Run]) {
     for (workflow_id, id) in &ledger.promises().aborted {
         let mut of_workflow = runs
@@ -100,12 +113,13 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::UpdatesAreKept, detail);
 }
 
-fn of(run: &Run) -> BTreeMap<String, Kept> {
-    let mut updates: BTreeMap<String, Kept> = BTreeMap::new();
+/// Returns what a history says of each update, by its id.
+fn updates_in(run: &Run) -> BTreeMap<String, Recorded> {
+    let mut updates: BTreeMap<String, Recorded> = BTreeMap::new();
     for event in &run.events {
         match event.attributes.as_ref() {
-            Some(Event::WorkflowExecutionUpdateAdmittedEventAttributes(it)) => {
-                let meta = it
+            Some(Event::WorkflowExecutionUpdateAdmittedEventAttributes(attributes)) => {
+                let meta = attributes
                     .request
                     .clone()
                     .unwrap_or_default()
@@ -113,15 +127,15 @@ fn of(run: &Run) -> BTreeMap<String, Kept> {
                     .unwrap_or_default();
                 updates.entry(meta.update_id).or_default().admitted = true;
             }
-            Some(Event::WorkflowExecutionUpdateAcceptedEventAttributes(it)) => {
+            Some(Event::WorkflowExecutionUpdateAcceptedEventAttributes(attributes)) => {
                 updates
-                    .entry(it.protocol_instance_id.clone())
+                    .entry(attributes.protocol_instance_id.clone())
                     .or_default()
                     .accepted += 1;
             }
-            Some(Event::WorkflowExecutionUpdateCompletedEventAttributes(it)) => {
-                let id = it.meta.clone().unwrap_or_default().update_id;
-                let answer = match it
+            Some(Event::WorkflowExecutionUpdateCompletedEventAttributes(attributes)) => {
+                let id = attributes.meta.clone().unwrap_or_default().update_id;
+                let answer = match attributes
                     .outcome
                     .as_ref()
                     .and_then(|outcome| outcome.value.as_ref())

@@ -1,4 +1,8 @@
-//! Versions of workers: a pinned workflow runs on one version for ever, and no other one goes back to an earlier version.
+//! Versions of workers: a pinned workflow runs on one version for ever, and no other one goes back to an earlier
+//! version.
+//!
+//! The evidence is the version that completed each workflow task, and the ledger of ramps and drainage reports. A run
+//! that inherits its first version may go back, and times are compared with the tolerance of two clocks.
 
 use mainstay_api::temporal::enums::v1::VersioningBehavior;
 use mainstay_api::temporal::history::v1::HistoryEvent;
@@ -11,41 +15,43 @@ use crate::conventions::BUILDS;
 use crate::ledger::Ledger;
 use crate::violation::{Invariant, ensure};
 
-/// Holds histories against that.
+/// Checks the sequence of versions in each history.
 ///
 /// # Panics
-/// If one differs.
+/// If a run has moved where it must not.
 pub fn check(runs: &[Run]) {
     for run in runs {
-        let follows = inherits_version(run);
-        // The place of the build that decided last, and whether the workflow is pinned to it.
+        let may_go_back = inherits_version(run);
+        // The index of the last build that ran the workflow, and whether the workflow is pinned to it.
         let mut last: Option<(usize, bool)> = None;
         for event in &run.events {
             let next = match event.attributes.as_ref() {
                 // A child that is not pinned goes where its own id belongs, wherever its parent is.
-                Some(Event::WorkflowExecutionStartedEventAttributes(it)) => it
+                Some(Event::WorkflowExecutionStartedEventAttributes(attributes)) => attributes
                     .inherited_pinned_version
                     .as_ref()
-                    .map(|version| (place(&version.build_id), true)),
-                Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
-                    let version = it.deployment_version.as_ref();
-                    let is_pinned = it.versioning_behavior() == VersioningBehavior::Pinned;
+                    .map(|version| (build_index(&version.build_id), true)),
+                Some(Event::WorkflowTaskCompletedEventAttributes(attributes)) => {
+                    let version = attributes.deployment_version.as_ref();
+                    let is_pinned = attributes.versioning_behavior() == VersioningBehavior::Pinned;
                     Some((
-                        place(version.map_or("", |version| &version.build_id)),
+                        build_index(version.map_or("", |version| &version.build_id)),
                         is_pinned,
                     ))
                 }
                 _ => continue,
             };
+
             if let (Some((before, is_pinned)), Some((now, _))) = (last, next) {
                 let holds = if is_pinned {
                     now == before
                 } else {
-                    follows || now >= before
+                    may_go_back || now >= before
                 };
                 ensure(holds, Invariant::VersionsHold, || {
                     let how = if is_pinned { "pinned to" } else { "on" };
-                    let (before, now) = (BUILDS[before], BUILDS[now]);
+                    let before = BUILDS[before];
+                    let now = BUILDS[now];
                     format!(
                         "{:?} was {how} build {before}, and event {} is of {now}",
                         run.execution, event.event_id
@@ -57,18 +63,11 @@ pub fn check(runs: &[Run]) {
     }
 }
 
-/// A run may begin on the version of the one from which it comes, and then goes where its own id belongs.
+/// Whether a run begins on the version of the run that it comes from. It then goes where its own id belongs.
 fn inherits_version(run: &Run) -> bool {
-    match run
-        .events
-        .first()
-        .and_then(|event| event.attributes.as_ref())
-    {
-        Some(Event::WorkflowExecutionStartedEventAttributes(it)) => {
-            it.inherited_auto_upgrade_info.is_some() || it.inherited_pinned_version.is_some()
-        }
-        _ => false,
-    }
+    run.started().is_some_and(|started| {
+        started.inherited_auto_upgrade_info.is_some() || started.inherited_pinned_version.is_some()
+    })
 }
 
 /// Until a version is current, it gets only the workflows within the share of its ramp.
@@ -76,7 +75,9 @@ fn inherits_version(run: &Run) -> bool {
 /// # Panics
 /// If it got another.
 pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
-    let (apart, promotions) = (clocks_apart(ledger), ledger.promises().promotions.clone());
+    let apart = clocks_apart(ledger);
+    let promotions = ledger.promises().promotions.clone();
+
     for (run, promotion) in runs
         .iter()
         .flat_map(|run| promotions.iter().map(move |promotion| (run, promotion)))
@@ -85,9 +86,11 @@ pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
         if inherits_version(run) || place <= promotion.percentage as f64 {
             continue;
         }
+
         let is_early = |event: &HistoryEvent| match event.attributes.as_ref() {
-            Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
-                it.deployment_version
+            Some(Event::WorkflowTaskCompletedEventAttributes(attributes)) => {
+                attributes
+                    .deployment_version
                     .as_ref()
                     .is_some_and(|version| version.build_id == promotion.build)
                     && event
@@ -109,22 +112,22 @@ pub fn check_ramps(runs: &[Run], ledger: &Ledger) {
     }
 }
 
-/// Runs and deployments are of groups whose leaders have clocks of their own.
+/// Returns the largest skew between two clocks. Runs and deployments are in different groups, each with its leader's
+/// clock.
 fn clocks_apart(ledger: &Ledger) -> Duration {
     Duration::from_nanos(
         2 * i64::try_from(ledger.promises().tolerance.as_nanos()).unwrap_or(i64::MAX / 2),
     )
 }
 
-/// Holds what was said of drained versions against the histories: no run was pinned to one all the time.
+/// Checks that no run was pinned to a version during all the time in which that was reported as drained.
 ///
 /// # Panics
 /// If one was.
 pub fn check_drained(runs: &[Run], ledger: &Ledger) {
-    let (apart, drained) = (
-        clocks_apart(ledger),
-        ledger.promises().ended.drained.clone(),
-    );
+    let apart = clocks_apart(ledger);
+    let drained = ledger.promises().ended.drained.clone();
+
     for (run, version) in runs
         .iter()
         .flat_map(|run| drained.iter().map(move |version| (run, version)))
@@ -132,6 +135,7 @@ pub fn check_drained(runs: &[Run], ledger: &Ledger) {
         let Some(pinned) = pinned_to(run, version.build) else {
             continue;
         };
+
         let closed = run
             .events
             .last()
@@ -148,10 +152,12 @@ pub fn check_drained(runs: &[Run], ledger: &Ledger) {
     }
 }
 
-/// Since when a run is pinned to a build, if it ever was. What a reset took over from another run is not older than the reset.
+/// Returns since when a run is pinned to a build, if it ever was. A pin that a reset has copied dates from the reset.
 fn pinned_to(run: &Run, build: &str) -> Option<Timestamp> {
     let is_reset = |event: &&HistoryEvent| match event.attributes.as_ref() {
-        Some(Event::WorkflowTaskFailedEventAttributes(it)) => it.new_run_id == run.execution.run_id,
+        Some(Event::WorkflowTaskFailedEventAttributes(attributes)) => {
+            attributes.new_run_id == run.execution.run_id
+        }
         _ => false,
     };
     let begun = run
@@ -160,11 +166,12 @@ fn pinned_to(run: &Run, build: &str) -> Option<Timestamp> {
         .rfind(is_reset)
         .and_then(|event| event.event_time)
         .map(time);
+
     let pins = |event: &&HistoryEvent| match event.attributes.as_ref() {
-        Some(Event::WorkflowTaskCompletedEventAttributes(it)) => {
-            let version = it.deployment_version.as_ref();
-            it.versioning_behavior() == VersioningBehavior::Pinned
-                && version.is_some_and(|own| own.build_id == build)
+        Some(Event::WorkflowTaskCompletedEventAttributes(attributes)) => {
+            let version = attributes.deployment_version.as_ref();
+            attributes.versioning_behavior() == VersioningBehavior::Pinned
+                && version.is_some_and(|version| version.build_id == build)
         }
         _ => false,
     };
@@ -176,7 +183,8 @@ fn time(given: prost_types::Timestamp) -> Timestamp {
     Timestamp::from_nanos(given.seconds * 1_000_000_000 + i64::from(given.nanos))
 }
 
-fn place(build: &str) -> usize {
+/// Returns the index of a build in [`BUILDS`].
+fn build_index(build: &str) -> usize {
     BUILDS
         .iter()
         .position(|known| *known == build)

@@ -1,12 +1,17 @@
 //! After recovery every group has a leader and its full set of voters, all of them on nodes that exist, and no change
 //! of voters is left half done. A drained node stays drained.
+//!
+//! The evidence is the cluster's status, and the replicas' records of its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mainstay_api::admin::{GetClusterStatusResponse, GroupStatus};
 use mainstay_api::record::ClusterRecord;
 
-/// What is lacking in a cluster whose nodes have these ids, if anything is.
+/// Checks the status of a cluster whose nodes have these ids, and which is to have so many replicas of each group.
+///
+/// # Errors
+/// What is lacking.
 pub fn check(
     status: &GetClusterStatusResponse,
     ids: &BTreeSet<u64>,
@@ -24,16 +29,16 @@ pub fn check(
             status.nodes.len()
         ));
     }
+
     for GroupStatus { group, voters, .. } in leaders(status)? {
         let group = *group;
         let usable = status.nodes.iter().filter(|node| {
             node.member
                 .as_ref()
                 .is_some_and(|member| voters.contains(&member.node_id))
-                && node
-                    .groups
-                    .iter()
-                    .any(|own| own.group == group && own.voter && own.fenced.is_empty())
+                && node.groups.iter().any(|replica| {
+                    replica.group == group && replica.voter && replica.fenced.is_empty()
+                })
         });
         let usable = usable.count();
         if usable < voters.len().max(ids.len().min(replicas as usize)) {
@@ -41,12 +46,13 @@ pub fn check(
                 "group {group} has the voters {voters:?}, {usable} of them usable; the nodes are {ids:?}"
             ));
         }
+
         // In a joint configuration the old voters count beside the new ones.
         if let Some(chosen) = status
             .replicas
             .iter()
-            .find(|it| it.group == group)
-            .map(|it| &it.nodes)
+            .find(|assignment| assignment.group == group)
+            .map(|assignment| &assignment.nodes)
             && chosen.iter().all(|id| voters.contains(id))
             && voters.len() > chosen.len()
         {
@@ -58,23 +64,23 @@ pub fn check(
     Ok(())
 }
 
-/// The leader of each group, or which group has none.
+/// Returns the leader of each group, or an error that names a group without one.
 pub fn leaders(status: &GetClusterStatusResponse) -> Result<Vec<&GroupStatus>, String> {
     let leader = |group: u32| {
         let replicas = status.nodes.iter().flat_map(|node| &node.groups);
         let leader = replicas
             .filter(|replica| replica.group == group && replica.leads)
-            .max_by_key(|it| it.term);
+            .max_by_key(|replica| replica.term);
         leader.ok_or_else(|| format!("group {group} has no leader"))
     };
-    (0..=status
+
+    let last_group = status
         .shards
         .iter()
         .map(|shard| shard.group)
         .max()
-        .unwrap_or_default())
-        .map(leader)
-        .collect()
+        .unwrap_or_default();
+    (0..=last_group).map(leader).collect()
 }
 
 /// The first epoch in which each member, by its id, was seen drained.
@@ -82,7 +88,8 @@ pub fn leaders(status: &GetClusterStatusResponse) -> Result<Vec<&GroupStatus>, S
 pub struct Drains(BTreeMap<u64, u64>);
 
 impl Drains {
-    /// Takes any replica's record of the members, however old, while nobody has asked to resume the node of this name.
+    /// Observes any replica's record of the members, however old. Call it only while no operator has asked to resume
+    /// the node of this name.
     ///
     /// # Errors
     /// If that node was drained in an earlier epoch, and is not in this one.

@@ -50,8 +50,8 @@ pub struct Plan {
     /// A younger task is not slow, whatever its place. That spares the tasks of requests, so that work goes on at full
     /// speed while a background task is late.
     pub slow_from_age: Duration,
-    /// In the long run, a task spends at most one part in so many of its time in drawn delays. A busy task would never catch
-    /// up otherwise. This is the rate of a token bucket that each task has.
+    /// In the long run, a task spends at most one part in so many of its time in drawn delays. A busy task would never
+    /// catch up otherwise. This is the rate of a token bucket that each task has.
     pub time_share: u32,
     /// The size of that bucket: a task that has rested may be delayed so much in a row before its share counts.
     pub burst: Duration,
@@ -267,7 +267,8 @@ impl Gate {
         }
     }
 
-    /// Polls the future, unless the task must wait. Wake-ups during a delay are not lost, since a poll always follows it.
+    /// Polls the future, unless the task must wait. Wake-ups during a delay are not lost, since a poll always follows
+    /// it.
     pub(crate) fn poll<F: Future + ?Sized>(
         &mut self,
         context: &mut Context<'_>,

@@ -109,7 +109,8 @@ impl Pipe {
         }
     }
 
-    /// Moves data that has arrived into a buffer. `portion` decides how many of the available bytes of a segment are read.
+    /// Moves data that has arrived into a buffer. `portion` decides how many of the available bytes of a segment are
+    /// read.
     pub fn read(&mut self, buffer: &mut ReadBuf<'_>, portion: impl Fn(usize) -> usize) {
         while buffer.remaining() > 0
             && matches!(self.peek(), Arrival::Data)

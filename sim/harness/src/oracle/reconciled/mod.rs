@@ -1,5 +1,8 @@
 //! After a quorum loss the shards fit each other, and have all that the survivors had.
 //!
+//! The evidence is the oracle's own replay of the best surviving log of each group, compared with the recovered rows.
+//! What no survivor had is excused.
+//!
 //! This file checks the rows and the splits. [`relations`] checks what workflows and schedules know of each other, and
 //! [`operations`] what the callers and handlers of Nexus operations do.
 
@@ -22,7 +25,7 @@ use mainstay_storage::StateStore;
 
 use crate::violation::{Invariant, ensure};
 
-/// The first byte of the keys of entities, behind the number of their shard.
+/// The first byte of the keys of entities, after the number of their shard.
 const ENTITY_SPACE: u8 = 1;
 
 /// What the survivors have of each group: the rows to which its best log leads, if no split deletes any.
@@ -56,7 +59,7 @@ impl Surviving {
         self.groups.insert(group, shard);
     }
 
-    /// None if no survivor has a usable replica of the group.
+    /// Returns a group's surviving rows, or `None` if no survivor has a usable replica of it.
     pub(crate) fn group(&self, group: u32) -> Option<&Shard> {
         self.groups.get(&group)
     }
@@ -67,7 +70,7 @@ impl Surviving {
             .is_some_and(|shard| slots_of(shard).has_arrived())
     }
 
-    /// The group that has the latest rows of a slot: the last one to which a split has handed it over.
+    /// Returns the group that has the latest rows of a slot: the last one to which a split has handed it over.
     fn holder_of(&self, slot: u16, table: &Placement) -> u32 {
         let has_taken_slot = |split: &&SplitRecord| {
             (split.from..split.to).contains(&slot.into()) && self.has_arrived(split.target)
@@ -78,7 +81,7 @@ impl Surviving {
         last_split.map_or(first_holder, |split| split.target)
     }
 
-    /// All that happened in a slot before this time has survived.
+    /// Returns the time before which all that happened in a slot has survived.
     fn complete_until_ns(&self, slot: u16, table: &Placement) -> i64 {
         let end_ns = |group| self.group(group).map_or(0, time_of);
         end_ns(self.holder_of(slot, table)).min(end_ns(table.group_of(slot)))
@@ -89,10 +92,12 @@ fn must(holds: bool, detail: impl FnOnce() -> String) {
     ensure(holds, Invariant::ShardsAreReconciled, detail);
 }
 
+/// Returns what a shard has recorded of the slots that it serves.
 pub(crate) fn slots_of(shard: &Shard) -> ServedSlots {
     shard.serving().expect("memory can be read")
 }
 
+/// Returns a shard's time.
 fn time_of(shard: &Shard) -> i64 {
     shard.now().expect("memory can be read")
 }
@@ -102,7 +107,7 @@ fn applied_index(shard: &Shard) -> u64 {
     position.expect("memory can be read").index.unwrap_or(0)
 }
 
-/// The table of slots with which the recovered cluster starts.
+/// Returns the table of slots with which the recovered cluster starts.
 pub(crate) fn table_of(remains: &SurvivingReplicas, first_shards: u32) -> Placement {
     let splits = remains.groups[METADATA_GROUP as usize].shard.splits();
     Placement::of(first_shards, &splits.expect("memory can be read"))
@@ -123,7 +128,10 @@ pub(crate) fn check_groups(surviving: &Surviving, remains: &SurvivingReplicas, t
     });
 
     for (group, shard) in &surviving.groups {
-        let recovered = remains.groups.get(*group as usize).map(|it| it.applied);
+        let recovered = remains
+            .groups
+            .get(*group as usize)
+            .map(|replica| replica.applied);
         must(recovered == Some(applied_index(shard)), || {
             format!(
                 "the best log of group {group} ends at {}, and is recovered up to {recovered:?}",
@@ -162,10 +170,13 @@ pub(crate) fn check_groups(surviving: &Surviving, remains: &SurvivingReplicas, t
     }
 }
 
-/// The ranges of slots that no split has cut.
+/// Returns the ranges of slots that no split has cut.
 fn undivided_ranges(table: &Placement) -> Vec<Range<u32>> {
-    let of_shards = table.ranges().into_iter().map(|it| [it.from, it.to]);
-    let of_splits = table.splits().iter().map(|it| [it.from, it.to]);
+    let of_shards = table
+        .ranges()
+        .into_iter()
+        .map(|range| [range.from, range.to]);
+    let of_splits = table.splits().iter().map(|split| [split.from, split.to]);
     let bounds: BTreeSet<u32> = of_shards.chain(of_splits).flatten().collect();
 
     let ends = bounds.iter().skip(1);
@@ -176,6 +187,7 @@ fn undivided_ranges(table: &Placement) -> Vec<Range<u32>> {
         .collect()
 }
 
+/// Checks that the shard which serves a range of slots has exactly their latest surviving rows.
 fn check_rows(
     surviving: &Surviving,
     remains: &SurvivingReplicas,
@@ -183,7 +195,8 @@ fn check_rows(
     slots: Range<u32>,
 ) {
     let slot = slots.start as u16;
-    let (holder, group) = (surviving.holder_of(slot, table), table.group_of(slot));
+    let holder = surviving.holder_of(slot, table);
+    let group = table.group_of(slot);
     let recovered = &remains.groups[group as usize].shard;
     must(slots_of(recovered).serves(slot), || {
         format!("shard {group} does not serve its slots {slots:?}")
@@ -193,19 +206,19 @@ fn check_rows(
     let mut next = Some(Vec::new());
     while let Some(position) = next {
         let compare = || latest.differences(recovered, (slots.start, slots.end), &position);
-        let found = marks::unobserved(compare).expect("memory can be read");
+        let differences = marks::unobserved(compare).expect("memory can be read");
 
         // The comparison also names the tasks, timers and list rows of the shard's other slots.
-        let mut rows = found.rows.iter();
+        let mut rows = differences.rows.iter();
         let wrong = rows.find(|row| row.value.is_some() || row.key[0] == ENTITY_SPACE);
         must(wrong.is_none(), || {
             format!("shard {group} differs from what has survived in shard {holder}: {wrong:?}")
         });
-        next = found.next;
+        next = differences.next;
     }
 }
 
-/// The table and the two shards of a split are in the same phase.
+/// Checks that the table and the two shards of a split are in the same phase.
 fn check_split(
     surviving: &Surviving,
     remains: &SurvivingReplicas,
@@ -255,10 +268,11 @@ fn check_split(
         );
     }
 
+    // A recovery fills a published target from its source if the target's own rows have not survived.
     let was_filled = is_published && !surviving.has_arrived(split.target);
     let mut named = remains.copied_again.iter();
     require(
-        named.any(|it| it.target == split.target) == was_filled,
+        named.any(|copy| copy.target == split.target) == was_filled,
         "the operator is misinformed about the loss of a new shard's work",
     );
     if was_filled {
@@ -267,8 +281,8 @@ fn check_split(
     }
 }
 
-/// The time up to which a shard counts as complete tells a lost workflow from a deleted one. If it is too late, a lost one
-/// does not begin again. If it is too early, a deleted one does.
+/// Checks the time up to which a filled target counts as complete, which tells a lost workflow from a deleted one. If
+/// it is too late, a lost workflow does not begin again. If it is too early, a deleted one does.
 fn check_end_of_filled_target(
     surviving: &Surviving,
     remains: &SurvivingReplicas,
@@ -276,7 +290,8 @@ fn check_end_of_filled_target(
 ) {
     let end_ns = |group: u32| remains.groups[group as usize].end_ns;
     let surviving_source = surviving.group(split.source);
-    let was_frozen = surviving_source.is_some_and(|it| slots_of(it).has_left_to(split.target));
+    let was_frozen =
+        surviving_source.is_some_and(|source| slots_of(source).has_left_to(split.target));
 
     let is_right = if was_frozen {
         // The target may have served the slots from the end of its log on.

@@ -1,7 +1,11 @@
 //! What the callers and handlers of Nexus operations know of each other after a reconciliation.
 //!
-//! No operation hangs unnamed: a call or a callback of it is under way, or its handler is running, or the operator is told.
-//! And no repair does harm: a handler is started again only if nothing is left of it, and it cannot have been deleted.
+//! No operation hangs unnamed: a call or a callback of it is under way, or its handler is running, or the operator is
+//! told. And no repair does harm: a handler is started again only if nothing is left of it, and it cannot have been
+//! deleted.
+//!
+//! The evidence is the rows of operations and callbacks before and after the reconciliation, and its findings. Where
+//! the skew of clocks leaves open whether something was lost or deleted, either verdict is accepted.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +35,7 @@ const LOSS_IS_NOTICED_NS: i64 = 299 * SECOND_NS;
 /// Beyond that it must tell a deletion from a loss.
 const DELETION_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
 
-/// The caller's namespace and entity, and the request id.
+/// Identifies an operation: the caller's namespace and entity, and the request id.
 type Key = (String, String, String);
 
 fn key_of(operation: &NexusOperationReference) -> Key {
@@ -48,7 +52,7 @@ fn key_of(operation: &NexusOperationReference) -> Key {
 #[derive(Debug)]
 struct Pending {
     record: NexusOperationRecord,
-    /// By the shard's clock.
+    /// When the handler started it, by the clock of the caller's shard.
     started_ns: i64,
     /// The feature level of the caller's shard.
     level: u32,
@@ -74,7 +78,9 @@ struct Callback {
     operation: NexusOperationReference,
     state: State,
     registered_ns: i64,
+    /// Whether the handler's workflow or activity is open.
     is_run_open: bool,
+    /// Whether that was asked to cancel.
     is_run_canceled: bool,
 }
 
@@ -83,6 +89,7 @@ impl Callback {
         matches!(self.state, State::Scheduled | State::BackingOff)
     }
 
+    /// Whether it waits for the end of a handler that is still running.
     fn stands_by(&self) -> bool {
         self.state == State::Standby && self.is_run_open
     }
@@ -92,6 +99,7 @@ fn state_of(attempts: Option<&CallAttempts>) -> State {
     attempts.map_or(State::Standby, CallAttempts::state)
 }
 
+/// Whether a call is being sent, or waits for a retry.
 fn is_under_way(attempts: Option<&CallAttempts>) -> bool {
     matches!(state_of(attempts), State::Scheduled | State::BackingOff)
 }
@@ -106,6 +114,7 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
+    /// Reads the operations and callbacks in the slots that each shard serves.
     pub(crate) fn read(remains: &SurvivingReplicas, table: &Placement) -> Self {
         let metadata = &remains.groups[METADATA_GROUP as usize].shard;
         let (endpoints, secret) = metadata.nexus_endpoints().expect("memory can be read");
@@ -134,6 +143,7 @@ impl Operations {
         operations
     }
 
+    /// Adds the operation or the callbacks in one row. Operations of closed callers are left out.
     fn read_row(&mut self, shard: &Shard, entity: &EntityKey, row: &Row, value: &[u8]) {
         let run = row
             .run
@@ -188,6 +198,7 @@ impl Operations {
         self.pending.insert(key, pending);
     }
 
+    /// Adds a callback, unless its token is not one of this cluster or does not allow this handler.
     fn add_callback(
         &mut self,
         handler: &EntityKey,
@@ -195,14 +206,17 @@ impl Operations {
         is_run_open: bool,
         is_run_canceled: bool,
     ) {
-        let Some(Variant::Nexus(target)) = record.callback.and_then(|it| it.variant) else {
+        let Some(Variant::Nexus(target)) = record.callback.and_then(|callback| callback.variant)
+        else {
             return;
         };
+
         let mut headers = target.header.iter();
         let token = headers.find(|(name, _)| name.eq_ignore_ascii_case(CALLBACK_TOKEN));
         let Some(token) = token.and_then(|(_, token)| self.signing_key.verify(token.trim())) else {
             return;
         };
+
         let is_system_callback = target.url == SYSTEM_CALLBACK;
         if !token
             .handler
@@ -221,7 +235,7 @@ impl Operations {
         });
     }
 
-    /// The row of a pending operation.
+    /// Returns the row of a pending operation.
     pub(crate) fn record_of(&self, operation: &NexusOperationReference) -> &NexusOperationRecord {
         &self.pending[&key_of(operation)].record
     }
@@ -230,14 +244,21 @@ impl Operations {
         self.callbacks.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// Finds an operation's endpoint by its id, or else by its name.
     fn endpoint_of(&self, pending: &Pending) -> Option<&NexusEndpointRecord> {
         let NexusOperationRecord {
             endpoint,
             endpoint_id,
             ..
         } = &pending.record;
-        let by_id = self.endpoints.iter().find(|it| it.id == *endpoint_id);
-        by_id.or(self.endpoints.iter().find(|it| it.name == *endpoint))
+        let by_id = self
+            .endpoints
+            .iter()
+            .find(|candidate| candidate.id == *endpoint_id);
+        by_id.or(self
+            .endpoints
+            .iter()
+            .find(|candidate| candidate.name == *endpoint))
     }
 
     /// Whether a pending operation ends without an operator, if the workers do their part.
@@ -250,14 +271,17 @@ impl Operations {
             callback.stands_by()
                 && (callback.is_run_canceled || !pending.is_cancellation_accepted())
         };
-        if callbacks.iter().any(|it| it.is_under_way() || will_end(it)) {
+        if callbacks
+            .iter()
+            .any(|callback| callback.is_under_way() || will_end(callback))
+        {
             return true;
         }
 
         // A handler that knows the request id answers a start with its token, and delivers no result a second time.
         let is_external = self
             .endpoint_of(pending)
-            .is_some_and(|it| !it.url.is_empty());
+            .is_some_and(|endpoint| !endpoint.url.is_empty());
         let is_unstarted = pending.record.started_ns == 0 || pending.is_starting();
         is_unstarted && callbacks.is_empty() && !is_external
     }
@@ -279,7 +303,7 @@ impl Operations {
 
         let verdicts = findings
             .iter()
-            .map(|it| (key_of(&it.operation), it.verdict));
+            .map(|finding| (key_of(&finding.operation), finding.verdict));
         let check = Check {
             surviving,
             remains,
@@ -290,11 +314,11 @@ impl Operations {
         };
 
         for key in self.pending.keys() {
-            check.pending_operation(key);
+            check.check_pending_operation(key);
         }
         for (key, callbacks) in &self.callbacks {
             if !self.pending.contains_key(key) {
-                check.handler_without_caller(key, callbacks);
+                check.check_handler_without_caller(key, callbacks);
             }
         }
         for key in check.verdicts.keys() {
@@ -315,12 +339,14 @@ fn entity(namespace_id: &str, entity_id: &str) -> EntityKey {
     }
 }
 
+/// The evidence of one reconciliation.
 struct Check<'a> {
     surviving: &'a Surviving,
     remains: &'a SurvivingReplicas,
     table: &'a Placement,
     before: &'a Operations,
     after: Operations,
+    /// What the reconciliation has told the operator of each operation.
     verdicts: BTreeMap<Key, NexusVerdict>,
 }
 
@@ -329,6 +355,7 @@ impl Check<'_> {
         &self.remains.groups[self.table.group_of(slot_of(entity)) as usize].shard
     }
 
+    /// Reports a violation with all that is known of an operation, unless `holds`.
     fn require(&self, key: &Key, holds: bool, problem: &str) {
         must(holds, || {
             format!(
@@ -342,7 +369,8 @@ impl Check<'_> {
         });
     }
 
-    fn pending_operation(&self, key: &Key) {
+    /// Checks that an operation which was pending goes on or is named, and that its repair was needed and reported.
+    fn check_pending_operation(&self, key: &Key) {
         let verdict = self.verdicts.get(key).copied();
         self.require(
             key,
@@ -365,17 +393,19 @@ impl Check<'_> {
         }
 
         let repair = self.repair_of(key);
-        let told = verdict.filter(|verdict| *verdict != NexusVerdict::Undecided);
+        let reported = verdict.filter(|verdict| *verdict != NexusVerdict::Undecided);
         self.require(
             key,
-            repair == told,
+            repair == reported,
             "the operator is misinformed about a repair",
         );
 
         if repair.is_some() {
             // The result that the caller had accepted goes before that of a handler which was reset since.
             let callbacks = self.before.callbacks_of(key);
-            let was_delivered = callbacks.iter().any(|it| it.state == State::Succeeded);
+            let was_delivered = callbacks
+                .iter()
+                .any(|callback| callback.state == State::Succeeded);
             self.require(
                 key,
                 was_delivered || !self.before.goes_on(key),
@@ -386,16 +416,17 @@ impl Check<'_> {
             repair,
             Some(NexusVerdict::StartedAgain | NexusVerdict::CancellationSentAgain)
         ) {
-            self.repeated_call(key);
+            self.check_repeated_call(key);
         }
         if repair == Some(NexusVerdict::StartedAgain) {
-            self.repeated_start(key);
+            self.check_repeated_start(key);
         }
     }
 
-    /// What the rows show of a repair.
+    /// Returns the repair of an operation that its rows show.
     fn repair_of(&self, key: &Key) -> Option<NexusVerdict> {
-        let (before, after) = (&self.before.pending[key], &self.after.pending[key]);
+        let before = &self.before.pending[key];
+        let after = &self.after.pending[key];
         let deliveries = |operations: &Operations| {
             let callbacks = operations.callbacks_of(key).iter();
             callbacks.filter(|callback| callback.is_under_way()).count()
@@ -412,8 +443,11 @@ impl Check<'_> {
         }
     }
 
-    fn repeated_call(&self, key: &Key) {
-        let (before, after) = (&self.before.pending[key], &self.after.pending[key]);
+    /// Checks a repair that sends a start or a cancellation again.
+    fn check_repeated_call(&self, key: &Key) {
+        let before = &self.before.pending[key];
+        let after = &self.after.pending[key];
+
         let is_understood = after.level >= features::REPEATED_NEXUS_CALLS;
         self.require(
             key,
@@ -432,8 +466,9 @@ impl Check<'_> {
         );
     }
 
-    /// The simulator's handlers give the id of their workflow or activity as the token.
-    fn repeated_start(&self, key: &Key) {
+    /// Checks that a start is sent again only if its handler is lost. The simulator's handlers give the id of their
+    /// workflow or activity as the token.
+    fn check_repeated_start(&self, key: &Key) {
         let pending = &self.after.pending[key];
         let NexusOperationRecord {
             token, request_id, ..
@@ -478,18 +513,22 @@ impl Check<'_> {
         self.require(key, may_be_lost, "a handler that was deleted runs twice");
     }
 
-    /// A caller that has lost an operation asks for it again, and its handler may do the work twice.
-    fn handler_without_caller(&self, key: &Key, callbacks: &[Callback]) {
+    /// Checks that the operator is told of an operation that its caller has lost. The caller asks for it again, and the
+    /// handler may do the work twice.
+    fn check_handler_without_caller(&self, key: &Key, callbacks: &[Callback]) {
         let (namespace_id, entity_id, _) = key;
         let slot = slot_of(&entity(namespace_id, entity_id));
         let complete_until_ns = self.surviving.complete_until_ns(slot, self.table);
         let group = self.table.group_of(slot) as usize;
         let end_ns = self.remains.groups[group].end_ns.max(complete_until_ns);
 
-        let mut unknown = callbacks.iter().filter(|it| !self.is_known(&it.operation));
+        let mut unknown = callbacks
+            .iter()
+            .filter(|callback| !self.is_known(&callback.operation));
         match self.verdicts.get(key) {
             None => {
-                let is_lost = unknown.any(|it| end_ns <= it.registered_ns + LOSS_IS_NOTICED_NS);
+                let is_lost =
+                    unknown.any(|callback| end_ns <= callback.registered_ns + LOSS_IS_NOTICED_NS);
                 self.require(key, !is_lost, "a forgotten operation is not named");
             }
             Some(verdict) => {

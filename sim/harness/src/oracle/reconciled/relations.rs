@@ -1,8 +1,11 @@
 //! What parents, children and schedules know of each other after a reconciliation.
 //!
-//! Nothing waits in vain: whatever a workflow or a schedule waits for is running, or a message about it is in an outbox,
-//! or the operator is told that it is gone. And no repair does harm: it neither repeats work that is known to be done,
-//! nor stops a workflow that should go on.
+//! Nothing waits in vain: whatever a workflow or a schedule waits for is running, or a message about it is in an
+//! outbox, or the operator is told that it is gone. And no repair does harm: it neither repeats work that is known to
+//! be done, nor stops a workflow that should go on.
+//!
+//! The evidence is the rows of all shards before and after the reconciliation. A workflow that a client tried to delete
+//! may be missing, and either order of two events is accepted where the skew of clocks leaves it open.
 
 use std::collections::BTreeSet;
 
@@ -22,16 +25,17 @@ use mainstay_shard::{Placement, Reconciliation, RecoveredShard, Shard};
 use super::workflows::{RunRows, Workflows};
 use super::{Surviving, must, slots_of};
 
-/// The first byte of the keys of outcomes and low-water marks of messages, behind the number of their shard.
+/// The first byte of the keys of outcomes and low-water marks of messages, after the number of their shard.
 const OUTCOME_SPACE: u8 = 9;
 const LOW_WATER_MARK_SPACE: u8 = 10;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// A recovery allows for clocks that are five minutes apart. Beyond that it must know which of two things came first, and
-/// tell a deletion from a loss.
+/// A recovery allows for clocks that are five minutes apart. Beyond that it must know which of two things came first,
+/// and tell a deletion from a loss.
 const ORDER_IS_CERTAIN_NS: i64 = 301 * SECOND_NS;
 
-/// Reconciles the workflows of `remains`, and checks the result. `deleted`: the workflows that clients tried to delete.
+/// Reconciles the workflows of `remains`, and checks the result. `deleted` names the workflows that clients tried to
+/// delete.
 ///
 /// # Panics
 /// If something would wait for ever, or a repair does harm.
@@ -64,18 +68,18 @@ pub(crate) fn reconcile_and_check(
         after: Workflows::read(shards.iter().collect(), table),
         reported: &reported,
     };
-    check.sequences(&used_before, &remains.groups);
+    check.check_sequences(&used_before, &remains.groups);
     check_nothing_is_remembered(&shards, table, &used_before);
-    check.all_relations();
+    check.check_all_relations();
     reported
 }
 
-/// The highest log index from which a shard has made sequences.
+/// Returns the highest log index from which a shard has made sequence numbers.
 fn last_used_index(recovered: &RecoveredShard) -> u64 {
     slots_of(&recovered.shard).sequence_base() + recovered.applied
 }
 
-/// What is in the outboxes of the namespaces into which a migration still copies. Nothing may run there.
+/// Returns the messages in the outboxes of the namespaces into which a migration still copies. Nothing may run there.
 fn messages_of_held_namespaces(shards: &[Shard]) -> Vec<EntityMessage> {
     let mut messages = Vec::new();
     for shard in shards {
@@ -99,8 +103,10 @@ fn messages_of_held_namespaces(shards: &[Shard]) -> Vec<EntityMessage> {
     messages
 }
 
-/// A sender uses the sequences behind the end of its log again, for other messages. A receiver that still had an outcome
-/// of such a sequence, or a low-water mark above it, would not execute them.
+/// Checks that no receiver remembers a sequence number that its sender will use next.
+///
+/// A sender uses the sequences behind the end of its log again, for other messages. A receiver that still had an
+/// outcome of such a sequence, or a low-water mark above it, would not execute them.
 fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &[u64]) {
     let first_free = |slot: u16| {
         (last_used[table.group_of(slot) as usize] + 1) * (last_sequence_of_entry(0) + 1)
@@ -109,10 +115,8 @@ fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &
     for group in table.serving() {
         let shard = &shards[group as usize];
         let first_key = |space: u8| [&group.to_be_bytes()[..], &[space]].concat();
-        let (from, to) = (
-            first_key(OUTCOME_SPACE),
-            first_key(LOW_WATER_MARK_SPACE + 1),
-        );
+        let from = first_key(OUTCOME_SPACE);
+        let to = first_key(LOW_WATER_MARK_SPACE + 1);
 
         let mut keys = Vec::new();
         let read = shard.range().0.scan(&from, &to, &mut |key, _| {
@@ -137,12 +141,15 @@ fn check_nothing_is_remembered(shards: &[Shard], table: &Placement, last_used: &
     }
 }
 
+/// The evidence of one reconciliation.
 struct Check<'a> {
     surviving: &'a Surviving,
     table: &'a Placement,
+    /// The workflows that clients tried to delete.
     deleted: &'a BTreeSet<String>,
     before: Workflows<'a>,
     after: Workflows<'a>,
+    /// What the reconciliation has told the operator.
     reported: &'a Reconciliation,
 }
 
@@ -155,8 +162,9 @@ impl Check<'_> {
             .map(|(_, message)| message)
     }
 
-    /// A receiver takes two messages with one sequence for the same, and would drop the second.
-    fn sequences(&self, used_before: &[u64], groups: &[RecoveredShard]) {
+    /// Checks that repairs have fresh sequence numbers, and replace no message. A receiver takes two messages with one
+    /// number for the same, and would drop the second.
+    fn check_sequences(&self, used_before: &[u64], groups: &[RecoveredShard]) {
         let sequences_per_entry = last_sequence_of_entry(0) + 1;
 
         for message in self.repairs() {
@@ -174,32 +182,33 @@ impl Check<'_> {
         }
     }
 
-    fn all_relations(&self) {
+    /// Checks every parent, child, schedule and repair, and then the report to the operator.
+    fn check_all_relations(&self) {
         for run in self.after.runs.values() {
             for child in &run.children {
                 if run.is_open() {
-                    self.awaited_child(run, child);
+                    self.check_awaited_child(run, child);
                 } else {
-                    self.child_of_closed_run(run, child);
+                    self.check_child_of_closed_run(run, child);
                 }
             }
 
             let is_current = self.after.current.get(&run.workflow_id) == Some(&run.record.run_id);
             if run.record.is_child && is_current {
-                self.orphan_mark(run);
-                self.release(run);
+                self.check_orphan_mark(run);
+                self.check_release(run);
             }
         }
 
         for schedule in &self.after.schedules {
             if schedule.close_ns == 0 {
-                self.actions(schedule);
+                self.check_actions(schedule);
             }
         }
 
         let mut started = BTreeSet::new();
         for message in self.repairs() {
-            self.harmless(message);
+            self.check_harmless(message);
 
             let is_start = matches!(
                 message.body,
@@ -209,7 +218,7 @@ impl Check<'_> {
                 format!("{} is started again twice", message.workflow_id)
             });
         }
-        self.request_ids();
+        self.check_request_ids();
 
         let named = BTreeSet::from_iter(&self.reported.started_again);
         must(started == named, || {
@@ -224,8 +233,9 @@ impl Check<'_> {
         }
     }
 
-    /// Two actions can have one workflow id. With one request id as well, the second would be taken for the first.
-    fn request_ids(&self) {
+    /// Checks that restarted actions have distinct request ids. Two actions can have one workflow id, and with one
+    /// request id as well, the second would be taken for the first.
+    fn check_request_ids(&self) {
         let mut request_ids = BTreeSet::new();
         for message in self.repairs() {
             if let Some(Body::StartScheduled(start)) = &message.body {
@@ -242,13 +252,15 @@ impl Check<'_> {
         self.after.group_of(one_id) == self.after.group_of(other_id)
     }
 
+    /// Describes a parent and its child, for the message of a violation.
     fn describe(&self, parent: &RunRows, child: &ChildRecord) -> String {
         let of_parent = self.after.describe(&parent.workflow_id);
         let of_child = self.after.describe(&child.workflow_id);
         format!("{child:?}; {of_parent}; {of_child}")
     }
 
-    /// Whether a schedule waits for this workflow, and no longer has the recent action by which it could start it again.
+    /// Whether a schedule waits for this workflow, and no longer has the recent action by which it could start it
+    /// again.
     fn is_old_action(&self, workflow_id: &str) -> bool {
         self.after.schedules.iter().any(|schedule| {
             let mut running = schedule.running.iter();
@@ -274,6 +286,7 @@ impl Check<'_> {
         ns + ORDER_IS_CERTAIN_NS < self.surviving.complete_until_ns(slot, self.table)
     }
 
+    /// Whether an outbox has a message that starts this run.
     fn is_started_again(&self, workflow_id: &str, run_id: &str) -> bool {
         self.after.has_message_to(workflow_id, |body| match body {
             Body::StartChild(start) => start.run_id == run_id,
@@ -283,7 +296,7 @@ impl Check<'_> {
     }
 
     /// An open parent will hear of the end of each child whose start it has recorded.
-    fn awaited_child(&self, parent: &RunRows, child: &ChildRecord) {
+    fn check_awaited_child(&self, parent: &RunRows, child: &ChildRecord) {
         if child.run_id.is_empty() {
             return;
         }
@@ -310,7 +323,7 @@ impl Check<'_> {
     }
 
     /// A child ends with its parent or outlives it, as its policy says.
-    fn child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
+    fn check_child_of_closed_run(&self, parent: &RunRows, child: &ChildRecord) {
         if self.is_handed_on(parent, child) {
             return;
         }
@@ -359,6 +372,7 @@ impl Check<'_> {
         child.run_id.is_empty() && (is_id_taken || is_taken_back || self.is_ended_by_reset(parent))
     }
 
+    /// Whether a reset has terminated this run.
     fn is_ended_by_reset(&self, run: &RunRows) -> bool {
         let last_event = self.after.event(run, run.record.next_event_id - 1);
         matches!(
@@ -394,7 +408,7 @@ impl Check<'_> {
         child.closed.is_some() || holders.any(|(_, row)| row.closed.is_some())
     }
 
-    /// The row that the parent has of a child.
+    /// Returns the row that the parent has of a child.
     fn row_in_parent(&self, child: &RunRows) -> Option<&ChildRecord> {
         let parent = self.after.runs.get(&child.details.parent_run_id)?;
         parent.children.iter().find(|row| {
@@ -405,7 +419,7 @@ impl Check<'_> {
 
     /// A child is an orphan exactly if its parent has forgotten that it asked for it. Without the mark the parent would
     /// start it a second time, or fail to. With a wrong one, an operator would end it.
-    fn orphan_mark(&self, child: &RunRows) {
+    fn check_orphan_mark(&self, child: &RunRows) {
         let details = &child.details;
         let asks_for_it = |parent: &RunRows| {
             let event = self.after.event(parent, details.parent_initiated_event_id);
@@ -429,13 +443,12 @@ impl Check<'_> {
         let may_be_deleted = self.deleted.contains(&details.parent_workflow_id)
             || self.deleted.contains(&child.workflow_id);
 
-        let is_right = match details.is_orphan {
-            true => {
-                !is_known
-                    && !is_old
-                    && !self.share_shard(&details.parent_workflow_id, &child.workflow_id)
-            }
-            false => is_known || may_be_deleted,
+        let is_right = if details.is_orphan {
+            !is_known
+                && !is_old
+                && !self.share_shard(&details.parent_workflow_id, &child.workflow_id)
+        } else {
+            is_known || may_be_deleted
         };
         let is_reported = self.reported.orphans.contains(&child.workflow_id);
         must(is_right && is_reported == details.is_orphan, || {
@@ -447,7 +460,7 @@ impl Check<'_> {
     }
 
     /// A child gets its first workflow task once its parent has recorded the start or has closed, and not before.
-    fn release(&self, child: &RunRows) {
+    fn check_release(&self, child: &RunRows) {
         if child.record.awaits_parent {
             let will_be_told = self.after.has_message_to(&child.workflow_id, |body| {
                 matches!(
@@ -479,9 +492,9 @@ impl Check<'_> {
     }
 
     /// The workflows that a schedule takes for running do run.
-    fn actions(&self, schedule: &ScheduleRecord) {
+    fn check_actions(&self, schedule: &ScheduleRecord) {
         for action in &schedule.running {
-            self.awaited_action(schedule, action);
+            self.check_awaited_action(schedule, action);
         }
 
         let started = schedule.recent.iter();
@@ -495,8 +508,9 @@ impl Check<'_> {
         }
     }
 
-    /// A schedule will hear of the end of a workflow that it waits for, and has stopped it if its overlap policy says so.
-    fn awaited_action(&self, schedule: &ScheduleRecord, action: &RunningAction) {
+    /// A schedule will hear of the end of a workflow that it waits for, and has stopped it if its overlap policy says
+    /// so.
+    fn check_awaited_action(&self, schedule: &ScheduleRecord, action: &RunningAction) {
         let workflow_id = &action.workflow_id;
         let chain = self.after.chain(&action.run_id);
         let is_running = chain.iter().any(|run| run.is_open());
@@ -527,8 +541,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a message that the reconciliation has sent.
-    fn harmless(&self, message: &EntityMessage) {
+    /// Checks that a message which the reconciliation has sent does no harm.
+    fn check_harmless(&self, message: &EntityMessage) {
         let is_harmless = match &message.body {
             Some(Body::StartChild(_)) => self.may_start_child(message),
             Some(Body::CloseChild(_)) => self.may_close_child(message),
@@ -544,7 +558,8 @@ impl Check<'_> {
         must(is_harmless, || format!("a repair sends {message:?}"));
     }
 
-    /// Only the last run of a chain knows how it has ended. One that a reset has terminated would report that instead.
+    /// Whether a message is from the last run of its chain. Only that knows how the chain has ended: a run that a reset
+    /// has terminated would report the termination instead.
     fn is_from_last_run(&self, message: &EntityMessage) -> bool {
         let sender = self.after.runs.get(&message.source_run_id);
         sender.is_some_and(|sender| {
@@ -558,7 +573,8 @@ impl Check<'_> {
     fn sender_of(&self, message: &EntityMessage) -> Option<(&RunRows, &ChildRecord)> {
         let parent = self.after.runs.get(&message.source_run_id)?;
         let mut children = parent.children.iter();
-        let child = children.find(|it| it.initiated_event_id == message.initiated_event_id)?;
+        let child =
+            children.find(|child| child.initiated_event_id == message.initiated_event_id)?;
         Some((parent, child))
     }
 
@@ -592,12 +608,11 @@ impl Check<'_> {
             && !self.share_shard(&parent.workflow_id, &child.workflow_id);
 
         // The first start of an open parent's child is still in its outbox until the answer is recorded.
-        let is_wanted = match parent.is_open() {
-            true => !child.run_id.is_empty(),
-            false => {
-                let is_withdrawn = child.run_id.is_empty() && self.is_ended_by_reset(parent);
-                self.outlives(parent, child) && !is_withdrawn && !self.is_end_known(parent, child)
-            }
+        let is_wanted = if parent.is_open() {
+            !child.run_id.is_empty()
+        } else {
+            let is_withdrawn = child.run_id.is_empty() && self.is_ended_by_reset(parent);
+            self.outlives(parent, child) && !is_withdrawn && !self.is_end_known(parent, child)
         };
         is_lost && is_wanted
     }
@@ -629,17 +644,24 @@ impl Check<'_> {
             && !has_got_request
     }
 
-    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end. It reports to
-    /// the schedule, and gets the last result, only if it did so the first time.
+    /// The workflow of an action begins again only if it is lost, and the schedule has not heard of its end. It reports
+    /// to the schedule, and gets the last result, only if it did so the first time.
     fn may_start_action(&self, message: &EntityMessage, start: &StartScheduled) -> bool {
         let mut schedules = self.after.schedules.iter();
-        let schedule = schedules.find(|it| it.run_id == message.source_run_id && it.close_ns == 0);
+        let schedule = schedules
+            .find(|schedule| schedule.run_id == message.source_run_id && schedule.close_ns == 0);
         let Some(schedule) = schedule else {
             return false;
         };
 
-        let action = schedule.recent.iter().find(|it| it.number == start.number);
-        let is_awaited = schedule.running.iter().any(|it| it.number == start.number);
+        let action = schedule
+            .recent
+            .iter()
+            .find(|action| action.number == start.number);
+        let is_awaited = schedule
+            .running
+            .iter()
+            .any(|action| action.number == start.number);
         let entity_id = EntityKind::Schedule.entity_id(&schedule.schedule_id);
 
         action.is_some_and(|action| {
@@ -653,18 +675,20 @@ impl Check<'_> {
     }
 }
 
-/// A chain that goes on behind such a run was revived, even if the run that the reset has made is deleted.
+/// Whether a run was terminated after `ns`. A chain that goes on after such a run was revived, even if the run that the
+/// reset has made is deleted.
 fn is_terminated_since(run: &RunRows, ns: i64) -> bool {
     run.record.status() == Status::Terminated && run.open_until_ns() > ns
 }
 
-/// Whether a schedule's order to make way has nothing left to do in a chain. A schedule does not record when it gave it.
+/// Whether a schedule's order to make way has nothing left to do in a chain. A schedule does not record when it gave
+/// it.
 fn has_made_way(chain: &[&RunRows], order: ScheduleStop) -> bool {
     has_stopped(chain, order == ScheduleStop::Cancel, i64::MIN)
 }
 
-/// Whether an order to stop that was given at `sent_ns` has nothing left to do in a chain. A workflow may ignore a cancel
-/// request, and a later reset may revive one that has stopped.
+/// Whether an order to stop that was given at `sent_ns` has nothing left to do in a chain. A workflow may ignore a
+/// cancel request, and a later reset may revive one that has stopped.
 fn has_stopped(chain: &[&RunRows], is_cancel_request: bool, sent_ns: i64) -> bool {
     let may_be_revival =
         |run: &RunRows| run.is_reset() && run.record.start_ns + ORDER_IS_CERTAIN_NS > sent_ns;

@@ -28,7 +28,7 @@ impl RunRows {
         self.record.close_ns == 0
     }
 
-    /// When it has closed, by its shard's clock. For an open run that is later than any other time.
+    /// Returns when the run closed, by its shard's clock. For an open run that is later than any other time.
     pub(crate) fn open_until_ns(&self) -> i64 {
         if self.is_open() {
             i64::MAX
@@ -59,6 +59,7 @@ pub(crate) struct Workflows<'a> {
 }
 
 impl<'a> Workflows<'a> {
+    /// Reads the main namespace from the metadata group and the shards, which `groups` has in order.
     pub(crate) fn read(groups: Vec<&'a Shard>, table: &'a Placement) -> Self {
         let mut namespace_id = String::new();
         let read = groups[METADATA_GROUP as usize].namespaces(&mut |namespace| {
@@ -85,6 +86,7 @@ impl<'a> Workflows<'a> {
         workflows
     }
 
+    /// Adds the runs and schedules in the slots that a shard serves.
     fn read_entities(&mut self, group: u32) {
         let shard = self.groups[group as usize];
         let read = shard.rows(&mut |entity, row, value| {
@@ -125,6 +127,7 @@ impl<'a> Workflows<'a> {
         read.expect("memory can be read");
     }
 
+    /// Adds the messages from the slots that a shard serves.
     fn read_outbox(&mut self, group: u32) {
         let read = self.groups[group as usize].messages(&mut |message| {
             let is_served = self.table.group_of(message.source_slot as u16) == group;
@@ -160,12 +163,14 @@ impl<'a> Workflows<'a> {
             .filter(|run| run.workflow_id == workflow_id);
         let runs = Vec::from_iter(runs.map(|run| (&run.record.run_id, run.record.status())));
         let messages = self.messages.values();
-        let messages = Vec::from_iter(messages.filter(|it| it.source_workflow_id == workflow_id));
+        let messages =
+            Vec::from_iter(messages.filter(|message| message.source_workflow_id == workflow_id));
 
         let group = self.group_of(workflow_id);
         format!("{workflow_id} in shard {group} has the runs {runs:?}, and sends {messages:?}")
     }
 
+    /// Reads one event of a run from its shard.
     pub(crate) fn event(&self, run: &RunRows, event_id: i64) -> Option<HistoryEvent> {
         let entity = EntityKey {
             namespace_id: self.namespace_id.clone(),
@@ -178,19 +183,27 @@ impl<'a> Workflows<'a> {
     }
 
     /// Whether such a message is on its way to a workflow.
-    pub(crate) fn has_message_to(&self, workflow_id: &str, is_it: impl Fn(&Body) -> bool) -> bool {
+    pub(crate) fn has_message_to(
+        &self,
+        workflow_id: &str,
+        is_wanted: impl Fn(&Body) -> bool,
+    ) -> bool {
         let mut messages = self.messages.values();
-        messages.any(|it| it.workflow_id == workflow_id && it.body.as_ref().is_some_and(&is_it))
+        messages.any(|message| {
+            message.workflow_id == workflow_id && message.body.as_ref().is_some_and(&is_wanted)
+        })
     }
 
     /// Whether such a message is on its way from a workflow.
     pub(crate) fn has_message_from(
         &self,
         workflow_id: &str,
-        is_it: impl Fn(&Body) -> bool,
+        is_wanted: impl Fn(&Body) -> bool,
     ) -> bool {
         let mut messages = self.messages.values();
-        messages
-            .any(|it| it.source_workflow_id == workflow_id && it.body.as_ref().is_some_and(&is_it))
+        messages.any(|message| {
+            message.source_workflow_id == workflow_id
+                && message.body.as_ref().is_some_and(&is_wanted)
+        })
     }
 }

@@ -1,8 +1,11 @@
-//! The contract of splits: one shard at most serves a slot, and a new shard begins with the rows that the old one has frozen.
+//! The contract of splits: one shard at most serves a slot, and a new shard begins with the rows that the old one has
+//! frozen.
 //!
 //! No node knows how far all three groups of a split are: its own replicas may lag. This oracle reads each group at the
-//! replica that applies an entry first, so it always has the committed state of all of them. It decodes the rows itself,
-//! and shares no judgement with the code under test.
+//! replica that applies an entry first, so it always has the committed state of all of them. It decodes the rows
+//! itself, and shares no judgement with the code under test.
+//!
+//! Checks are skipped while the newest state of a group cannot be read, as on a node that starts or is damaged.
 
 mod order;
 mod repeats;
@@ -29,7 +32,7 @@ use rows::Snapshot;
 
 /// The old shard keeps moved rows for 15 seconds, by a clock that may drift.
 const KEPT_FOR_LISTS: Duration = Duration::from_secs(14);
-/// The timeout of a freeze and its alternative, likewise.
+/// The timeout of a freeze, and the shorter value of its knob. Both allow for drift, too.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(29);
 const SHORT_FREEZE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The key of a shard's [`SlotsRecord`], without the shard's number.
@@ -55,7 +58,8 @@ pub(crate) fn watch(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
     });
 }
 
-/// Checks from now on that no step of a split would act a second time. That copies a shard at each step, so it is for small ones.
+/// Checks from now on that no step of a split would act a second time. That copies a shard at each step, so it is for
+/// small ones.
 pub(crate) fn watch_repeats(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
     let mut report = reporting_through(reporter);
     let mut repeats = Repeats::default();
@@ -68,8 +72,8 @@ pub(crate) fn watch_repeats(disks: Vec<Arc<Disk>>, reporter: &NodeHandle) {
     });
 }
 
-/// Returns a function that ends the run with a breach. A node would take a panic in its apply for a bug of its own, so a task
-/// of another machine does that.
+/// Returns a function that ends the run with a breach. A node would take a panic in its apply for a bug of its own, so
+/// a task of another machine does that.
 fn reporting_through(reporter: &NodeHandle) -> impl FnMut(String) + use<> {
     let (report, reported) = oneshot::channel::<String>();
     drop(reporter.spawn(async move {
@@ -84,9 +88,10 @@ fn reporting_through(reporter: &NodeHandle) -> impl FnMut(String) + use<> {
     }
 }
 
-/// What an applied entry has allowed to check.
+/// What could be checked after an applied entry.
 #[derive(PartialEq, Eq)]
 enum Checked {
+    /// The order of the steps, at most.
     Steps,
     /// Also the rows of a new shard.
     Copy,
@@ -120,7 +125,7 @@ struct Committed {
 }
 
 impl Committed {
-    /// Takes note that a replica has applied its group's log up to `index`.
+    /// Records that a replica has applied its group's log up to `index`, and checks what that has changed.
     fn follow(
         &mut self,
         node: usize,
@@ -135,6 +140,8 @@ impl Committed {
             progress.applied = progress.applied.max(index);
             progress.behind_since.get_or_insert_with(trace::now);
         }
+
+        // An entry that another replica has applied first matters only during a freeze, for this replica's frozen rows.
         if !is_news && !self.is_frozen(group) {
             return Ok(Checked::Steps);
         }
@@ -160,6 +167,7 @@ impl Committed {
         for left in &slots.left {
             self.frozen_at.entry(left.target).or_insert(applied_at);
         }
+
         let has_just_arrived = order::has_arrived(&slots) && self.arrived.insert(group);
         self.follow_slots(group, slots.clone());
         self.note_read(group, index);
@@ -188,16 +196,23 @@ impl Committed {
         Ok(Checked::Copy)
     }
 
-    /// A replica with a planted row may need another entry to delete its rows. What any other one has ended stays so.
+    /// Records a shard's slots. A deletion that any replica has finished stays finished, although a replica with a
+    /// planted row may need another entry for it.
     fn follow_slots(&mut self, group: u32, mut slots: SlotsRecord) {
-        let before = self.slots.get(&group).into_iter().flat_map(|it| &it.left);
-        let dropped = BTreeSet::from_iter(before.filter(|it| it.dropped).map(|it| it.target));
+        let before = self
+            .slots
+            .get(&group)
+            .into_iter()
+            .flat_map(|slots| &slots.left);
+        let dropped =
+            BTreeSet::from_iter(before.filter(|left| left.dropped).map(|left| left.target));
         for left in &mut slots.left {
             left.dropped |= dropped.contains(&left.target);
         }
         self.slots.insert(group, slots);
     }
 
+    /// Records that a group's rows were read after the entry `index`.
     fn note_read(&mut self, group: u32, index: u64) {
         let progress = self.progress.entry(group).or_default();
         progress.read = index;
@@ -208,7 +223,11 @@ impl Committed {
 
     /// Whether a shard has frozen slots that no other one serves yet.
     fn is_frozen(&self, group: u32) -> bool {
-        let mut left = self.slots.get(&group).into_iter().flat_map(|it| &it.left);
+        let mut left = self
+            .slots
+            .get(&group)
+            .into_iter()
+            .flat_map(|slots| &slots.left);
         left.any(|left| left.target != group && !self.arrived.contains(&left.target))
     }
 
@@ -250,7 +269,7 @@ impl Committed {
         Ok(())
     }
 
-    /// Holds the groups of each split against each other, unless the newest state of one of them is unknown.
+    /// Compares the three groups of each split, unless the newest state of one of them is unknown.
     fn check_steps(&self) -> Result<(), String> {
         let is_known = |group: &u32| {
             let progress = self.progress.get(group);
@@ -297,7 +316,7 @@ impl Committed {
     }
 }
 
-/// The replica on a disk, if its rows are whole and have the entry that was just applied.
+/// Returns the replica on a disk, if its rows are whole and have the entry that was just applied.
 fn replica_at(disk: &Disk, group: u32, index: u64) -> Option<Shard> {
     let state = disk.state();
     if state_follows_history::is_being_replaced(&state, group) {
@@ -309,6 +328,7 @@ fn replica_at(disk: &Disk, group: u32, index: u64) -> Option<Shard> {
     (applied >= index).then_some(shard)
 }
 
+/// Reads a shard's record of its slots straight from the row. `None` if it cannot be read.
 fn slots_of(shard: &Shard, group: u32) -> Option<SlotsRecord> {
     let (store, ..) = shard.range();
     let key = [&group.to_be_bytes()[..], SLOTS_KEY].concat();

@@ -23,6 +23,7 @@ pub(super) fn check_table(before: &[SplitRecord], after: &[SplitRecord]) -> Resu
     Ok(())
 }
 
+/// Whether the record of a split may change from `earlier` to `later`.
 fn may_follow(earlier: &SplitRecord, later: &SplitRecord) -> bool {
     let identity = |split: &SplitRecord| (split.source, split.target, split.from, split.to);
     let keeps_commit = earlier.is_abortable || !later.is_abortable;
@@ -38,7 +39,8 @@ fn may_follow(earlier: &SplitRecord, later: &SplitRecord) -> bool {
     identity(earlier) == identity(later) && keeps_commit && keeps_digest && goes_forward
 }
 
-/// No group has taken a step before the one that it depends on. `may_drop`: no list is read by the old table any more.
+/// Checks that no group has taken a step before the one that it depends on. `may_drop` says that no list is read by the
+/// old table any more.
 pub(super) fn check_shards(
     split: &SplitRecord,
     source: &SlotsRecord,
@@ -102,6 +104,7 @@ pub(super) fn check_shards(
     }
 }
 
+/// Returns a shard's record of the slots that it has given to `target`.
 fn given_to(slots: &SlotsRecord, target: u32) -> Option<&SlotsLeft> {
     slots.left.iter().find(|left| left.target == target)
 }

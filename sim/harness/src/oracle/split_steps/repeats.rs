@@ -1,8 +1,8 @@
 //! A step of a split that arrives again, however late, changes nothing.
 //!
-//! Steps have no command ids, and a node repeats one whose outcome it does not know. The first try may still be on its way
-//! then, and be committed after any later step. Faults rarely delay it that long. So whenever a group has taken a step, this
-//! oracle applies the earlier steps of its log once more, to a copy of the replica.
+//! Steps have no command ids, and a node repeats one whose outcome it does not know. The first try may still be on its
+//! way then, and be committed after any later step. Faults rarely delay it that long. So whenever a group has taken a
+//! step, this oracle applies the earlier steps of its log once more, to a copy of the replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,10 +53,10 @@ struct Records {
 }
 
 impl Repeats {
-    /// Takes note that a replica has applied its group's log up to `index`.
+    /// Records that a replica has applied its group's log up to `index`. After a new step, it repeats the earlier ones.
     pub(super) fn follow(&mut self, disk: &Disk, group: u32, index: u64) -> Result<(), String> {
-        let known = self.groups.entry(group).or_default();
-        if !known.read_log(disk, group, index) {
+        let group_steps = self.groups.entry(group).or_default();
+        if !group_steps.read_log(disk, group, index) {
             return Ok(());
         }
         let Some(replica) = replica_at(disk, group, index) else {
@@ -64,11 +64,11 @@ impl Repeats {
         };
 
         if let Some(slots) = slots_of(&replica, group) {
-            known.check_deletions_are_recorded(&slots)?;
+            group_steps.check_deletions_are_recorded(&slots)?;
         }
 
         // A damaged replica tells nothing.
-        match find_change(&replica, group, index, &known.steps) {
+        match find_change(&replica, group, index, &group_steps.steps) {
             Ok(Some(change)) => Err(format!("after entry {index} of shard {group}, {change}")),
             Ok(None) | Err(_) => Ok(()),
         }
@@ -103,8 +103,8 @@ impl GroupSteps {
         has_new_steps
     }
 
-    /// Only the deletion is meant to act again, behind the position that it has recorded. By that record a recovery also tells
-    /// that the shard lacks some of the moved rows.
+    /// Checks that each deletion of moved rows has recorded its position. It is the only step that is meant to act
+    /// again, from that position on. By the same record a recovery tells that the shard lacks some of the moved rows.
     fn check_deletions_are_recorded(&self, slots: &SlotsRecord) -> Result<(), String> {
         let is_untouched = |target: u32| {
             let mut left = slots.left.iter();
@@ -124,7 +124,7 @@ impl GroupSteps {
 }
 
 impl Step {
-    /// None if the entry is no step that is repeated.
+    /// Decodes a log entry. `None` if it is not a step that this oracle repeats.
     fn decode(index: u64, stored: Bytes) -> Option<Self> {
         let entry = mainstay_consensus::data_of_entry(stored).ok()??;
         let op = Entry::decode(entry.clone()).ok()?.command?.op?;
@@ -144,6 +144,7 @@ impl Step {
         is_repeated.then_some(Self { index, op, entry })
     }
 
+    /// Returns the session of the copy that this step belongs to.
     fn session(&self) -> Option<u64> {
         match &self.op {
             Op::BeginArrival(begin) => Some(begin.session),
@@ -214,6 +215,7 @@ fn find_change(
     Ok(changed_rows.map(|changes| format!("repeated steps of splits change rows: {changes}")))
 }
 
+/// Copies all rows of a replica into memory.
 fn copy_of(replica: &Shard, group: u32) -> Result<Shard, StorageError> {
     let (store, from, to, _) = replica.range();
     let mut batch = StateBatch::new();

@@ -1,4 +1,4 @@
-//! What a new shard must have when it begins to serve.
+//! The rows that a new shard must have when it begins to serve, and those that its source must keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,16 +28,17 @@ const COMMAND_OUTCOME: u8 = 30;
 /// The end of the keys of rows that no entry wrote. `play::wrong_rows` plants them, and checks where they end up.
 pub(crate) const PLANTED: &[u8] = b"wrong";
 
-/// By keys without the shard's number.
+/// Values by their keys, without the shard's number.
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
 /// The rows of a replica that concern a split.
 #[derive(Default)]
 pub(super) struct Contents {
-    /// Those of the slots.
+    /// The rows of the slots in question.
     owned: Rows,
-    /// Those that belong to no slot, and go on changing during the freeze.
+    /// The rows that belong to no slot, and go on changing during the freeze.
     shared: Rows,
+    /// The shard's time.
     now_ns: i64,
 }
 
@@ -52,6 +53,7 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Reads the slots that a replica at `index` has frozen, which `left` names.
     pub(super) fn read(
         node: usize,
         shard: &Shard,
@@ -109,7 +111,8 @@ impl Contents {
     }
 }
 
-/// None for the rows that lead to those of lists. A shard makes them itself, and `mainstay data check` compares them.
+/// Returns the slot of a row. `None` for the index rows of lists: a shard makes them itself, and `mainstay data check`
+/// compares them.
 fn slot_of(key: &[u8], value: &[u8]) -> Option<u16> {
     let (namespace_id, entity_id) = match *key {
         [ENTITY | OUTBOX | SET_ASIDE, high, low, ..] => {
@@ -185,12 +188,14 @@ pub(super) fn check_remainder(
     }
 }
 
-/// A replica may apply later entries together with the freeze. The copy need not have what those have written.
+/// Returns the snapshot at the lowest index, if it is confirmed. A replica may apply later entries together with the
+/// freeze, and the copy need not have what those have written.
 fn earliest(frozen: &[Snapshot]) -> Option<&Snapshot> {
     let earliest = frozen.iter().min_by_key(|snapshot| snapshot.sequence_index);
     earliest.filter(|snapshot| snapshot.is_confirmed)
 }
 
+/// Describes the first three rows that differ.
 fn difference(frozen: &Rows, copy: &Rows) -> String {
     let keys = BTreeSet::from_iter(frozen.keys().chain(copy.keys()));
     let differing = keys
@@ -198,13 +203,15 @@ fn difference(frozen: &Rows, copy: &Rows) -> String {
         .filter(|key| frozen.get(*key) != copy.get(*key));
 
     let described = differing.take(3).map(|key| {
-        let (old, new) = (frozen.get(key), copy.get(key));
+        let old = frozen.get(key);
+        let new = copy.get(key);
         format!("row {} was {old:?} and is {new:?}", key.escape_ascii())
     });
     Vec::from_iter(described).join("; ")
 }
 
-/// A shard can still recognise each command and message that the source has applied, and knows the namespaces of its workflows.
+/// A shard can still recognise each command and message that the source has applied, and knows the namespaces of its
+/// workflows.
 fn check_shared(source: &Contents, later: &Contents) -> Result<(), String> {
     let listed = later.owned.range(vec![LIST]..vec![LIST + 1]);
     let used_namespaces: BTreeSet<String> = listed
@@ -240,5 +247,7 @@ fn check_shared(source: &Contents, later: &Contents) -> Result<(), String> {
 
 /// Reads the first eight bytes, which are big-endian.
 fn number(bytes: &[u8]) -> u64 {
-    bytes.first_chunk().map_or(0, |it| u64::from_be_bytes(*it))
+    bytes
+        .first_chunk()
+        .map_or(0, |first| u64::from_be_bytes(*first))
 }
