@@ -222,7 +222,7 @@ mod tests {
             check("port = 7233\nnamespace = ['a']\n"),
             Ok("F is fine; settings in it: 2".into())
         );
-        let wanted = "F is fine; settings in extension: 1\n\
+        let wanted = "F is fine; settings in it: 1\n\
                       a start also needs --peer-listen <ADDRESS:PORT> (--node-name is set in F, line 1)";
         assert_eq!(check("node-name = 'a'\n"), Ok(wanted.into()));
         let wanted = "F, line 1: data-directory is not a setting; did you mean data-dir?\n\
