@@ -1,5 +1,5 @@
-//! Parses durations in flags, variables and files into the units of their settings. The grammar is `mainstay_calendar`'s.
-//! The errors are text, because clap and the configuration file quote them.
+//! Parses durations in flags, variables and files into the units of their settings. The grammar is
+//! `mainstay_calendar`'s. The errors are text, because clap and the configuration file quote them.
 
 use std::time::Duration;
 

@@ -38,8 +38,8 @@ pub fn write(text: impl Display) -> io::Result<()> {
     out.flush()
 }
 
-/// Prints a text on stdout. Any failure but a closed pipe, such as a full disk, ends the process with an error: the text
-/// may be an API key that is shown only once.
+/// Prints a text on stdout. Any failure but a closed pipe, such as a full disk, ends the process with an error: the
+/// text may be an API key that is shown only once.
 pub fn print(text: impl Display) {
     if let Err(error) = write(text)
         && error.kind() != ErrorKind::BrokenPipe

@@ -1,4 +1,5 @@
-//! `mainstay completion` and `mainstay man`: generates completion scripts and man pages from the command line's definition.
+//! `mainstay completion` and `mainstay man`: generates completion scripts and man pages from the command line's
+//! definition.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

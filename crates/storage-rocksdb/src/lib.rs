@@ -1,8 +1,8 @@
-//! The log store and the state store on RocksDB, as two databases. The log has a write-ahead log that is synced for each
-//! batch. The state has none, and is flushed from time to time. No other crate depends on RocksDB.
+//! The log store and the state store on RocksDB, as two databases. The log has a write-ahead log that is synced for
+//! each batch. The state has none, and is flushed from time to time. No other crate depends on RocksDB.
 //!
-//! Both start small: a development server uses a few megabytes of memory, and more under load. This crate does not limit
-//! a store's growth. `usage` reports the sizes, and the node refuses commands before the disk is full.
+//! Both start small: a development server uses a few megabytes of memory, and more under load. This crate does not
+//! limit a store's growth. `usage` reports the sizes, and the node refuses commands before the disk is full.
 
 mod allocator;
 mod figures;
@@ -125,9 +125,9 @@ fn within_memory(full_bytes: usize) -> usize {
 /// prefix. This option starts the search in the write buffer there. The bindings have no setter for it.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=capped:5";
 
-/// A value of at least this size gets a blob file of its own. Reads of its neighbours and compactions do not touch it, and the
-/// file is removed when a compaction drops the key. Shared files would need garbage collection, whose disk space RocksDB
-/// does not bound.
+/// A value of at least this size gets a blob file of its own. Reads of its neighbours and compactions do not touch it,
+/// and the file is removed when a compaction drops the key. Shared files would need garbage collection, whose disk
+/// space RocksDB does not bound.
 const BLOB_BYTES_MIN: u64 = 512 << 10;
 
 /// The options that both databases share.
@@ -179,8 +179,8 @@ fn table_options(cache_bytes: usize) -> rocksdb::BlockBasedOptions {
     cache.set_num_shard_bits((capacity as u64 / (4 * BLOB_BYTES_MIN)).max(1).ilog2() as i32);
     table.set_block_cache(&rocksdb::Cache::new_lru_cache_opts(&cache));
 
-    // Indexes and filters are partitioned, and only their top level is pinned. The whole index of a large file would not
-    // fit a shard of the cache, and would be read and decompressed again for every read.
+    // Indexes and filters are partitioned, and only their top level is pinned. The whole index of a large file would
+    // not fit a shard of the cache, and would be read and decompressed again for every read.
     table.set_cache_index_and_filter_blocks(true);
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);

@@ -1,8 +1,9 @@
-//! The log store on RocksDB. A key is the group, a kind and an index, all big-endian. Values are stored as they are given.
+//! The log store on RocksDB. A key is the group, a kind and an index, all big-endian. Values are stored as they are
+//! given.
 //!
-//! A batch of operations is one record of the write-ahead log, so it is stored completely or not at all. `tail.rs` handles
-//! what a crash leaves of the last record, and `pair.rs` detects a lost end. The bounds of each group are cached in memory,
-//! because every operation is checked against them.
+//! A batch of operations is one record of the write-ahead log, so it is stored completely or not at all. `tail.rs`
+//! handles what a crash leaves of the last record, and `pair.rs` detects a lost end. The bounds of each group are
+//! cached in memory, because every operation is checked against them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +28,8 @@ const PURGED: u8 = 2;
 const VOTE: u8 = 3;
 /// The group's commit position.
 const COMMITTED: u8 = 4;
-/// The position of the last purge. It is not part of the value of [`PURGED`], which earlier releases must be able to read.
+/// The position of the last purge. It is not part of the value of [`PURGED`], which earlier releases must be able to
+/// read.
 const PURGE_POSITION: u8 = 5;
 
 /// The size of the write buffer. It also bounds how much of the write-ahead log is replayed on opening.
@@ -132,8 +134,8 @@ impl RocksLog {
         Ok(Self::of(Self::read_only(directory)?, directory, false))
     }
 
-    /// Opens the intact beginning of a damaged log: everything before the first change that is missing or corrupt. Unless it is
-    /// opened `for_reading`, the rest is discarded for good.
+    /// Opens the intact beginning of a damaged log: everything before the first change that is missing or corrupt.
+    /// Unless it is opened `for_reading`, the rest is discarded for good.
     ///
     /// # Errors
     /// [`StorageError::Lost`] if there is nothing to read. Another error if not even the beginning can be read.
@@ -287,7 +289,8 @@ impl LogStore for RocksLog {
         let capacity = ops.iter().map(|op| op.size() as usize + 256).sum();
         let mut batch = WriteBatch::with_capacity_bytes(capacity);
 
-        // New bounds collect in `changed`, so that the cache stays as it is if an operation is invalid or the write fails.
+        // New bounds collect in `changed`, so that the cache stays as it is if an operation is invalid or the write
+        // fails.
         for op in ops {
             let before = match changed.remove(&op.group()) {
                 Some(bounds) => bounds,

@@ -1,5 +1,5 @@
-//! Controls the two allocators of the process: the C library's, which only RocksDB uses much, and mimalloc, which the rest
-//! of the server uses.
+//! Controls the two allocators of the process: the C library's, which only RocksDB uses much, and mimalloc, which the
+//! rest of the server uses.
 
 #[expect(unsafe_code, reason = "this function takes only a flag")]
 unsafe extern "C" {
@@ -44,8 +44,8 @@ mod glibc {
     }
 }
 
-/// Makes glibc return large buffers to the system when they are freed. By default it raises that threshold to the largest
-/// buffer that it has seen, and then keeps hundreds of megabytes in the arenas of its threads.
+/// Makes glibc return large buffers to the system when they are freed. By default it raises that threshold to the
+/// largest buffer that it has seen, and then keeps hundreds of megabytes in the arenas of its threads.
 ///
 /// Call this before other threads start.
 pub fn tune_allocator() {
@@ -56,7 +56,8 @@ pub fn tune_allocator() {
     }
 }
 
-/// The bytes that the C library has obtained from the system, and how many of them are free. Returns `None` without glibc.
+/// The bytes that the C library has obtained from the system, and how many of them are free. Returns `None` without
+/// glibc.
 #[must_use]
 pub fn malloc_bytes() -> Option<(f64, f64)> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]

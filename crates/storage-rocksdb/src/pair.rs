@@ -1,7 +1,7 @@
 //! The two databases of a data directory, which belong together.
 //!
-//! A small file beside them, the pair file, records their ids and how far the log was synced. With it, a start detects that a
-//! file of the log is missing or truncated, or that a database belongs to another node.
+//! A small file beside them, the pair file, records their ids and how far the log was synced. With it, a start detects
+//! that a file of the log is missing or truncated, or that a database belongs to another node.
 //!
 //! ```text
 //! synced = 00000000000000012345 in 000000000017.log, sum 5e1f09ab
@@ -9,9 +9,9 @@
 //! state = 0b1f2f7a-…
 //! ```
 //!
-//! The first line is overwritten in place after each sync of the log, without a sync of its own. That adds no measurable cost
-//! to a commit, and survives a crash of the process. After a power loss the line may be half a minute old, but it is never
-//! ahead of the log.
+//! The first line is overwritten in place after each sync of the log, without a sync of its own. That adds no
+//! measurable cost to a commit, and survives a crash of the process. After a power loss the line may be half a minute
+//! old, but it is never ahead of the log.
 //!
 //! Directories of earlier releases get the file at the end of their first start. A file with a wrong checksum counts as
 //! missing: it only guards the data, and holds none.
@@ -57,8 +57,8 @@ impl Pair {
     /// Opens both stores, or creates them if there are none.
     ///
     /// # Errors
-    /// [`StorageError::Lost`] if the log lacks something that was synced, or a store belongs to another directory. No file
-    /// has been changed then. Otherwise as [`RocksLog::open`].
+    /// [`StorageError::Lost`] if the log lacks something that was synced, or a store belongs to another directory. No
+    /// file has been changed then. Otherwise as [`RocksLog::open`].
     pub fn open(place: Place) -> Result<Self, StorageError> {
         let tail = place.examine()?;
         let log = RocksLog::open_with_tail(&place.log, &tail)?;
@@ -75,8 +75,8 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Writes the pair file, unless it is current, and records every later sync in it. Call this when a node has started on
-    /// these stores, which proves that they belong together.
+    /// Writes the pair file, unless it is current, and records every later sync in it. Call this when a node has
+    /// started on these stores, which proves that they belong together.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -169,7 +169,8 @@ impl Place {
         Ok(tail)
     }
 
-    /// Fails if a store is missing that must have existed. The log is created before the state, and both before the pair file.
+    /// Fails if a store is missing that must have existed. The log is created before the state, and both before the
+    /// pair file.
     fn check_stores_exist(&self, has_note: bool) -> Result<(), StorageError> {
         let exists = |directory: &Path| {
             let has_data = has_data(directory).map_err(|error| io_error_at(directory, &error))?;
@@ -232,8 +233,8 @@ struct Note {
     ids: Ids,
 }
 
-/// The first line of the pair file. Its length is fixed, so that it can be overwritten in place. Its checksum also covers
-/// the ids.
+/// The first line of the pair file. Its length is fixed, so that it can be overwritten in place. Its checksum also
+/// covers the ids.
 fn synced_line(synced: u64, file: u64, ids: &Ids) -> String {
     let text = format!("synced = {synced:020} in {file:012}.log");
     let sum = tail::crc32c(format!("{text}\n{}\n{}", ids.log, ids.state).as_bytes());

@@ -26,16 +26,16 @@ const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 32 << 20;
 /// The bits for each key in the Bloom filters of tables.
 const BLOOM_BITS: f64 = 10.0;
-/// Begins a new block for a row that does not fit the current one, so a large row has a block to itself. The bindings have
-/// no setter for this option.
+/// Begins a new block for a row that does not fit the current one, so a large row has a block to itself. The bindings
+/// have no setter for this option.
 const OWN_BLOCKS: &str = "block_based_table_factory={block_size_deviation=99}";
 /// The share of a write buffer that its Bloom filter takes. A write-back looks up many keys that do not exist.
 const BUFFER_BLOOM_SHARE: f64 = 0.02;
 /// Before a batch of more than this size is written, freed memory is returned to the system.
 const HUGE_BATCH_BYTES: usize = 128 << 20;
 
-/// The options for Zstandard. The rows of different workflows resemble each other, but a block holds those of only one, so
-/// each table gets a dictionary that is trained on samples of its blocks.
+/// The options for Zstandard. The rows of different workflows resemble each other, but a block holds those of only one,
+/// so each table gets a dictionary that is trained on samples of its blocks.
 const ZSTD: [(&str, &str); 2] = [
     ("bottommost_compression", "kZSTD"),
     (
@@ -54,7 +54,8 @@ pub struct RocksState {
 
 /// The directory of exports. It is inside that of the state, since hard links cannot cross file systems.
 const EXPORTS: &str = "exports";
-/// The file that records that a checksum has failed. The damaged block stays in its table, and fails every compaction of it.
+/// The file that records that a checksum has failed. The damaged block stays in its table, and fails every compaction
+/// of it.
 const DAMAGED: &str = "DAMAGED";
 /// The block cache of each state that is open only for reading.
 const EXPORT_CACHE_BYTES: usize = 4 << 20;
@@ -92,8 +93,8 @@ impl RocksState {
         })
     }
 
-    /// Makes compaction write the last level, which holds most of a large store, with Zstandard until the store is closed.
-    /// Releases before feature level 3 cannot read such tables.
+    /// Makes compaction write the last level, which holds most of a large store, with Zstandard until the store is
+    /// closed. Releases before feature level 3 cannot read such tables.
     ///
     /// # Errors
     /// If RocksDB cannot write its file of options.
@@ -101,8 +102,8 @@ impl RocksState {
         self.db.set_options(&ZSTD).map_err(storage_error)
     }
 
-    /// Creates a copy of the state in a new directory, from hard links to the current files. On another file system the files
-    /// are copied.
+    /// Creates a copy of the state in a new directory, from hard links to the current files. On another file system the
+    /// files are copied.
     ///
     /// # Errors
     /// If the directory exists, or cannot be written.
@@ -128,8 +129,8 @@ impl RocksState {
     }
 }
 
-/// Opens a state read-only, without changing any file. It lacks the changes that its node had not flushed, which only the
-/// log has.
+/// Opens a state read-only, without changing any file. It lacks the changes that its node had not flushed, which only
+/// the log has.
 ///
 /// # Errors
 /// If it cannot be read, or is damaged.
@@ -289,7 +290,8 @@ impl Drop for ReadOnlyState {
 
 impl StateStore for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        // The capacity is reserved, since growing the batch would copy it. The extra is for lengths and the keys of deletions.
+        // The capacity is reserved, since growing the batch would copy it. The extra is for lengths and the keys of
+        // deletions.
         let mut ops =
             WriteBatch::with_capacity_bytes(batch.size() as usize + 128 * batch.ops().len());
         for op in batch.into_ops() {

@@ -139,15 +139,16 @@ struct Extent {
     resumes: bool,
 }
 
-/// The sequence numbers of the first and the last change in a write-ahead log. RocksDB numbers all changes of a database
-/// without gaps.
+/// The sequence numbers of the first and the last change in a write-ahead log. RocksDB numbers all changes of a
+/// database without gaps.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Changes {
     first: Option<u64>,
     last: Option<u64>,
 }
 
-/// The size of a record's own header: the sequence number of its first change (8 bytes), and how many changes it has (4).
+/// The size of a record's own header: the sequence number of its first change (8 bytes), and how many changes it has
+/// (4).
 const BATCH_HEADER: usize = 12;
 
 impl Changes {

@@ -198,7 +198,8 @@ impl Target {
     }
 }
 
-/// Whether a call timed out. tonic reports its own timeout as `Cancelled`, like a broken connection, so the causes decide.
+/// Whether a call timed out. tonic reports its own timeout as `Cancelled`, like a broken connection, so the causes
+/// decide.
 fn is_timeout(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
     status.code() == Code::DeadlineExceeded || causes.any(|cause| cause.is::<TimeoutExpired>())

@@ -18,8 +18,8 @@ use super::socket;
 use super::target::{Target, Way};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// What tonic's error messages say before the HTTP status of a response that is not gRPC. tonic reports that status in no
-/// other way.
+/// What tonic's error messages say before the HTTP status of a response that is not gRPC. tonic reports that status in
+/// no other way.
 const NOT_GRPC: [&str; 2] = [
     "while receiving response with status: ",
     "mapped from HTTP status code ",

@@ -1,4 +1,5 @@
-//! Passes inline certificates and keys to code that reads files. A pipe stands in for the file, so no key touches a disk.
+//! Passes inline certificates and keys to code that reads files. A pipe stands in for the file, so no key touches a
+//! disk.
 
 use std::io::{self, PipeReader, Write};
 use std::os::fd::AsRawFd;

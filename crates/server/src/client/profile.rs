@@ -63,7 +63,8 @@ struct File {
 /// Applies a variable's value to a profile.
 type Set = fn(&mut Profile, String);
 
-/// The variables that override a profile, in the order in which they are applied. The last six are older names, which win.
+/// The variables that override a profile, in the order in which they are applied. The last six are older names, which
+/// win.
 pub const VARIABLES: [(&str, Set); 19] = [
     (ADDRESS, |profile, value| profile.address = value),
     (NAMESPACE, |profile, value| profile.namespace = value),
@@ -171,8 +172,8 @@ impl Profile {
         self.tls.get_or_insert_default()
     }
 
-    /// Loads the profile that the flags or the environment name, or else the default profile if it exists, and applies the
-    /// environment's variables to it.
+    /// Loads the profile that the flags or the environment name, or else the default profile if it exists, and applies
+    /// the environment's variables to it.
     ///
     /// # Errors
     /// If the file cannot be read, or has no such profile.

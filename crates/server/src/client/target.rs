@@ -78,7 +78,8 @@ impl Target {
         ))
     }
 
-    /// The server and the namespace of the profile `name`, ignoring the flags and variables that describe another server.
+    /// The server and the namespace of the profile `name`, ignoring the flags and variables that describe another
+    /// server.
     ///
     /// # Errors
     /// As for [`Self::new`].

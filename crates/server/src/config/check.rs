@@ -121,7 +121,8 @@ fn check_as_whole(cli: &Command, path: &Path, layers: &Layers) -> Result<String,
 
     let mut report = check_settings(cli, which, &completed)?;
 
-    // `join` is checked separately: a file that all nodes share lacks each node's own flags, so the check above stops early.
+    // `join` is checked separately: a file that all nodes share lacks each node's own flags, so the check above stops
+    // early.
     let join_lists = layers
         .given
         .get("join")

@@ -56,8 +56,8 @@ pub struct Effective {
     pub is_secret: bool,
 }
 
-/// Completes a command line with the file that it or `MAINSTAY_CONFIG` names, and with the variables. The command line of
-/// a command that starts no server stays as it is.
+/// Completes a command line with the file that it or `MAINSTAY_CONFIG` names, and with the variables. The command line
+/// of a command that starts no server stays as it is.
 pub fn complete(
     cli: &Command,
     arguments: &[OsString],
@@ -246,8 +246,8 @@ pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, ConfigError>> {
 }
 
 impl EffectiveConfig {
-    /// Adds the values of the file and the variables to the arguments, as flags. A value that the command `which` does not
-    /// take is reported instead.
+    /// Adds the values of the file and the variables to the arguments, as flags. A value that the command `which` does
+    /// not take is reported instead.
     fn append_given(&mut self, definitions: &Definitions, which: Which) {
         let mut flags = Vec::new();
         for given in self.given.values() {

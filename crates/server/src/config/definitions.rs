@@ -243,8 +243,8 @@ fn flags(cli: &Command, which: Which) -> Vec<(String, Arg)> {
         .collect()
 }
 
-/// A setting's name in the file. Settings that share their first word are grouped in a table of that name, unless the word
-/// is a setting itself.
+/// A setting's name in the file. Settings that share their first word are grouped in a table of that name, unless the
+/// word is a setting itself.
 fn key(name: &str, all_names: &[String]) -> String {
     let Some((table, rest)) = name.split_once('-') else {
         return name.to_owned();

@@ -51,7 +51,8 @@ pub struct SettingValue {
 }
 
 impl SettingValue {
-    /// The key under which a later source overrides this value: the setting's name, or one key of the dynamic configuration.
+    /// The key under which a later source overrides this value: the setting's name, or one key of the dynamic
+    /// configuration.
     pub fn slot(&self) -> String {
         match self.values.as_slice() {
             [pair] if self.name == DYNAMIC => dynamic_slot(pair),
@@ -83,7 +84,8 @@ impl Remark {
     }
 }
 
-/// The values of the file and the variables, and the problems with them. What is added later overrides what was added earlier.
+/// The values of the file and the variables, and the problems with them. What is added later overrides what was added
+/// earlier.
 #[derive(Debug, Default)]
 pub struct Layers {
     /// The valid values, by [`SettingValue::slot`].

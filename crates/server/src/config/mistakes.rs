@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn each_mistake_has_its_cure() {
-        for (line, advise_on_bare_value) in [
+        for (line, cure) in [
             (
                 "data-dir = “/var/lib”  # “fine” here",
                 "“ is a quote of a word processor; write \" instead",
@@ -161,7 +161,7 @@ mod tests {
             ("[http", "unclosed"),
             ("a = \"x", "unclosed"),
         ] {
-            assert_eq!(explain(line, "unclosed"), advise_on_bare_value, "{line}");
+            assert_eq!(explain(line, "unclosed"), cure, "{line}");
         }
         assert_eq!(
             explain("port = 2", "duplicate key"),

@@ -82,7 +82,8 @@ fn check_security(completed: &EffectiveConfig) -> Result<(), ConfigError> {
 
 /// Reads the files that configure authentication.
 pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
-    // `auth::open` spawns a task that fetches the identity provider's keys. This runtime is never driven, so it does not run.
+    // `auth::open` spawns a task that fetches the identity provider's keys. This runtime is never driven, so it does
+    // not run.
     let idle = tokio::runtime::Builder::new_current_thread()
         .build()
         .map_err(ConfigError::Runtime)?;

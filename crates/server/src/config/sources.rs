@@ -1,5 +1,5 @@
-//! The sources of a running server's settings, kept so that the file can be reloaded. A reload applies the settings that
-//! can change while the server runs, and logs which others need a restart.
+//! The sources of a running server's settings, kept so that the file can be reloaded. A reload applies the settings
+//! that can change while the server runs, and logs which others need a restart.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -42,8 +42,8 @@ pub struct Sources {
 
 /// Why a command line does not lead to a command.
 pub enum CommandLineError {
-    /// clap's error, or the text that `--help` or `--version` has requested. The string says where the file or a variable
-    /// has set the flags that the error names.
+    /// clap's error, or the text that `--help` or `--version` has requested. The string says where the file or a
+    /// variable has set the flags that the error names.
     Usage(clap::Error, String),
     Config(ConfigError),
 }

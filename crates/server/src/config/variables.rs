@@ -37,8 +37,8 @@ pub fn is_meant(name: &str, value: &Result<String, OsString>) -> bool {
     !is_empty && name != CONFIG && !is_from_kubernetes(name, value.as_deref().unwrap_or_default())
 }
 
-/// Whether Kubernetes has injected a variable. It gives every container the addresses of the services, so one that is named
-/// `mainstay` yields `MAINSTAY_PORT=tcp://10.0.0.1:7233`, `MAINSTAY_SERVICE_HOST` and more.
+/// Whether Kubernetes has injected a variable. It gives every container the addresses of the services, so one that is
+/// named `mainstay` yields `MAINSTAY_PORT=tcp://10.0.0.1:7233`, `MAINSTAY_SERVICE_HOST` and more.
 fn is_from_kubernetes(name: &str, value: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"]
         .iter()

@@ -48,8 +48,9 @@ pub fn is_resumable(path: &Path, can_resume: impl Fn(&Path) -> bool) -> bool {
 
 /// Creates a data directory whose stores `fill` writes.
 ///
-/// `fill` gets the node's id and the directories of log and state. They are empty, except for an earlier restore's state
-/// that `can_resume` accepts. After a failure everything is removed, unless it was an interruption that left such a state.
+/// `fill` gets the node's id and the directories of log and state. They are empty, except for an earlier restore's
+/// state that `can_resume` accepts. After a failure everything is removed, unless it was an interruption that left such
+/// a state.
 pub fn make<E: From<DataDirError> + Into<Cause>>(
     path: &Path,
     shape: ClusterShape,

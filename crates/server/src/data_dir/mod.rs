@@ -289,7 +289,8 @@ pub fn examine(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether a directory entry exists on an empty volume too, as `lost+found` does. Such entries are never read or removed.
+/// Whether a directory entry exists on an empty volume too, as `lost+found` does. Such entries are never read or
+/// removed.
 pub fn is_of_file_system(name: &OsStr) -> bool {
     name.to_str().is_some_and(mainstay_backup::is_system_entry)
 }
@@ -371,8 +372,8 @@ pub fn lock(path: &Path) -> Result<(File, LockTimes), DataDirError> {
     Ok((file, LockTimes { previous, current }))
 }
 
-/// Locks a directory for an offline command without writing to it. No server starts while the returned file is open, and
-/// an `exclusive` lock also keeps other offline commands out. Returns `None` if there is no lock file.
+/// Locks a directory for an offline command without writing to it. No server starts while the returned file is open,
+/// and an `exclusive` lock also keeps other offline commands out. Returns `None` if there is no lock file.
 pub fn lock_directory(path: &Path, exclusive: bool) -> Result<Option<File>, DataDirError> {
     let file = match File::open(path.join(LOCK)) {
         Ok(file) => file,
@@ -587,8 +588,8 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     )
 }
 
-/// The checksum of the identity file's lines before its last. It ignores what an editor may change: a byte order mark, line
-/// endings and trailing blanks.
+/// The checksum of the identity file's lines before its last. It ignores what an editor may change: a byte order mark,
+/// line endings and trailing blanks.
 fn checksum(text: &str) -> String {
     let lines: Vec<&str> = text
         .trim_start_matches('\u{feff}')

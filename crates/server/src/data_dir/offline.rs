@@ -131,8 +131,8 @@ impl OfflineDirectory {
     }
 }
 
-/// Applies to `state` the entries of `log` that it does not have yet. Returns the placement of the shards, and the groups
-/// whose log could not be applied.
+/// Applies to `state` the entries of `log` that it does not have yet. Returns the placement of the shards, and the
+/// groups whose log could not be applied.
 pub fn catch_up(
     state: &Arc<dyn StateStore>,
     log: &dyn LogStore,

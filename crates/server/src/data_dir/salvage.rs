@@ -55,8 +55,8 @@ impl StateView for UnreadableState {
     }
 }
 
-/// If the state `is_damaged`, copies its readable groups into a new state, and swaps the two. In any case it completes a
-/// swap that a crash has interrupted.
+/// If the state `is_damaged`, copies its readable groups into a new state, and swaps the two. In any case it completes
+/// a swap that a crash has interrupted.
 fn replace_state(place: &Place, identity: &Identity, is_damaged: bool) -> Result<(), StorageError> {
     let new = place.state.with_extension("salvaged");
     let damaged = place.state.with_extension("damaged");

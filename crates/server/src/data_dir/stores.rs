@@ -95,8 +95,8 @@ impl OpenStores {
         Arc::new(EvidenceFiles::new(data.path(), state.unwrap_or_default()))
     }
 
-    /// Records that the node has started, which proves that the stores belong together. From now on, a lost end of the log
-    /// is detected.
+    /// Records that the node has started, which proves that the stores belong together. From now on, a lost end of the
+    /// log is detected.
     pub fn started(&self, level: Arc<FeatureLevel>) {
         let Some(pair) = &self.pair else {
             return;

@@ -1,6 +1,6 @@
 //! Formats a log line: as JSON with the keys that log pipelines for Temporal expect (`level`, `ts`, `msg`, `component`,
-//! `wf-id`, ...), or as text with `key=value`. Both escape line breaks and control characters, so that an event is always
-//! one line.
+//! `wf-id`, ...), or as text with `key=value`. Both escape line breaks and control characters, so that an event is
+//! always one line.
 
 use std::fmt::{Debug, Write};
 use std::time::SystemTime;

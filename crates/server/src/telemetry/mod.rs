@@ -1,5 +1,5 @@
-//! Logging and tracing. The log goes to stderr, since stdout is for the banner. It has one line for each event, and never
-//! contains a payload. `repeats` limits how often a call site logs, and `otlp` exports traces to a collector.
+//! Logging and tracing. The log goes to stderr, since stdout is for the banner. It has one line for each event, and
+//! never contains a payload. `repeats` limits how often a call site logs, and `otlp` exports traces to a collector.
 
 mod error;
 pub mod line;

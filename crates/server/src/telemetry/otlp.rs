@@ -1,8 +1,8 @@
 //! Exports spans to an OpenTelemetry collector: OTLP over HTTP with protobuf, one request for each batch.
 //!
-//! It is off unless `--otlp-endpoint` or the standard variables name an endpoint, and no spans are created while it is off.
-//! The collector is expected beside the server, so there is no TLS. The few messages of the wire format are defined in
-//! `spans`, because the OpenTelemetry libraries are a dozen crates that must be upgraded together.
+//! It is off unless `--otlp-endpoint` or the standard variables name an endpoint, and no spans are created while it is
+//! off. The collector is expected beside the server, so there is no TLS. The few messages of the wire format are
+//! defined in `spans`, because the OpenTelemetry libraries are a dozen crates that must be upgraded together.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -52,8 +52,8 @@ pub struct OtlpSettings {
 impl OtlpSettings {
     /// Reads the flag and the standard variables. Returns `None` if neither names a collector.
     ///
-    /// Operators often give the same variables to all containers, so an invalid one is only added to `warnings`. An invalid
-    /// flag is an error. Empty variables count as absent, as OpenTelemetry specifies.
+    /// Operators often give the same variables to all containers, so an invalid one is only added to `warnings`. An
+    /// invalid flag is an error. Empty variables count as absent, as OpenTelemetry specifies.
     pub fn of(
         flag: Option<&str>,
         env: impl Fn(&str) -> Option<String>,
@@ -349,8 +349,8 @@ fn encode_request(settings: &OtlpSettings, spans: Vec<Span>) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// Sends one request to the collector. It uses a runtime of its own, since spans are exported before the server's runtime
-/// has started too.
+/// Sends one request to the collector. It uses a runtime of its own, since spans are exported before the server's
+/// runtime has started too.
 fn post(
     settings: &OtlpSettings,
     client: &Client,

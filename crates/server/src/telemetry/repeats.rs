@@ -1,7 +1,7 @@
 //! Limits how often each call site may log. The first line after a gap says how many were dropped.
 //!
-//! What fails once often fails a thousand times a second. The first lines show what has happened, and the count shows how
-//! often.
+//! What fails once often fails a thousand times a second. The first lines show what has happened, and the count shows
+//! how often.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
