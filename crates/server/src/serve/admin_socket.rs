@@ -22,6 +22,7 @@ use mainstay_access::{Caller, CallerKind};
 use mainstay_node_tokio::Router;
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
+use thiserror::Error;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -30,18 +31,27 @@ use super::ops;
 use super::signals::stop_requested;
 use crate::client::socket::{METRICS, NAME, with_short_path};
 
+/// How long to wait after a failed accept, which would probably fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long open calls may go on when the server stops.
-const DRAIN: Duration = Duration::from_secs(1);
-const ROOT: u32 = 0;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const ROOT_UID: u32 = 0;
 
-/// The socket while it is served. It goes when this is dropped.
+/// Why a connection to the admin socket is closed.
+#[derive(Debug, Error)]
+enum PeerError {
+    #[error("its user cannot be determined: {0}")]
+    NoCredentials(#[source] io::Error),
+    #[error("user {user} neither runs this server nor is root")]
+    OtherUser { user: u32 },
+}
+
+/// A guard that removes the socket's file when it is dropped. It is empty if the socket could not be created.
 pub struct AdminSocket(Option<PathBuf>);
 
 impl AdminSocket {
-    /// Serves the socket of a data directory until `stop` is true. The directory is this process's own, so a socket
-    /// that is there already was left by one that was killed. A server runs without a socket where there can be none,
-    /// as on some shared file systems.
+    /// Serves the socket of a data directory until `stop` is true. If the socket cannot be created, as on some shared
+    /// file systems, this logs a warning and the server runs without it.
     pub fn serve(directory: &Path, router: Router, stop: watch::Receiver<bool>) -> Self {
         let path = directory.join(NAME);
         match listen(directory) {
@@ -64,17 +74,23 @@ impl AdminSocket {
 
 impl Drop for AdminSocket {
     fn drop(&mut self) {
-        // If it stays, the next start replaces it.
-        let _ = self.0.take().map(fs::remove_file);
+        if let Some(path) = self.0.take() {
+            // If the file stays, the next start replaces it.
+            let _ = fs::remove_file(path);
+        }
     }
 }
 
+/// Binds the socket, for its owner only.
 fn listen(directory: &Path) -> io::Result<UnixListener> {
     let path = directory.join(NAME);
+
+    // This process has the directory locked, so an existing socket was left by one that was killed.
     match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let listener = with_short_path(directory, |short| UnixListener::bind(short))?;
     fs::set_permissions(&path, Permissions::from_mode(0o600))?;
     Ok(listener)
@@ -87,6 +103,7 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+
             match authenticate(&stream) {
                 Ok(caller) => drop(TokioRuntime::spawn_for_request(serve_connection(
                     stream,
@@ -100,6 +117,7 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
             }
         }
     };
+
     tokio::select! {
         biased;
         () = stop_requested(stop.clone()) => {}
@@ -109,14 +127,12 @@ async fn accept_all(listener: UnixListener, router: Router, stop: watch::Receive
 
 /// Authenticates the peer by its user id. The socket's permissions already keep others out, but some systems ignore
 /// them.
-fn authenticate(stream: &UnixStream) -> Result<Arc<Caller>, String> {
-    let user = stream
-        .peer_cred()
-        .map_err(|error| format!("its user cannot be determined: {error}"))?
-        .uid();
-    if user != ROOT && user != rustix::process::geteuid().as_raw() {
-        return Err(format!("user {user} neither runs this server nor is root"));
+fn authenticate(stream: &UnixStream) -> Result<Arc<Caller>, PeerError> {
+    let user = stream.peer_cred().map_err(PeerError::NoCredentials)?.uid();
+    if user != ROOT_UID && user != rustix::process::geteuid().as_raw() {
+        return Err(PeerError::OtherUser { user });
     }
+
     Ok(Arc::new(Caller::admin(CallerKind::Local, name(user))))
 }
 
@@ -126,15 +142,17 @@ pub fn name(user: u32) -> String {
     name_of(user, &users).unwrap_or_else(|| user.to_string())
 }
 
-/// The name of a user by the system's list, which not every container has.
+/// Looks up a user id in `users`, which is the text of `/etc/passwd`. Not every container has that file.
 fn name_of(user: u32, users: &str) -> Option<String> {
     users.lines().find_map(|line| {
         let mut fields = line.split(':');
-        let (name, number) = (fields.next()?, fields.nth(1)?);
+        let name = fields.next()?;
+        let number = fields.nth(1)?;
         (number.parse() == Ok(user)).then(|| name.to_owned())
     })
 }
 
+/// Serves the gRPC API and the metrics on one connection, with every request made as `caller`.
 async fn serve_connection(
     stream: UnixStream,
     router: Router,
@@ -151,23 +169,25 @@ async fn serve_connection(
             Ok::<_, Infallible>(router.handle(request.map(Body::new)).await)
         }
     });
+
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let connection = builder
         .timer(TokioTimer::new())
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
+
     tokio::select! {
         biased;
         () = stop => {
             connection.as_mut().graceful_shutdown();
-            let _ = tokio::time::timeout(DRAIN, connection).await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, connection).await;
         }
-        // A broken connection is its client's affair.
+        // A broken connection concerns only its client.
         _ = connection.as_mut() => {}
     }
 }
 
-/// For `doctor`, which has no key for the port of metrics.
+/// Answers a request for the metrics. `doctor` reads them here, since it has no API key for the metrics port.
 async fn metrics() -> hyper::Response<Body> {
     let page = ops::metrics().await;
     let status = if page.is_some() {
@@ -175,6 +195,7 @@ async fn metrics() -> hyper::Response<Body> {
     } else {
         hyper::StatusCode::NOT_FOUND
     };
+
     let mut response = hyper::Response::new(Body::new(page.unwrap_or_default()));
     *response.status_mut() = status;
     response

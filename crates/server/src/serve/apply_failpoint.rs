@@ -12,14 +12,16 @@ const PANIC_VARIABLE: &str = "TEST_APPLY_PANIC";
 /// Apply blocks its thread for ever, as a read from a failing disk would.
 const HANG_VARIABLE: &str = "TEST_APPLY_HANG";
 
-/// The failpoint, if a test has asked for one.
+/// The failpoint, if a test has set one of the variables.
 pub fn from_environment() -> Option<fn(&str)> {
     let is_wanted = [PANIC_VARIABLE, HANG_VARIABLE]
         .into_iter()
         .any(|name| env::var_os(name).is_some());
+
     (cfg!(debug_assertions) && is_wanted).then_some(strike)
 }
 
+/// Panics or hangs if one of the variables names this workflow.
 fn strike(workflow_id: &str) {
     let is_named_by = |name| env::var(name).is_ok_and(|value| value == workflow_id);
 

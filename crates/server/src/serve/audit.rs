@@ -7,7 +7,8 @@ mod entry;
 mod output;
 mod repeats;
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,8 +19,8 @@ use clap::ValueEnum;
 use mainstay_base::Timestamp;
 use mainstay_base::sync::lock;
 use mainstay_frontend::auth::{AuditEvent, AuditSink, MethodKind};
+use thiserror::Error;
 
-use crate::Failure;
 use entry::Entry;
 #[cfg(test)]
 pub use entry::example;
@@ -27,13 +28,24 @@ use output::Output;
 use repeats::Repeats;
 
 /// The capacity of the queue to the writer.
-const QUEUE: usize = 10_000;
+const QUEUE_CAPACITY: usize = 10_000;
 /// The most bytes of text in that queue.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// How often the writer checks for counted denials, a rotated file, and space on a full disk.
 const TICK: Duration = Duration::from_secs(1);
-/// How long the last lines may take when the server stops.
-const LAST_LINES: Duration = Duration::from_secs(1);
+/// How long a stopping server waits for the last lines to be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why the audit log cannot be written.
+#[derive(Debug, Error)]
+pub enum AuditError {
+    #[error("the audit log {path} cannot be opened: {source}")]
+    Open { path: PathBuf, source: io::Error },
+    #[error("the audit log {path} cannot be written: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error("the audit log has no thread: {0}")]
+    Thread(#[source] io::Error),
+}
 
 /// Which calls are audited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -49,13 +61,14 @@ pub enum AuditLevel {
 }
 
 impl AuditLevel {
+    /// Whether this level records the event. Denials are recorded at every level.
     fn takes(self, event: &AuditEvent<'_>) -> bool {
-        event.refusal.is_some()
-            || match self {
-                Self::Changes => event.kind == MethodKind::Change,
-                Self::Writes => matches!(event.kind, MethodKind::Change | MethodKind::Write),
-                Self::All => true,
-            }
+        let is_audited_kind = match self {
+            Self::Changes => event.kind == MethodKind::Change,
+            Self::Writes => matches!(event.kind, MethodKind::Change | MethodKind::Write),
+            Self::All => true,
+        };
+        event.refusal.is_some() || is_audited_kind
     }
 }
 
@@ -72,19 +85,19 @@ pub struct AuditLog {
 /// State that the producers share with the writer.
 #[derive(Default)]
 struct WriterState {
-    waiting: AtomicUsize,
-    waiting_bytes: AtomicUsize,
+    queued: AtomicUsize,
+    queued_bytes: AtomicUsize,
     /// Events dropped because the queue was full.
     lost: AtomicU64,
     /// Why the file cannot be written, if so.
-    trouble: Mutex<Option<String>>,
+    write_error: Mutex<Option<String>>,
 }
 
 impl WriterState {
-    /// An entry of this size has left the queue, or found no room in it.
+    /// Accounts for an entry of `size` bytes that has left the queue, or found no room in it.
     fn dequeued(&self, size: usize) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
-        self.waiting_bytes.fetch_sub(size, Ordering::Relaxed);
+        self.queued.fetch_sub(1, Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
     }
 }
 
@@ -93,11 +106,12 @@ impl AuditLog {
     ///
     /// # Errors
     /// If it cannot be written.
-    pub fn open(path: &Path, level: AuditLevel, node: &str) -> Result<Self, Failure> {
+    pub fn open(path: &Path, level: AuditLevel, node: &str) -> Result<Self, AuditError> {
         let output = Output::open(path)?;
-        let (queue, entries) = sync_channel(QUEUE);
+        let (queue, entries) = sync_channel(QUEUE_CAPACITY);
         let (close, closed) = sync_channel(1);
         let shared = Arc::new(WriterState::default());
+
         let writer = Writer {
             entries,
             output,
@@ -109,7 +123,8 @@ impl AuditLog {
             writer.run();
             let _ = close.send(());
         });
-        thread.map_err(|error| format!("the audit log has no thread: {error}"))?;
+        thread.map_err(AuditError::Thread)?;
+
         Ok(Self {
             level,
             queue: Some(queue),
@@ -128,14 +143,14 @@ impl AuditSink for AuditLog {
 
         let entry = Entry::of(event);
         let size = entry.size();
-        let waiting = self.shared.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting_bytes = self.shared.waiting_bytes.fetch_add(size, Ordering::Relaxed);
+        let queued = self.shared.queued.fetch_add(1, Ordering::Relaxed);
+        let queued_bytes = self.shared.queued_bytes.fetch_add(size, Ordering::Relaxed);
 
         // Half of the queue is reserved for authorized calls, so that a flood of denials cannot hide one.
         let is_crowded = if entry.is_refusal() {
-            waiting > QUEUE / 2 || waiting_bytes > QUEUE_BYTES_MAX / 2
+            queued > QUEUE_CAPACITY / 2 || queued_bytes > QUEUE_BYTES_MAX / 2
         } else {
-            waiting_bytes > QUEUE_BYTES_MAX
+            queued_bytes > QUEUE_BYTES_MAX
         };
         if is_crowded || queue.try_send(entry).is_err() {
             self.shared.dequeued(size);
@@ -144,24 +159,26 @@ impl AuditSink for AuditLog {
     }
 
     fn write_error(&self) -> Option<String> {
-        lock(&self.shared.trouble).clone()
+        lock(&self.shared.write_error).clone()
     }
 }
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
+        // Dropping the sender tells the writer to flush and end.
         self.queue = None;
+
         let closed = self
             .closed
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner);
-        if closed.recv_timeout(LAST_LINES).is_err() {
+        if closed.recv_timeout(FLUSH_TIMEOUT).is_err() {
             tracing::warn!("the last lines of the audit log could not be written");
         }
     }
 }
 
-/// The thread that writes.
+/// The state of the thread that writes the file.
 struct Writer {
     entries: Receiver<Entry>,
     output: Output,
@@ -171,22 +188,27 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes entries until the log is dropped.
     fn run(mut self) {
         loop {
             let is_open = if self.output.is_full() {
-                // Events wait in the queue now, so a closed queue shows only in the reference count.
+                // The queue is not read while the buffer is full, so only the reference count shows that the log was dropped.
                 thread::sleep(TICK);
                 Arc::strong_count(&self.shared) > 1
             } else {
                 self.receive()
             };
+
             let due = if is_open {
                 self.repeats.due(Instant::now())
             } else {
                 self.repeats.all()
             };
-            due.into_iter().for_each(|entry| self.add(&entry));
-            self.write();
+            for entry in due {
+                self.add(&entry);
+            }
+            self.flush();
+
             if !is_open {
                 return;
             }
@@ -200,11 +222,13 @@ impl Writer {
             Err(RecvTimeoutError::Timeout) => None,
             Err(RecvTimeoutError::Disconnected) => return false,
         };
+
         while let Some(entry) = next {
             self.shared.dequeued(entry.size());
             if let Some(entry) = self.repeats.take(entry, Instant::now()) {
                 self.add(&entry);
             }
+
             next = if self.output.is_full() {
                 None
             } else {
@@ -218,10 +242,13 @@ impl Writer {
         self.output.add(&entry.line(&self.node));
     }
 
-    fn write(&mut self) {
-        let lost = match self.output.is_full() {
-            true => 0,
-            false => self.shared.lost.swap(0, Ordering::Relaxed),
+    /// Writes the buffered lines, with one about dropped events if there were any.
+    fn flush(&mut self) {
+        // The count goes on until the buffer has room for its line.
+        let lost = if self.output.is_full() {
+            0
+        } else {
+            self.shared.lost.swap(0, Ordering::Relaxed)
         };
         if lost > 0 {
             let since = SystemTime::now()
@@ -230,18 +257,24 @@ impl Writer {
             let now = Timestamp::from_nanos(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
             self.add(&Entry::lost(lost, now));
         }
-        let trouble = self.output.write().err();
-        let mut known = lock(&self.shared.trouble);
-        match (&*known, &trouble) {
-            (None, Some(new)) => {
+
+        let write_error = self.output.write().err().map(|error| error.to_string());
+        self.publish(write_error);
+    }
+
+    /// Tells the frontend whether the file can be written, and logs when that changes.
+    fn publish(&self, write_error: Option<String>) {
+        let mut published = lock(&self.shared.write_error);
+        match (&*published, &write_error) {
+            (None, Some(error)) => {
                 tracing::error!(
-                    "{new}; changes by administrators are refused until it can be written"
+                    "{error}; changes by administrators are refused until it can be written"
                 )
             }
             (Some(_), None) => tracing::info!("the audit log is written again"),
             _ => {}
         }
-        *known = trouble;
+        *published = write_error;
     }
 }
 

@@ -1,8 +1,9 @@
 //! Authentication settings: the flags, the files that they name, and the audit log.
 //!
 //! The files are reloaded when they change. An invalid one is rejected and the old settings stay, so a typo locks
-//! nobody out.
+//! no caller out.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,54 @@ use mainstay_login::admin_keys::AdminKeys;
 use mainstay_login::authenticator::{InvalidSetting, Login};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
+use thiserror::Error;
 
-use super::audit::{AuditLevel, AuditLog};
+use super::audit::{AuditError, AuditLevel, AuditLog};
 use super::reload::Reload;
-use crate::{Failure, durations};
+use crate::durations;
 
 /// How often the server checks whether a JWKS refresh is due.
 const REFRESH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why the authentication settings cannot be used.
+#[derive(Debug, Error)]
+pub enum AuthSetupError {
+    #[error(transparent)]
+    Audit(#[from] AuditError),
+    #[error("{flag} {path} cannot be read: {source}")]
+    Unreadable {
+        flag: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("--access-rules {path}, {source}")]
+    InvalidRules { path: PathBuf, source: RuleError },
+    #[error("--admin-key-hash {path}, {reason}")]
+    InvalidAdminKeys { path: PathBuf, reason: String },
+    #[error("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source")]
+    NoKeySource { flag: &'static str },
+    #[error("--jwt-refresh {text} is not a duration; write it as 10m or 1h")]
+    InvalidRefresh { text: String },
+    #[error("{flag}: {reason}")]
+    InvalidJwtFlag { flag: &'static str, reason: String },
+    /// A setting in the `[jwt]` table of the rules is invalid.
+    #[error("--access-rules {path}, line {line}: {name}: {reason}")]
+    InvalidJwtSetting {
+        path: PathBuf,
+        line: usize,
+        name: &'static str,
+        reason: String,
+    },
+    /// The authenticator rejects the settings that apply without any flag.
+    #[error("{reason}")]
+    InvalidDefaults { reason: String },
+    /// A reload found both files invalid.
+    #[error("{rules}; {admin_keys}")]
+    BothFiles {
+        rules: Box<Self>,
+        admin_keys: Box<Self>,
+    },
+}
 
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
@@ -64,7 +106,7 @@ pub struct AuthFlags {
 
 /// Opens what the flags name, registers the files for reload, and starts the task that refreshes the JWKS. `node` is
 /// the name of this node, or empty.
-pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig, Failure> {
+pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig, AuthSetupError> {
     let files = AuthFiles::open(flags)?;
     let audit = match &flags.audit_log {
         Some(path) => {
@@ -78,24 +120,30 @@ pub fn open(flags: &AuthFlags, node: &str, reload: &Reload) -> Result<AuthConfig
             ..AuthConfig::default()
         });
     };
+
     let login = files.login.clone();
     reload.add("the access rules", move || files.reload_changed());
-    login
-        .warnings()
-        .iter()
-        .for_each(|warning| tracing::warn!("{warning}"));
-    let identify = Some(login.clone() as _);
+    log_warnings(&login);
+
+    let authenticator = Some(login.clone() as _);
     TokioRuntime::spawn_supervised("identity provider", async move {
         loop {
             login.refresh(TokioRuntime::wall_clock()).await;
             TokioRuntime::sleep(REFRESH_CHECK_INTERVAL).await;
         }
     });
+
     Ok(AuthConfig {
-        authenticator: identify,
+        authenticator,
         audit,
         ..AuthConfig::default()
     })
+}
+
+fn log_warnings(login: &Login) {
+    for warning in login.warnings() {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// The files that configure authentication.
@@ -104,15 +152,21 @@ struct AuthFiles {
     login: Arc<Login>,
     /// The CA bundle for JWKS URLs, from the flags or the rules.
     ca: Option<PathBuf>,
-    /// What the files held when they were last looked at.
+    /// What the files held when they were last read, whether or not it was valid.
     seen: Contents,
 }
 
-type Contents = [Option<Vec<u8>>; 3];
+/// The bytes of each file; `None` if it is not configured or cannot be read.
+#[derive(PartialEq, Eq)]
+struct Contents {
+    rules: Option<Vec<u8>>,
+    admin_keys: Option<Vec<u8>>,
+    ca: Option<Vec<u8>>,
+}
 
 impl AuthFiles {
-    /// None if no flag configures authentication.
-    fn open(flags: &AuthFlags) -> Result<Option<Self>, Failure> {
+    /// Reads the files. `None` if no flag configures authentication.
+    fn open(flags: &AuthFlags) -> Result<Option<Self>, AuthSetupError> {
         let AuthFlags {
             access_rules,
             jwt_key_source,
@@ -120,19 +174,20 @@ impl AuthFiles {
             ..
         } = flags;
         if access_rules.is_none() && jwt_key_source.is_empty() && admin_key_hash.is_none() {
-            let alone = |flag| {
-                format!("{flag} configures JWTs, but no JWKS URL is given; add --jwt-key-source")
+            return match flags.first_jwt_flag() {
+                Some(flag) => Err(AuthSetupError::NoKeySource { flag }),
+                None => Ok(None),
             };
-            return flags
-                .first_jwt_flag()
-                .map_or(Ok(None), |flag| Err(alone(flag)));
         }
-        // Before they are read, so that a change meanwhile is seen.
+
+        // Note each file's content before it is parsed, so that the next reload sees a change in between.
         let mut seen = flags.contents(None);
         let (rules, jwt) = flags.rules()?;
-        seen[2] = content(jwt.ca.as_ref());
-        let login = Login::new(rules, &jwt).map_err(|wrong| flags.explain(&wrong, &jwt))?;
+        seen.ca = content(jwt.ca.as_ref());
+
+        let login = Login::new(rules, &jwt).map_err(|invalid| flags.locate(invalid, &jwt))?;
         login.set_admin_keys(flags.admin_keys()?);
+
         Ok(Some(Self {
             flags: flags.clone(),
             login: Arc::new(login),
@@ -142,48 +197,53 @@ impl AuthFiles {
     }
 
     /// Applies what has changed, and returns whether anything had.
-    fn reload_changed(&mut self) -> Result<bool, Failure> {
-        let now = self.flags.contents(self.ca.as_ref());
-        if now == self.seen {
+    fn reload_changed(&mut self) -> Result<bool, AuthSetupError> {
+        let current = self.flags.contents(self.ca.as_ref());
+        if current == self.seen {
             return Ok(false);
         }
-        let [_, before, _] = std::mem::replace(&mut self.seen, now);
+        let previous = std::mem::replace(&mut self.seen, current);
+
         // An error in one file is no reason to ignore the other.
-        let keys = if before == self.seen[1] {
+        let keys = if previous.admin_keys == self.seen.admin_keys {
             Ok(())
         } else {
             self.read_admin_keys()
         };
         match (self.read_rules(), keys) {
             (Ok(()), Ok(())) => Ok(true),
-            (Err(wrong), Ok(())) | (Ok(()), Err(wrong)) => Err(wrong),
-            (Err(one), Err(other)) => Err(format!("{one}; {other}")),
+            (Err(error), Ok(())) | (Ok(()), Err(error)) => Err(error),
+            (Err(rules), Err(admin_keys)) => Err(AuthSetupError::BothFiles {
+                rules: Box::new(rules),
+                admin_keys: Box::new(admin_keys),
+            }),
         }
     }
 
-    fn read_rules(&mut self) -> Result<(), Failure> {
+    /// Replaces the rules and the JWT settings in use, unless the new ones are invalid.
+    fn read_rules(&mut self) -> Result<(), AuthSetupError> {
         let (rules, jwt) = self.flags.rules()?;
         self.login
             .replace(rules, &jwt)
-            .map_err(|wrong| self.flags.explain(&wrong, &jwt))?;
-        self.login
-            .warnings()
-            .iter()
-            .for_each(|warning| tracing::warn!("{warning}"));
+            .map_err(|invalid| self.flags.locate(invalid, &jwt))?;
+        log_warnings(&self.login);
+
+        // The rules may now name another CA bundle, which must be watched instead.
         if self.ca != jwt.ca {
-            self.seen[2] = content(jwt.ca.as_ref());
+            self.seen.ca = content(jwt.ca.as_ref());
             self.ca = jwt.ca;
         }
         Ok(())
     }
 
-    /// A key is valid while the file lists it, so deleting the file revokes all of them.
-    fn read_admin_keys(&self) -> Result<(), Failure> {
+    /// Replaces the admin keys in use. A key is valid while the file lists it, so deleting the file revokes all of them.
+    fn read_admin_keys(&self) -> Result<(), AuthSetupError> {
         let is_gone = self
             .flags
             .admin_key_hash
             .as_ref()
             .is_some_and(|path| !path.exists());
+
         self.login.set_admin_keys(if is_gone {
             AdminKeys::default()
         } else {
@@ -195,7 +255,7 @@ impl AuthFiles {
 
 impl AuthFlags {
     /// Reads the files as a start does, without fetching anything. Returns the warnings of that start.
-    pub fn check(&self) -> Result<Vec<String>, Failure> {
+    pub fn check(&self) -> Result<Vec<String>, AuthSetupError> {
         Ok(AuthFiles::open(self)?
             .map(|files| files.login.warnings())
             .unwrap_or_default())
@@ -217,29 +277,32 @@ impl AuthFlags {
             ("--jwt-refresh", self.jwt_refresh.is_some()),
             ("--jwt-ca", self.jwt_ca.is_some()),
         ];
+
         given
             .into_iter()
             .find_map(|(flag, given)| given.then_some(flag))
     }
 
     /// The rules, and the JWT settings of flags and file together. Flags take precedence.
-    pub fn rules(&self) -> Result<(Rules, JwtSettings), Failure> {
+    pub fn rules(&self) -> Result<(Rules, JwtSettings), AuthSetupError> {
         let rules = match &self.access_rules {
             Some(path) => {
                 let text = read("--access-rules", path)?;
-                parse_rules(&text)
-                    .map_err(|wrong| format!("--access-rules {}, {wrong}", path.display()))?
+                parse_rules(&text).map_err(|source| AuthSetupError::InvalidRules {
+                    path: path.clone(),
+                    source,
+                })?
             }
             None => Rules::default(),
         };
         let refresh = match &self.jwt_refresh {
             Some(text) => {
-                let wrong =
-                    || format!("--jwt-refresh {text} is not a duration; write it as 10m or 1h");
-                Some(read_duration(text).ok_or_else(wrong)?)
+                let invalid = || AuthSetupError::InvalidRefresh { text: text.clone() };
+                Some(read_duration(text).ok_or_else(invalid)?)
             }
             None => None,
         };
+
         let mut jwt = rules.jwt.clone();
         if !self.jwt_key_source.is_empty() {
             jwt.key_sources.clone_from(&self.jwt_key_source);
@@ -247,32 +310,40 @@ impl AuthFlags {
         if !self.jwt_issuer.is_empty() {
             jwt.issuers.clone_from(&self.jwt_issuer);
         }
-        let first = |flag: &Option<String>, file: Option<String>| flag.clone().or(file);
-        jwt.audience = first(&self.jwt_audience, jwt.audience);
-        jwt.permissions_claim = first(&self.jwt_permissions_claim, jwt.permissions_claim);
-        jwt.permissions_regex = first(&self.jwt_permissions_regex, jwt.permissions_regex);
+        jwt.audience = self.jwt_audience.clone().or(jwt.audience);
+        jwt.permissions_claim = self.jwt_permissions_claim.clone().or(jwt.permissions_claim);
+        jwt.permissions_regex = self.jwt_permissions_regex.clone().or(jwt.permissions_regex);
         jwt.refresh = refresh.or(jwt.refresh);
         jwt.ca = self.jwt_ca.clone().or(jwt.ca);
+
         Ok((rules, jwt))
     }
 
-    fn admin_keys(&self) -> Result<AdminKeys, Failure> {
+    fn admin_keys(&self) -> Result<AdminKeys, AuthSetupError> {
         let Some(path) = &self.admin_key_hash else {
             return Ok(AdminKeys::default());
         };
+
         let text = read("--admin-key-hash", path)?;
-        AdminKeys::parse(&text)
-            .map_err(|wrong| format!("--admin-key-hash {}, {wrong}", path.display()))
+        AdminKeys::parse(&text).map_err(|reason| AuthSetupError::InvalidAdminKeys {
+            path: path.clone(),
+            reason,
+        })
     }
 
-    /// What all files hold.
+    /// Reads what the files hold now. The CA bundle is passed in, since the rules can name it.
     fn contents(&self, ca: Option<&PathBuf>) -> Contents {
-        [self.access_rules.as_ref(), self.admin_key_hash.as_ref(), ca].map(content)
+        Contents {
+            rules: content(self.access_rules.as_ref()),
+            admin_keys: content(self.admin_key_hash.as_ref()),
+            ca: content(ca),
+        }
     }
 
-    /// Names the flag or the line of an invalid setting.
-    fn explain(&self, wrong: &InvalidSetting, jwt: &JwtSettings) -> Failure {
-        let (flag, is_given) = match wrong.name {
+    /// The error for an invalid JWT setting, with the flag or the line of the rules that it came from.
+    fn locate(&self, invalid: InvalidSetting, jwt: &JwtSettings) -> AuthSetupError {
+        let InvalidSetting { name, text: reason } = invalid;
+        let (flag, is_given) = match name {
             "key_sources" => ("--jwt-key-source", !self.jwt_key_source.is_empty()),
             "permissions_regex" => (
                 "--jwt-permissions-regex",
@@ -280,16 +351,15 @@ impl AuthFlags {
             ),
             _ => ("--jwt-ca", self.jwt_ca.is_some()),
         };
-        match (&self.access_rules, jwt.lines.get(wrong.name)) {
-            (Some(path), Some(line)) if !is_given => {
-                format!(
-                    "--access-rules {}, line {line}: {}: {}",
-                    path.display(),
-                    wrong.name,
-                    wrong.text
-                )
-            }
-            _ => format!("{flag}: {}", wrong.text),
+
+        match (&self.access_rules, jwt.lines.get(name)) {
+            (Some(path), Some(&line)) if !is_given => AuthSetupError::InvalidJwtSetting {
+                path: path.clone(),
+                line,
+                name,
+                reason,
+            },
+            _ => AuthSetupError::InvalidJwtFlag { flag, reason },
         }
     }
 }
@@ -311,9 +381,13 @@ fn content(path: Option<&PathBuf>) -> Option<Vec<u8>> {
     std::fs::read(path?).ok()
 }
 
-fn read(flag: &str, path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
-        .map_err(|error| format!("{flag} {} cannot be read: {error}", path.display()))
+/// Reads the file that `flag` names.
+fn read(flag: &'static str, path: &Path) -> Result<String, AuthSetupError> {
+    std::fs::read_to_string(path).map_err(|source| AuthSetupError::Unreadable {
+        flag,
+        path: path.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]

@@ -17,16 +17,16 @@ use mainstay_tls::{CertificateInfo, read_certificates, rejection};
 use metrics::gauge;
 
 use super::reload::Reload;
-use super::tls::{Files, Ports};
-use crate::{Failure, durations};
+use super::tls::{Files, Ports, TlsError};
+use crate::durations;
 
 /// How often the log repeats what is wrong.
 const LOG_INTERVAL: Duration = durations::DAY;
 const DAY_S: i64 = durations::DAY_S.cast_signed();
-/// What Temporal's gauge `certificates_expiring` counts.
-const EXPIRING_WITHIN_S: i64 = 30 * DAY_S;
+/// Temporal's gauge `certificates_expiring` counts the certificates that have at most this long left.
+const EXPIRING_THRESHOLD_S: i64 = 30 * DAY_S;
 
-/// What a file of certificates is for: its name where `--certs-dir` finds it.
+/// What a certificate file is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Node,
@@ -36,6 +36,7 @@ enum Role {
 }
 
 impl Role {
+    /// The file's name in `--certs-dir` without its extension, which is also its label in metrics.
     fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -45,7 +46,7 @@ impl Role {
         }
     }
 
-    /// The command that renews it.
+    /// The command that renews a certificate of this role.
     fn renew_command(self, holder: &CertificateInfo) -> String {
         match self {
             Self::ClientCa | Self::PeerCa => "mainstay certs create-ca --renew".into(),
@@ -59,7 +60,15 @@ impl Role {
     }
 }
 
-/// A file, and the certificates in it that count.
+/// A warning about a certificate's validity period.
+#[derive(Debug, PartialEq, Eq)]
+struct ValidityWarning {
+    /// Whether `cluster check` lists it as a problem, and not only as a remark.
+    is_problem: bool,
+    text: String,
+}
+
+/// A certificate file, with those of its certificates whose validity is watched.
 struct CertificateFile {
     role: Role,
     path: PathBuf,
@@ -82,23 +91,27 @@ impl CertificateFile {
             .peer
             .iter()
             .flat_map(|(pair, ca)| [(Role::Peer, &pair.certificate), (Role::PeerCa, ca)]);
+
         server
             .chain(clients)
             .chain(peers)
-            .filter_map(|(role, path)| Self::at(role, path))
+            .filter_map(|(role, path)| Self::read(role, path))
             .collect()
     }
 
-    fn at(role: Role, path: &Path) -> Option<Self> {
-        let all = read_certificates(path).ok()?;
+    fn read(role: Role, path: &Path) -> Option<Self> {
+        let certificates = read_certificates(path).ok()?;
         let chain = match role {
-            Role::Node | Role::Peer => Chain::new(all)?,
+            Role::Node | Role::Peer => Chain::new(certificates)?,
             // During a CA rotation there are two, and the newest one stays.
             Role::ClientCa | Role::PeerCa => Chain {
-                leaf: all.into_iter().max_by_key(|one| one.subject.not_after)?,
+                leaf: certificates
+                    .into_iter()
+                    .max_by_key(|certificate| certificate.subject.not_after)?,
                 issuers: Vec::new(),
             },
         };
+
         Some(Self {
             role,
             path: path.to_owned(),
@@ -110,132 +123,154 @@ impl CertificateFile {
         self.chain.first_to_expire().seconds_left(now)
     }
 
-    /// A warning about its validity period, and whether it is a problem.
-    fn remark(&self, now: Timestamp) -> Option<(bool, String)> {
-        let (path, leaf) = (self.path.display(), &self.chain.leaf);
+    /// A warning if the certificate is not valid yet, or if it or an intermediate CA has expired or soon will.
+    fn remark(&self, now: Timestamp) -> Option<ValidityWarning> {
+        let path = self.path.display();
+        let leaf = &self.chain.leaf;
+
         if leaf.not_before > now {
-            let (begin, now) = (rfc3339(leaf.not_before), rfc3339(now));
-            return Some((
-                true,
-                format!(
+            let begin = rfc3339(leaf.not_before);
+            let now = rfc3339(now);
+            return Some(ValidityWarning {
+                is_problem: true,
+                text: format!(
                     "{path} is valid only from {begin} on, and the clock here says {now}: set the clock"
                 ),
-            ));
+            });
         }
-        let (urgency, ending) = self.chain.most_urgent(now)?;
-        let (what, cure) = if ending == leaf {
+
+        let (urgency, expiring) = self.chain.most_urgent(now)?;
+        let (what, cure) = if expiring == leaf {
             (
                 path.to_string(),
                 format!("renew it: {}", self.role.renew_command(leaf)),
             )
         } else {
-            let name = &ending.subject.common_name;
+            let name = &expiring.subject.common_name;
             (
                 format!("the intermediate CA {name:?} in {path}"),
                 "get a new chain from its issuer".to_owned(),
             )
         };
-        let end = rfc3339(ending.subject.not_after);
+
+        let end = rfc3339(expiring.subject.not_after);
         let text = match urgency {
             Urgency::Expired => format!("{what} expired at {end}; {cure}"),
             _ => format!(
                 "{what} expires at {end}, in {}; {cure}",
-                ending.time_left(now)
+                expiring.time_left(now)
             ),
         };
-        Some((urgency > Urgency::Warning, text))
+        Some(ValidityWarning {
+            is_problem: urgency > Urgency::Warning,
+            text,
+        })
     }
 }
 
 /// Refuses to start with a peer certificate outside its validity period, since other nodes would reject it. Clients
 /// decide for themselves about an expired server certificate.
-pub fn check(files: &Files) -> Result<(), Failure> {
+pub fn check(files: &Files) -> Result<(), TlsError> {
     let now = TokioRuntime::wall_clock();
     let peers = CertificateFile::read_all(files)
         .into_iter()
         .filter(|file| matches!(file.role, Role::Peer | Role::PeerCa));
-    // Whether other nodes need an expired intermediate shows when the chain is verified.
-    let wrong = peers
+
+    // Only the leaf counts here. Whether other nodes need an expired intermediate shows when the chain is verified.
+    let invalid = peers
         .filter(|file| file.chain.leaf.not_before > now || file.chain.leaf.seconds_left(now) <= 0);
-    match wrong.filter_map(|file| file.remark(now)).next() {
-        Some((_, problem)) => Err(problem),
+    match invalid.filter_map(|file| file.remark(now)).next() {
+        Some(warning) => Err(TlsError::OutsideValidity {
+            warning: warning.text,
+        }),
         None => Ok(()),
     }
 }
 
-/// Keys that every user of the machine can read.
-fn open_keys(files: &Files) -> Vec<String> {
+/// A warning for each private key that every user of the machine can read.
+fn world_readable_keys(files: &Files) -> Vec<String> {
     let keys = files
         .server
         .iter()
         .chain(files.peer.iter().map(|(pair, _)| pair))
         .map(|pair| &pair.key);
-    let is_open = |key: &&PathBuf| {
-        std::fs::metadata(key).is_ok_and(|found| found.permissions().mode() & 0o004 != 0)
+    let is_world_readable = |key: &&PathBuf| {
+        std::fs::metadata(key).is_ok_and(|metadata| metadata.permissions().mode() & 0o004 != 0)
     };
-    let open = keys.filter(is_open).map(|key| key.display());
-    open.map(|key| format!("{key} can be read by every user of this machine: chmod 600 {key}"))
+
+    keys.filter(is_world_readable)
+        .map(|key| key.display())
+        .map(|key| format!("{key} can be read by every user of this machine: chmod 600 {key}"))
         .collect()
+}
+
+/// A node's name, and its host from `--advertise`.
+pub struct AdvertisedNode {
+    pub name: String,
+    pub host: String,
 }
 
 /// Reloads the certificates of a running server.
 pub struct CertificateReloader {
     pub ports: Ports,
-    /// This node, and the host at which clients reach it, if that was said.
-    pub named: Option<(String, String)>,
-    /// What operators should know besides, from the flags.
+    /// `None` without `--advertise`.
+    pub advertised: Option<AdvertisedNode>,
+    /// Warnings that follow from the flags. They are reported together with those about certificates.
     pub reminders: Vec<String>,
+    /// Where the node finds the current warnings, for `cluster check`.
     pub remarks: Arc<Mutex<Remarks>>,
 }
 
 impl CertificateReloader {
     /// Logs the warnings now, and registers the certificates for reload.
     pub fn start(self, reload: &Reload) {
-        let mut logged = (
-            self.inspect(),
-            <TokioRuntime as AsyncRuntime>::Instant::now(),
-        );
-        log_remarks(&logged.0);
+        let mut logged = self.inspect();
+        let mut logged_at = <TokioRuntime as AsyncRuntime>::Instant::now();
+        log_remarks(&logged);
+
         if self.ports.servers().next().is_none() {
             return;
         }
         reload.add("certificates", move || {
             let refreshed = refresh(&self.ports);
-            let found = self.inspect();
-            if found != logged.0 || logged.1.elapsed() > LOG_INTERVAL {
-                log_remarks(&found);
-                logged = (found, <TokioRuntime as AsyncRuntime>::Instant::now());
+
+            let current = self.inspect();
+            if current != logged || logged_at.elapsed() > LOG_INTERVAL {
+                log_remarks(&current);
+                logged = current;
+                logged_at = <TokioRuntime as AsyncRuntime>::Instant::now();
             }
+
             refreshed
         });
     }
 
+    /// Collects the current warnings, and publishes them to the node.
     fn inspect(&self) -> Remarks {
         let mut reminders = self.reminders.clone();
-        reminders.extend(
-            self.named
-                .as_ref()
-                .and_then(|(name, host)| missing_host(&self.ports, name, host)),
-        );
-        let found = inspect(&self.ports, reminders);
-        *lock(&self.remarks) = found.clone();
-        found
+        if let Some(node) = &self.advertised {
+            reminders.extend(missing_host(&self.ports, &node.name, &node.host));
+        }
+
+        let findings = inspect(&self.ports, reminders);
+        *lock(&self.remarks) = findings.clone();
+        findings
     }
 }
 
-fn log_remarks(found: &Remarks) {
-    let all = found.problems.iter().chain(&found.remarks);
-    all.for_each(|remark| tracing::warn!(component = "security", "{remark}"));
+fn log_remarks(findings: &Remarks) {
+    for remark in findings.problems.iter().chain(&findings.remarks) {
+        tracing::warn!(component = "security", "{remark}");
+    }
 }
 
-/// Clients verify the host name, and reject the server if the certificate lacks it.
+/// A warning if the server certificate does not name the advertised host, since clients then reject the server.
 fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     let server = ports.api.server()?;
-    let (holder, file) = (
-        server.certificate().subject,
-        server.files().pair.certificate.display(),
-    );
+    let holder = server.certificate().subject;
+    let file = server.files().pair.certificate.display();
     let host = host.trim_matches(['[', ']']);
+
     (!holder.names_host(host)).then(|| {
         format!(
             "{file} does not name {host}, at which clients reach this node, so they refuse it; make it again: mainstay certs create-node \
@@ -244,57 +279,70 @@ fn missing_host(ports: &Ports, name: &str, host: &str) -> Option<String> {
     })
 }
 
-/// Checks all expiry dates, and sets the gauges.
-fn inspect(ports: &Ports, standing: Vec<String>) -> Remarks {
+/// Adds the warnings about certificates and keys to `reminders`, and sets the gauges.
+fn inspect(ports: &Ports, reminders: Vec<String>) -> Remarks {
     let now = TokioRuntime::wall_clock();
     let certificates = CertificateFile::read_all(&ports.files);
-    let mut found = Remarks {
-        problems: Vec::new(),
-        remarks: standing,
-    };
-    found.remarks.extend(open_keys(&ports.files));
-    let marked = certificates
-        .iter()
-        .filter(|file| file.role == Role::Node && file.chain.leaf.is_ca);
-    found
-        .remarks
-        .extend(marked.map(|file| format!("{} {}", file.path.display(), rejection::MARKED_AS_CA)));
-    for (is_problem, text) in certificates.iter().filter_map(|file| file.remark(now)) {
-        if is_problem {
-            found.problems.push(text)
-        } else {
-            found.remarks.push(text)
+    let mut problems = Vec::new();
+    let mut remarks = reminders;
+
+    remarks.extend(world_readable_keys(&ports.files));
+    for file in &certificates {
+        if file.role == Role::Node && file.chain.leaf.is_ca {
+            remarks.push(format!(
+                "{} {}",
+                file.path.display(),
+                rejection::MARKED_AS_CA
+            ));
         }
     }
-    for file in &certificates {
+    for warning in certificates.iter().filter_map(|file| file.remark(now)) {
+        if warning.is_problem {
+            problems.push(warning.text);
+        } else {
+            remarks.push(warning.text);
+        }
+    }
+
+    set_gauges(&certificates, now);
+    Remarks { problems, remarks }
+}
+
+fn set_gauges(certificates: &[CertificateFile], now: Timestamp) {
+    for file in certificates {
         gauge!("mainstay_certificate_seconds_left", "certificate" => file.role.name())
             .set(file.seconds_left(now) as f64);
         gauge!("mainstay_certificate_lifetime_seconds", "certificate" => file.role.name())
             .set(file.chain.first_to_expire().lifetime_seconds() as f64);
     }
+
     if !certificates.is_empty() {
-        let within = |seconds: i64| {
+        let ending_within = |seconds: i64| {
             certificates
                 .iter()
                 .filter(|file| file.seconds_left(now) <= seconds)
                 .count()
         };
-        gauge!("certificates_expired").set(within(0) as f64);
-        gauge!("certificates_expiring").set((within(EXPIRING_WITHIN_S) - within(0)) as f64);
+        let expired = ending_within(0);
+        gauge!("certificates_expired").set(expired as f64);
+        gauge!("certificates_expiring").set((ending_within(EXPIRING_THRESHOLD_S) - expired) as f64);
     }
-    found
 }
 
-/// Reloads changed files. Each port loads them separately; what is the same for several is logged once.
-fn refresh(ports: &Ports) -> Result<bool, Failure> {
-    let (mut news, mut problems, mut closed) = (BTreeSet::new(), BTreeSet::new(), 0);
+/// Reloads changed files, and returns whether any had changed.
+fn refresh(ports: &Ports) -> Result<bool, TlsError> {
+    // Each port loads the files separately. The sets report once what is the same for several ports.
+    let mut reloaded = BTreeSet::new();
+    let mut problems = BTreeSet::new();
+    let mut closed = 0;
+
     for server in ports.servers() {
         match server.refresh() {
             Ok(refreshed) => {
                 closed += refreshed.closed;
                 if refreshed.changed {
                     let until = rfc3339(server.certificate().subject.not_after);
-                    news.insert(format!(
+                    reloaded.insert(format!(
                         "{}, valid until {until}",
                         server.files().pair.certificate.display()
                     ));
@@ -305,18 +353,28 @@ fn refresh(ports: &Ports) -> Result<bool, Failure> {
             }
         }
     }
-    if !news.is_empty() {
-        problems.extend(ports.load_peer_identity().err());
+
+    // Outgoing connections to other nodes have their own copy of the peer certificate.
+    if !reloaded.is_empty()
+        && let Err(error) = ports.load_peer_identity()
+    {
+        problems.insert(error.to_string());
     }
-    news.iter()
-        .for_each(|new| tracing::info!(component = "security", "in use from now on: {new}"));
+
+    for certificate in &reloaded {
+        tracing::info!(component = "security", "in use from now on: {certificate}");
+    }
     if closed > 0 {
         let why = "connections were closed: their clients' certificates expired, or their CA is no longer trusted";
         tracing::warn!(component = "security", closed, "{why}");
     }
-    match problems.is_empty() {
-        true => Ok(!news.is_empty()),
-        false => Err(problems.into_iter().collect::<Vec<_>>().join("; ")),
+
+    if problems.is_empty() {
+        Ok(!reloaded.is_empty())
+    } else {
+        Err(TlsError::NotReloaded {
+            reasons: problems.into_iter().collect(),
+        })
     }
 }
 
@@ -354,13 +412,13 @@ mod tests {
             chain,
         };
         assert_eq!(file.remark(at(300)), None);
-        let (is_problem, text) = file.remark(at(340)).expect("it is said");
+        let ValidityWarning { is_problem, text } = file.remark(at(340)).expect("it is said");
         assert!(
             !is_problem && text.contains("in 25 days") && text.contains("create-node a --renew"),
             "{text}"
         );
-        assert!(file.remark(at(360)).expect("it is said").0);
-        let (is_problem, text) = file.remark(at(366)).expect("it is said");
+        assert!(file.remark(at(360)).expect("it is said").is_problem);
+        let ValidityWarning { is_problem, text } = file.remark(at(366)).expect("it is said");
         assert!(
             is_problem && text.contains("expired at 1971-01-01"),
             "{text}"
@@ -368,7 +426,7 @@ mod tests {
         assert!(
             file.remark(at(-1))
                 .expect("it is said")
-                .1
+                .text
                 .contains("set the clock")
         );
     }

@@ -1,6 +1,7 @@
 //! What `--dynamic-config-value` and `--dynamic-config-file` may change: a few settings of Temporal's dynamic
 //! configuration that clients and workers notice.
 
+mod error;
 pub mod file;
 mod keys;
 mod others;
@@ -16,19 +17,20 @@ use mainstay_deployments::Settings as Deployments;
 use mainstay_frontend::{NamespaceOverrides, NamespaceSettings, Switches};
 use mainstay_nexus::Settings as Nexus;
 
+pub use self::error::{DynamicConfigError, ValueError};
 pub use self::keys::KEYS;
 use self::values::bytes;
-use crate::Failure;
 
-/// A wrong value in a flag stops the start only for keys that are obeyed since this level.
+/// An invalid value in a flag stops the start only if its key's `since` is at most this feature level. Other keys were
+/// ignored by an earlier release, whose command lines must keep working.
 const FLAG_SINCE: u32 = 2;
 
-/// The pairs that servers for development and tests have unless they are given others.
+/// The defaults of servers for development and tests, as KEY=JSON.
 pub fn development_defaults() -> Vec<String> {
     vec![format!("{}=true", keys::TIME_SKIPPING)]
 }
 
-/// The settings that are known here.
+/// The parsed dynamic configuration.
 #[derive(Debug, Default, PartialEq)]
 pub struct DynamicConfig {
     pub workflow_pause: bool,
@@ -40,32 +42,32 @@ pub struct DynamicConfig {
     pub limits: Limits,
     pub deployments: Deployments,
     pub nexus: Nexus,
-    /// Those that have values of their own, by name.
+    /// The namespaces that have values of their own, by name.
     pub namespaces: BTreeMap<String, NamespaceSettings>,
-    /// Those of them whose limits differ from the server's.
+    /// The limits of those namespaces whose limits differ from the server's.
     pub namespace_limits: BTreeMap<String, Limits>,
     pub protected_namespaces: Vec<String>,
     /// Keys that cannot be set here, with their values.
     pub ignored: Vec<(String, String)>,
-    /// What is wrong with values that were not used.
-    pub invalid: Vec<Failure>,
-    /// Keys whose value is more than is possible here, each with what applies instead.
+    /// The errors of invalid values that were ignored.
+    pub invalid: Vec<ValueError>,
+    /// Keys whose value exceeds their ceiling, each with that ceiling, which applies instead.
     pub capped: Vec<(String, i64)>,
 }
 
-/// What becomes of a value.
+/// Whether a value takes effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
     Obeyed,
-    /// With what is not.
+    /// Obeyed in part, with an explanation of the difference.
     Partly(String),
-    /// With the reason.
+    /// Ignored, with the reason.
     NotObeyed(String),
     /// It tunes a part of Temporal that does not exist here.
     Meaningless,
 }
 
-/// The same for a running server, which takes over what changes.
+/// The dynamic configuration as live values, through which a running server sees changes. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Tuning {
     pub workflow_pause: Live<bool>,
@@ -81,6 +83,7 @@ pub struct Tuning {
 }
 
 impl Tuning {
+    /// Publishes a new configuration.
     pub fn set(&self, config: &DynamicConfig) {
         self.workflow_pause.set(config.workflow_pause);
         self.switches.set(config.switches);
@@ -96,7 +99,7 @@ impl Tuning {
         self.overrides.set(config.namespaces.clone());
     }
 
-    /// The configuration of a frontend that obeys it.
+    /// A frontend configuration that follows these live values.
     pub fn frontend(&self) -> mainstay_frontend::Config {
         let Self {
             workflow_pause,
@@ -123,25 +126,30 @@ impl Tuning {
 }
 
 impl DynamicConfig {
-    /// From pairs KEY=JSON.
-    pub fn parse(pairs: &[String]) -> Result<Self, Failure> {
+    /// Parses pairs of the form KEY=JSON. A later pair overrides an earlier one.
+    pub fn parse(pairs: &[String]) -> Result<Self, ValueError> {
         let mut config = Self::default();
+
         for pair in pairs {
-            let (key, value) = pair
-                .split_once('=')
-                .ok_or_else(|| format!("--dynamic-config-value {pair} is not KEY=JSON"))?;
-            match keys::key_of(key).map(|known| (known.since, (known.set)(&mut config, key, value)))
-            {
-                Some((_, Ok(()))) => {}
-                Some((..=FLAG_SINCE, Err(wrong))) => return Err(wrong),
-                Some((_, Err(wrong))) => config.invalid.push(wrong),
-                None => config.ignored.push((key.to_owned(), value.to_owned())),
+            let Some((key, value)) = pair.split_once('=') else {
+                return Err(ValueError::NotAPair { pair: pair.clone() });
+            };
+            let Some(known) = keys::key_of(key) else {
+                config.ignored.push((key.to_owned(), value.to_owned()));
+                continue;
+            };
+
+            match (known.set)(&mut config, key, value) {
+                Ok(()) => {}
+                Err(error) if known.since <= FLAG_SINCE => return Err(error),
+                Err(error) => config.invalid.push(error),
             }
         }
+
         Ok(config)
     }
 
-    /// What these settings mean for a namespace.
+    /// The part of these settings that the frontend applies per namespace.
     fn of_namespace(&self) -> NamespaceSettings {
         NamespaceSettings {
             rps: if self.global_namespace_rps > 0 {
@@ -155,8 +163,9 @@ impl DynamicConfig {
         }
     }
 
-    /// A size of at most `ceiling`; 0 for the default. More is no error, since earlier releases start with any value of the key.
-    fn capped(&mut self, key: &str, value: &str, ceiling: i64) -> Result<i64, Failure> {
+    /// Parses a size and clamps it to `0..=ceiling`; 0 stands for the default. A larger value is noted in `capped` and is
+    /// no error, since earlier releases start with any value of the key.
+    fn capped(&mut self, key: &str, value: &str, ceiling: i64) -> Result<i64, ValueError> {
         let size = bytes(key, value)?;
         if size > ceiling {
             self.capped.push((key.to_owned(), ceiling));
@@ -164,15 +173,18 @@ impl DynamicConfig {
         Ok(size.clamp(0, ceiling))
     }
 
-    /// The same for a limit that is at least 1.
-    fn limit(&mut self, key: &str, value: &str, ceiling: i64) -> Result<u32, Failure> {
+    /// Like [`Self::capped`], for a limit that must be at least 1.
+    fn limit(&mut self, key: &str, value: &str, ceiling: i64) -> Result<u32, ValueError> {
         u32::try_from(self.capped(key, value, ceiling)?)
             .ok()
             .filter(|max| *max > 0)
-            .ok_or_else(|| format!("{key} is {value}, and must be at least 1"))
+            .ok_or_else(|| ValueError::BelowOne {
+                key: key.to_owned(),
+                value: value.to_owned(),
+            })
     }
 
-    /// What to tell about keys that need no obeying.
+    /// A remark for each ignored key that makes no difference here.
     pub fn remarks(&self) -> Vec<String> {
         let harmless = self.ignored.iter().filter(|(key, value)| {
             !matches!(others::judge(key, Some(value)), Verdict::NotObeyed(_))
@@ -182,30 +194,27 @@ impl DynamicConfig {
             .collect()
     }
 
-    /// What to tell about keys that are not obeyed, or only in part.
+    /// A warning for each value that is not obeyed, or only in part.
     pub fn warnings(&self) -> Vec<String> {
-        let ignored =
-            self.ignored
-                .iter()
-                .filter_map(|(key, value)| match others::judge(key, Some(value)) {
-                    Verdict::NotObeyed(why) => {
-                        Some(format!("dynamic config value {key} is ignored: {why}"))
-                    }
-                    _ => None,
-                });
-        let ignored = ignored.chain(
-            self.invalid
-                .iter()
-                .map(|wrong| format!("dynamic config value is ignored: {wrong}")),
-        );
-        let capped = self
-            .capped
-            .iter()
-            .map(|(key, ceiling)| format!("dynamic config value {key}: {}", at_most(*ceiling)));
-        ignored.chain(capped).collect()
+        let mut warnings = Vec::new();
+
+        for (key, value) in &self.ignored {
+            if let Verdict::NotObeyed(why) = others::judge(key, Some(value)) {
+                warnings.push(format!("dynamic config value {key} is ignored: {why}"));
+            }
+        }
+        for error in &self.invalid {
+            warnings.push(format!("dynamic config value is ignored: {error}"));
+        }
+        for (key, ceiling) in &self.capped {
+            warnings.push(format!("dynamic config value {key}: {}", at_most(*ceiling)));
+        }
+
+        warnings
     }
 }
 
+/// The explanation for a value that was lowered to its ceiling.
 fn at_most(ceiling: i64) -> String {
     format!("this limit can be at most {ceiling}, which applies instead")
 }
@@ -214,7 +223,7 @@ fn at_most(ceiling: i64) -> String {
 mod tests {
     use super::*;
 
-    fn parse(pairs: &[&str]) -> Result<DynamicConfig, Failure> {
+    fn parse(pairs: &[&str]) -> Result<DynamicConfig, ValueError> {
         DynamicConfig::parse(
             &pairs
                 .iter()
@@ -277,7 +286,8 @@ mod tests {
             "\"0s\"",
         ] {
             assert!(
-                grace(wrong).is_err_and(|text| text.contains("must be a duration such as")),
+                grace(wrong)
+                    .is_err_and(|error| error.to_string().contains("must be a duration such as")),
                 "{wrong}"
             );
         }
@@ -355,7 +365,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_said() {
-        let said = |pair| parse(&[pair]).expect_err("wrong");
+        let said = |pair| parse(&[pair]).expect_err("wrong").to_string();
         assert_eq!(said("x"), "--dynamic-config-value x is not KEY=JSON");
         assert_eq!(
             said("limit.blobSize.error=0"),

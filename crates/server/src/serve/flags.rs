@@ -98,13 +98,13 @@ pub struct IgnoredDev {
 }
 
 impl IgnoredDev {
-    /// The names of those that were given and that a user might miss.
+    /// The ignored flags that were given and whose effect a user might miss.
     pub fn given(&self) -> Vec<&'static str> {
-        let given = [("--sqlite-pragma", !self.sqlite_pragma.is_empty())];
-        given
-            .into_iter()
-            .filter_map(|(name, given)| given.then_some(name))
-            .collect()
+        let mut flags = Vec::new();
+        if !self.sqlite_pragma.is_empty() {
+            flags.push("--sqlite-pragma");
+        }
+        flags
     }
 }
 

@@ -7,7 +7,7 @@ use std::future::pending;
 use rustix::process::{Signal as Kind, getpid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Requests to read files again.
+/// The stream of reload requests that arrive as SIGHUP.
 pub struct Hangups {
     /// None if the signal is ignored.
     signal: Option<Signal>,
@@ -15,13 +15,14 @@ pub struct Hangups {
 }
 
 impl Hangups {
-    /// Takes the signal from now on. Whoever ignores it, as `nohup` does, wants it ignored here, too.
+    /// Installs the signal handler, unless the process was started with SIGHUP ignored, as by `nohup`.
     pub fn listen() -> Self {
         let signal = if mainstay_platform::is_hangup_ignored() {
             None
         } else {
             signal(SignalKind::hangup()).ok()
         };
+
         Self {
             signal,
             began_in_terminal: has_terminal(),
@@ -34,15 +35,16 @@ impl Hangups {
             return pending().await;
         };
         signal.recv().await;
+
         if self.began_in_terminal && !has_terminal() {
-            // As from outside: the second signal still ends the process at once.
+            // Stop through SIGTERM, so that a second signal still ends the process at once.
             let _ = kill_process(getpid(), Kind::TERM);
             pending::<()>().await;
         }
     }
 }
 
-/// Once a terminal has closed, its processes have none any more.
+/// Whether the process has a controlling terminal. It loses it when the terminal closes.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }

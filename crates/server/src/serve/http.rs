@@ -11,8 +11,7 @@ use mainstay_tls::Port;
 use tokio::task::JoinHandle;
 
 use super::flags::{IgnoredDev, Ui};
-use super::{not_bound, tls};
-use crate::Failure;
+use super::{ServeError, not_bound, tls};
 
 /// Flags of both start commands.
 #[derive(Debug, Default, Args)]
@@ -40,20 +39,21 @@ pub struct HttpSettings {
 }
 
 impl HttpSettings {
-    /// Of `server start-dev`, where port 0 and no port mean any that is free.
-    pub fn dev(flags: HttpFlags, ip: IpAddr, ui: &Ui, other: &IgnoredDev) -> Self {
+    /// For `server start-dev`, where port 0 or no port means any free one.
+    pub fn dev(flags: HttpFlags, ip: IpAddr, ui: &Ui, ignored: &IgnoredDev) -> Self {
         Self {
             listen: SocketAddr::new(ip, flags.http_port.unwrap_or_default()),
             allowed_hosts: flags.http_allowed_hosts,
             codec_endpoint: ui.ui_codec_endpoint.clone(),
-            ui_assets: other.ui_asset_path.clone().map(PathBuf::from),
+            ui_assets: ignored.ui_asset_path.clone().map(PathBuf::from),
             announce: flags.http_port.is_some(),
         }
     }
 
-    /// Of `server start`, where port 0 and no port mean none. `advertised` is the name of this node for others.
+    /// For `server start`, where port 0 or no port disables the API. `advertised` is the host from `--advertise`.
     pub fn start(flags: HttpFlags, ip: IpAddr, advertised: Option<String>) -> Option<Self> {
         let port = flags.http_port.filter(|port| *port != 0)?;
+
         Some(Self {
             listen: SocketAddr::new(ip, port),
             allowed_hosts: flags
@@ -68,7 +68,7 @@ impl HttpSettings {
     }
 }
 
-/// A socket that nobody serves yet.
+/// The HTTP API's socket, bound but not served yet.
 pub struct Http {
     socket: Socket,
     config: Config,
@@ -82,16 +82,18 @@ impl Http {
         settings: &HttpSettings,
         connections_max: usize,
         port: Port,
-    ) -> Result<Self, Failure> {
-        let failed = |error| format!("the HTTP API: {}", not_bound(settings.listen, &error));
+    ) -> Result<Self, ServeError> {
+        let failed = |error| ServeError::BindHttp(not_bound(settings.listen, error));
         let allowed_hosts = settings
             .allowed_hosts
             .iter()
             .cloned()
             .chain(tls::host_names(&port))
             .collect();
+
         let socket = Socket::bind(settings.listen, port).await.map_err(failed)?;
-        let address = socket.local_address().map_err(|error| error.to_string())?;
+        let address = socket.local_address().map_err(ServeError::LocalAddress)?;
+
         let config = Config {
             allowed_hosts,
             codec_endpoint: settings.codec_endpoint.clone(),
@@ -107,7 +109,7 @@ impl Http {
         })
     }
 
-    /// Where it listens.
+    /// The bound address, with the port that the system chose.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -122,6 +124,7 @@ impl Http {
             super::announce("Temporal HTTP:   ", self.address);
         }
         tracing::info!(address = %self.address, "the HTTP API is ready");
+
         TokioRuntime::spawn_joinable(
             "HTTP listener",
             serve(self.socket, backend, self.config, stop),

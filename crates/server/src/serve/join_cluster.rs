@@ -12,14 +12,14 @@ use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_tls::Port;
 
-use super::not_started;
+use super::ServeError;
 use super::settings::ClusterSettings;
+use crate::FAILED;
 use crate::data_dir::{DataDirectory, Founder, Identity};
 use crate::output::tell;
-use crate::{FAILED, Failure};
 
 /// How often the node checks the cluster, to log what is wrong with it.
-const CHECK_EVERY: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Starts the node as part of its cluster; founds the cluster with the others if there is none yet.
 pub async fn start(
@@ -29,27 +29,26 @@ pub async fn start(
     stores: Stores,
     config: Config,
     port: Port,
-) -> Result<Node<TokioRuntime>, Failure> {
+) -> Result<Node<TokioRuntime>, ServeError> {
     let listener = TokioRuntime::bind(settings.peer_listen).await;
-    let listener = listener.map_err(|error| {
-        format!(
-            "cannot listen on {} for other nodes: {error}",
-            settings.peer_listen
-        )
+    let listener = listener.map_err(|source| ServeError::BindPeers {
+        address: settings.peer_listen,
+        source,
     })?;
-    let bound = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
+    let bound = TokioRuntime::local_address(&listener).map_err(ServeError::LocalAddress)?;
     let peer_address = match &settings.advertise {
         Some((host, port)) => format!("{host}:{}", port.unwrap_or(bound.port())),
         None => bound.to_string(),
     };
     check_certificate(&port, &settings.name, &peer_address)?;
+
     let identity = data.identity().clone();
     let config = Config {
         replicas: identity.replicas,
         on_removal: Some(exit_removed),
         ..config
     };
-    let write = data.identity_writer();
+    let persist_identity = data.identity_writer();
     let joining = JoinConfig {
         node_id: identity.node_id,
         name: settings.name.clone(),
@@ -59,22 +58,29 @@ pub async fn start(
         expect: settings.expect,
         agreed: (!identity.cluster_id.is_empty()).then(|| founding_of(&identity)),
         keep: Box::new(move |founding| {
-            write(&founded(&identity, founding)).map_err(|error| error.to_string())
+            persist_identity(&with_founding(&identity, founding)).map_err(|error| error.to_string())
         }),
     };
+
     let joined = mainstay_node_tokio::join(joining, listener.expecting(port), config).await;
-    let (config, clustering) = joined.map_err(|error| error.to_string())?;
+    let (config, clustering) = joined?;
     let node = mainstay_node_tokio::start_in(config, stores, clustering).await;
-    let node = node.map_err(|error| not_started(data.path(), &error))?;
-    TokioRuntime::spawn_supervised("cluster problems", tell_problems(node.clone()));
+    let node = node.map_err(|source| ServeError::NodeNotStarted {
+        data: data.path().to_owned(),
+        source,
+    })?;
+
+    TokioRuntime::spawn_supervised("cluster problems", log_problems(node.clone()));
     Ok(node)
 }
 
-/// Nothing is left to hand over or to write: the other nodes refuse this one already.
+/// Ends the process of a node that was removed from its cluster. Nothing is left to hand over or to persist, since the
+/// other nodes refuse this one already.
 fn exit_removed() -> ! {
-    // Two tasks may find it out at once.
+    // Two tasks may notice the removal at once, and only one should print the message.
     static EXITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _first = EXITING.lock();
+
     tell(format_args!(
         "mainstay: {}. This directory has only stale copies of what the cluster holds. With TLS it also needs a new certificate: mainstay certs create-node NAME --renew --host HOST",
         Reason::NodeRemoved.text()
@@ -82,54 +88,61 @@ fn exit_removed() -> ! {
     std::process::exit(i32::from(FAILED))
 }
 
-/// A node with the certificate of another would be refused by all others.
-fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), Failure> {
+/// Checks that the peer certificate was issued for this node. The other nodes would refuse any other.
+fn check_certificate(port: &Port, name: &str, address: &str) -> Result<(), ServeError> {
+    let Some(server) = port.server() else {
+        return Ok(());
+    };
+
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    match port
-        .server()
-        .map(|server| (server.certificate().subject, server.files()))
-    {
-        Some((holder, files)) if !holder.is_of_node(name, host) => Err(format!(
-            "{} cannot be used: {}",
-            files.pair.certificate.display(),
-            wrong_holder(&holder, name, host)
-        )),
-        _ => Ok(()),
+    let holder = server.certificate().subject;
+    if holder.is_of_node(name, host) {
+        return Ok(());
     }
+
+    Err(ServeError::WrongPeerCertificate {
+        path: server.files().pair.certificate.clone(),
+        reason: wrong_holder(&holder, name, host),
+    })
 }
 
 /// Logs each problem of the cluster once when it appears, and once when it is gone.
-async fn tell_problems(node: Node<TokioRuntime>) {
-    let mut known = BTreeSet::new();
+async fn log_problems(node: Node<TokioRuntime>) {
+    let mut previous = BTreeSet::new();
+
     loop {
-        TokioRuntime::sleep(CHECK_EVERY).await;
-        let found: BTreeSet<String> = node.check_cluster().await.into_iter().collect();
-        found
-            .difference(&known)
-            .for_each(|problem| tracing::warn!("{problem}"));
-        known
-            .difference(&found)
-            .for_each(|problem| tracing::info!("no longer: {problem}"));
-        known = found;
+        TokioRuntime::sleep(CHECK_INTERVAL).await;
+        let current: BTreeSet<String> = node.check_cluster().await.into_iter().collect();
+
+        for problem in current.difference(&previous) {
+            tracing::warn!("{problem}");
+        }
+        for problem in previous.difference(&current) {
+            tracing::info!("no longer: {problem}");
+        }
+        previous = current;
     }
 }
 
-fn founded(known: &Identity, founding: &Founding) -> Identity {
+/// The node's identity, completed by what the founders of its cluster agreed on.
+fn with_founding(identity: &Identity, founding: &Founding) -> Identity {
     let founder = |member: &MemberRecord| Founder {
         node_id: member.node_id,
         name: member.name.clone(),
         peer_address: member.peer_address.clone(),
     };
+
     Identity {
         level: founding.level,
         cluster_id: founding.cluster_id.clone(),
         shards: founding.shards,
         replicas: founding.replicas,
         founders: founding.members.iter().map(founder).collect(),
-        ..known.clone()
+        ..identity.clone()
     }
 }
 
+/// The founders' agreement as the identity file records it; the inverse of [`with_founding`].
 fn founding_of(identity: &Identity) -> Founding {
     let member = |founder: &Founder| MemberRecord {
         node_id: founder.node_id,
@@ -137,6 +150,7 @@ fn founding_of(identity: &Identity) -> Founding {
         peer_address: founder.peer_address.clone(),
         ..MemberRecord::default()
     };
+
     Founding {
         cluster_id: identity.cluster_id.clone(),
         shards: identity.shards,

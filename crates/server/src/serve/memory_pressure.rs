@@ -12,38 +12,45 @@ use mainstay_ops::resident_bytes;
 use mainstay_runtime_tokio::spawn_supervised_thread;
 use mainstay_storage_rocksdb::release_freed_memory;
 
-use crate::Failure;
+use super::ServeError;
 use crate::data_dir::memory_budget;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-const LOOK_EVERY_UNDER_PRESSURE: Duration = Duration::from_millis(25);
-/// Kubernetes and systemd change limits in place, and do not tell the process.
-const READ_LIMIT_EVERY: Duration = Duration::from_secs(5);
+/// How often the resident memory is checked below half of the budget, and above it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_millis(25);
+/// How often the memory limit is read. Kubernetes and systemd change it in place, and do not tell the process.
+const READ_LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// On a thread of its own, since the runtime is busiest when it is needed. `flag`: `--memory-budget`.
-pub fn watch(flag: Option<u64>, resources: Resources) -> Result<(), Failure> {
-    if let Some(flag) = flag.filter(|flag| *flag > resources.memory) {
+/// Starts the thread that keeps the process within its budget. `configured` is `--memory-budget`.
+///
+/// It is a thread and not a task, since the runtime is busiest when memory is scarce.
+pub fn watch(configured: Option<u64>, resources: Resources) -> Result<(), ServeError> {
+    if let Some(configured) = configured.filter(|configured| *configured > resources.memory) {
         tracing::warn!(
             component = "process",
             "--memory-budget is {}, but the process may use only {}, so that is its budget",
-            ByteSize(flag),
+            ByteSize(configured),
             ByteSize(resources.memory)
         );
     }
 
-    spawn_supervised_thread("memory pressure", move || follow_budget(flag, &resources))
-        .map(drop)
-        .map_err(|error| format!("cannot start a thread: {error}"))
+    spawn_supervised_thread("memory pressure", move || {
+        follow_budget(configured, &resources)
+    })
+    .map(drop)
+    .map_err(ServeError::Thread)
 }
 
-fn follow_budget(flag: Option<u64>, resources: &Resources) {
+/// Follows the memory limit and returns freed memory, for as long as the process runs.
+fn follow_budget(configured: Option<u64>, resources: &Resources) {
     let mut pressure = Pressure {
         budget: resources.memory,
         lowest: 0,
     };
+
     loop {
-        let limited = memory_budget::current(flag);
-        let budget = resources.resize(limited);
+        let limit = memory_budget::current(configured);
+        let budget = resources.resize(limit);
         if budget != pressure.budget {
             tracing::warn!(
                 component = "process",
@@ -55,38 +62,42 @@ fn follow_budget(flag: Option<u64>, resources: &Resources) {
         }
 
         // A process that nothing limits keeps its freed memory.
-        if limited.is_some() {
-            pressure.relieve_for(READ_LIMIT_EVERY);
+        if limit.is_some() {
+            pressure.relieve_for(READ_LIMIT_INTERVAL);
         } else {
-            thread::sleep(READ_LIMIT_EVERY);
+            thread::sleep(READ_LIMIT_INTERVAL);
         }
     }
 }
 
+/// Decides when freed memory is returned to the system.
 struct Pressure {
     budget: u64,
-    /// Resident bytes since the last release.
+    /// The lowest resident size since the last release, in bytes.
     lowest: u64,
 }
 
 impl Pressure {
-    /// Returns freed memory whenever that is due, for so long.
+    /// Watches the resident size for `duration`, and returns freed memory whenever that is due.
     fn relieve_for(&mut self, duration: Duration) {
-        let begun = Instant::now();
-        while begun.elapsed() < duration {
+        let started = Instant::now();
+        while started.elapsed() < duration {
             let resident = resident_bytes().unwrap_or_default();
             if self.needs_release(resident) {
                 release_freed_memory();
             }
+
             thread::sleep(if resident > self.budget / 2 {
-                LOOK_EVERY_UNDER_PRESSURE
+                CHECK_INTERVAL_UNDER_PRESSURE
             } else {
-                LOOK_EVERY
+                CHECK_INTERVAL
             });
         }
     }
 
-    /// Only after growth: memory that is in use cannot be returned, and each try costs CPU time.
+    /// Whether the process is above half of its budget, and has grown by a sixteenth of it since its lowest point.
+    ///
+    /// Growth is required because memory that is in use cannot be returned, and each attempt costs CPU time.
     fn needs_release(&mut self, resident: u64) -> bool {
         let is_due = resident > (self.budget / 2).max(self.lowest + self.budget / 16);
         self.lowest = if is_due {

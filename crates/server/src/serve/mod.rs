@@ -11,6 +11,7 @@ pub mod audit;
 pub mod auth;
 mod certificates;
 pub mod dynamic_config;
+mod error;
 pub mod flags;
 mod hangup;
 pub mod http;
@@ -31,7 +32,6 @@ pub mod ui;
 pub mod web_login;
 
 use std::fmt::Display;
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -41,7 +41,7 @@ use std::time::Duration;
 use mainstay_base::{Failpoint, features};
 use mainstay_frontend as frontend;
 use mainstay_node::service::ArchivalService;
-use mainstay_node::{Config, DRAIN_TIMEOUT, FeatureLevel, NexusConfig, Service, StartError};
+use mainstay_node::{Config, DRAIN_TIMEOUT, FeatureLevel, NexusConfig, Service};
 use mainstay_node_tokio::{Node, Router};
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
@@ -50,10 +50,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::data_dir::clock_file::ClockFile;
-use crate::data_dir::{DataDirectory, Identity, new_cluster_id, new_node_id, stores};
-use crate::{Failure, output, processes, telemetry};
+use crate::data_dir::{DataDirError, DataDirectory, Identity, new_cluster_id, new_node_id, stores};
+use crate::{output, telemetry};
 use admin_socket::AdminSocket;
-use certificates::CertificateReloader;
+use certificates::{AdvertisedNode, CertificateReloader};
+pub use error::{BindError, ServeError, not_bound};
 use ops::Ops;
 use settings::{ClusterSettings, Settings};
 use signals::{stop_requested, stop_signal};
@@ -61,72 +62,80 @@ use sockets::Sockets;
 use supervisor::Supervisor;
 
 /// How long tasks and threads may take to end after the node has stopped.
-const REST: Duration = Duration::from_millis(500);
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a server until SIGINT or SIGTERM.
-pub fn run(settings: Settings) -> Result<(), Failure> {
-    telemetry::start(
-        &settings.log,
-        settings
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.name.as_str()),
-    );
-    settings
-        .remarks
-        .iter()
-        .for_each(|remark| tracing::info!("{remark}"));
-    settings
-        .warnings
-        .iter()
-        .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+pub fn run(settings: Settings) -> Result<(), ServeError> {
+    let node_name = settings
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.name.as_str());
+    telemetry::start(&settings.log, node_name);
+    for remark in &settings.remarks {
+        tracing::info!("{remark}");
+    }
+    for warning in &settings.warnings {
+        tracing::warn!(component = "settings", "{warning}");
+    }
 
-    if let Some(one_in) = mainstay_runtime_tokio::enable_sleeps_from_environment()? {
+    let stress_sleeps = mainstay_runtime_tokio::enable_sleeps_from_environment()
+        .map_err(|reason| ServeError::StressSleeps { reason })?;
+    if let Some(one_in) = stress_sleeps {
         tracing::warn!("a stress test makes one in {one_in} locks and polls of tasks sleep");
     }
 
     let mut runtime = TokioRuntime::new(settings.worker_threads);
     let outcome = runtime.block_on(serve(settings));
-    let (done, wait) = mpsc::channel();
-    thread::spawn(move || {
-        drop(runtime);
-        let _ = done.send(());
-    });
-    let _ = wait.recv_timeout(REST);
+    drop_with_timeout(runtime);
+
     // Now the stores are closed, and a temporary directory can be removed.
     outcome.map(DataDirectory::close)
 }
 
-/// Says on stdout where something is. A server runs on if nobody can read that.
-fn announce(what: &str, place: impl Display) {
-    let _unread = output::write(format_args!("{what} {place}\n"));
+/// Drops the runtime on another thread, since the drop waits without a limit for tasks that block.
+fn drop_with_timeout(runtime: TokioRuntime) {
+    let (dropped_sender, dropped) = mpsc::channel();
+    thread::spawn(move || {
+        drop(runtime);
+        let _ = dropped_sender.send(());
+    });
+
+    let _ = dropped.recv_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
 }
 
-/// Returns the data directory when nothing uses it any more.
-async fn serve(settings: Settings) -> Result<DataDirectory, Failure> {
+/// Prints a labelled line of the startup banner on stdout. The server runs on if stdout is closed.
+fn announce(label: &str, value: impl Display) {
+    let _unread = output::write(format_args!("{label} {value}\n"));
+}
+
+/// Serves until a stop is requested. Returns the data directory, for the caller to close once the runtime is gone.
+async fn serve(settings: Settings) -> Result<DataDirectory, ServeError> {
     let supervisor = Supervisor::of_process();
     settings.reload.start(&settings)?;
-    let stop = stop_signal(settings.stop_with_stdin)
-        .map_err(|error| format!("signals cannot be handled: {error}"))?;
+    let stop = stop_signal(settings.stop_with_stdin).map_err(ServeError::Signals)?;
 
     let (sockets, grpc) = Sockets::bind(&settings, &stop).await?;
     memory_pressure::watch(settings.memory, sockets.resources.clone())?;
+
     let data = open_data(&settings)?;
     let node = open_node(&settings, &data, &sockets, &supervisor, &stop).await?;
     let listener = sockets.listen(grpc)?;
+
     let open_store =
         |address: &str| mainstay_backup_store::open(address, &|name| std::env::var(name).ok());
     let (archival, archiving) =
         mainstay_node_tokio::archive(node.clone(), Arc::new(open_store)).await;
     let archiving = TokioRuntime::spawn_joinable("archiver", archiving);
+
     report_ready(&settings, &sockets, &node, &supervisor);
     let services = Services::start(&settings, sockets, &data, node, archival, archiving, &stop)?;
 
-    let stops = async move {
+    let shutdown = async move {
         stop_requested(stop).await;
         supervisor.stopping();
     };
-    mainstay_node_tokio::serve(listener, services.router.clone(), Box::pin(stops)).await;
+    mainstay_node_tokio::serve(listener, services.router.clone(), Box::pin(shutdown)).await;
+
     services.stop().await;
     Ok(data)
 }
@@ -138,36 +147,41 @@ async fn open_node(
     sockets: &Sockets,
     supervisor: &Supervisor,
     stop: &watch::Receiver<bool>,
-) -> Result<Node, Failure> {
+) -> Result<Node, ServeError> {
     let opened = stores::open(data, sockets.resources.memory)?;
     let stores = opened.stores.clone();
     let config = Config {
         evidence: opened.evidence(data),
         audit: sockets.callers.audit.clone(),
-        ..config(settings, data, sockets)
+        ..node_config(settings, data, sockets)
     };
     let level = Arc::clone(&config.level);
-    let named = settings
-        .cluster
-        .as_ref()
-        .and_then(|own| Some((own.name.clone(), own.advertise.as_ref()?.0.clone())));
-    let (reminders, remarks) = (settings.reminders.clone(), config.remarks.clone());
+
     CertificateReloader {
         ports: sockets.ports.clone(),
-        named,
-        reminders,
-        remarks,
+        advertised: settings.cluster.as_ref().and_then(|cluster| {
+            Some(AdvertisedNode {
+                name: cluster.name.clone(),
+                host: cluster.advertised_host()?.to_owned(),
+            })
+        }),
+        reminders: settings.reminders.clone(),
+        remarks: config.remarks.clone(),
     }
     .start(&settings.reload);
 
     let started = match &settings.cluster {
         None => {
             let node = mainstay_node_tokio::start(config, stores).await;
-            node.map_err(|error| not_started(data.path(), &error))?
+            node.map_err(|source| ServeError::NodeNotStarted {
+                data: data.path().to_owned(),
+                source,
+            })?
         }
         Some(cluster) => {
-            // Others may be started only after this one, by somebody who waits for it.
+            // Report readiness before joining: the operator may start the other nodes only once this one is ready.
             supervisor.ready("looks for the other nodes");
+
             let address = advertised(cluster, sockets.address);
             let joined = join_cluster::start(
                 cluster,
@@ -179,11 +193,12 @@ async fn open_node(
             );
             tokio::select! {
                 biased;
-                () = stop_requested(stop.clone()) => return Err("stopped before the node was part of its cluster".into()),
+                () = stop_requested(stop.clone()) => return Err(ServeError::StoppedWhileJoining),
                 joined = joined => joined?,
             }
         }
     };
+
     // From here on the node owns the stores, and closes them.
     opened.started(level);
     Ok(started)
@@ -193,10 +208,9 @@ async fn open_node(
 fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor: &Supervisor) {
     let address = sockets.address;
     announce("Temporal Server: ", address);
-    sockets
-        .ui
-        .iter()
-        .for_each(|socket| announce("Temporal UI:     ", socket.address()));
+    if let Some(socket) = &sockets.ui {
+        announce("Temporal UI:     ", socket.address());
+    }
     if let Some(ops) = &sockets.ops {
         ops.watch(node.clone());
         announce(
@@ -210,6 +224,7 @@ fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor:
             "development, not for measuring; `cargo xtask bench` uses a release build",
         );
     }
+
     if settings.requires_auth && Service::access(node).keys.is_empty() {
         let path = settings
             .data
@@ -221,6 +236,7 @@ fn report_ready(settings: &Settings, sockets: &Sockets, node: &Node, supervisor:
              mainstay auth key create admin --grant cluster:admin --no-expiry --data-dir {path}"
         );
     }
+
     tracing::info!(%address, cluster = Service::cluster_id(node), "ready");
     supervisor.ready(&format!("serves on {address}"));
 }
@@ -237,6 +253,7 @@ struct Services {
 }
 
 impl Services {
+    /// Builds the frontend's router, and serves it on the admin socket, the HTTP API and the web interface.
     fn start(
         settings: &Settings,
         sockets: Sockets,
@@ -245,7 +262,7 @@ impl Services {
         archival: Arc<dyn ArchivalService>,
         archiving: JoinHandle<()>,
         stop: &watch::Receiver<bool>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ServeError> {
         let chaos = test_server::chaos(
             settings.chaos,
             settings.test_run.as_deref(),
@@ -257,6 +274,7 @@ impl Services {
             ..frontend_config(settings, &sockets)
         };
         let router = Router::new(node.clone(), config);
+
         let Sockets {
             callers,
             limits,
@@ -266,8 +284,9 @@ impl Services {
             ..
         } = sockets;
         let admin_socket = AdminSocket::serve(data.path(), router.clone(), stop.clone());
-        ops.iter()
-            .for_each(|ops| ops.authorize_with(router.clone()));
+        if let Some(ops) = &ops {
+            ops.authorize_with(router.clone());
+        }
         let http = http.map(|http| http.spawn(router.clone(), stop_requested(stop.clone())));
         let ui = match ui {
             Some(socket) => {
@@ -281,6 +300,7 @@ impl Services {
             }
             None => None,
         };
+
         Ok(Self {
             node,
             router,
@@ -299,8 +319,11 @@ impl Services {
             // It stops by itself, with the same time limit as the gRPC calls.
             let _ = http.await;
         }
-        self.ui.into_iter().for_each(|pages| pages.abort());
+        if let Some(ui) = self.ui {
+            ui.abort();
+        }
         self.archiving.abort();
+
         self.node.shut_down().await;
         if let Some(ops) = self.ops {
             ops.close().await;
@@ -309,14 +332,15 @@ impl Services {
 }
 
 fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
-    let (address, callers) = (sockets.address, &sockets.callers);
+    let address = sockets.address;
+
     frontend::Config {
         resources: sockets.resources.clone(),
         shutdown_timeout: DRAIN_TIMEOUT.get(),
-        address: settings
-            .cluster
-            .as_ref()
-            .map_or_else(|| address.to_string(), |own| advertised(own, address)),
+        address: settings.cluster.as_ref().map_or_else(
+            || address.to_string(),
+            |cluster| advertised(cluster, address),
+        ),
         ui_address: sockets
             .ui
             .as_ref()
@@ -329,20 +353,12 @@ fn frontend_config(settings: &Settings, sockets: &Sockets) -> frontend::Config {
             .unwrap_or_default(),
         slow_call: settings.reload.slow_call.clone(),
         traced_per_second: settings.log.traced_per_second,
-        auth: callers.clone(),
+        auth: sockets.callers.clone(),
         ..settings.reload.tuning.frontend()
     }
 }
 
-/// The error for a node that does not start on the data that it has.
-pub fn not_started(data: &Path, error: &StartError) -> Failure {
-    format!(
-        "the node does not start: {error}; more about its data: mainstay data check {}",
-        data.display()
-    )
-}
-
-/// How an address of this port begins.
+/// The URL scheme of a port: `https` if it has TLS.
 fn scheme(port: &Port) -> &'static str {
     if port.server().is_some() {
         "https"
@@ -359,26 +375,8 @@ fn advertised(cluster: &ClusterSettings, listen: SocketAddr) -> String {
     }
 }
 
-/// The error for an address that cannot be bound, with what to do.
-pub fn not_bound(address: SocketAddr, error: &io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            format!(
-                "{address} is in use by {}; stop that, or choose another port",
-                processes::holder(address)
-            )
-        }
-        io::ErrorKind::AddrNotAvailable => {
-            format!("{address} is not an address of this machine; choose one that is")
-        }
-        io::ErrorKind::PermissionDenied => {
-            format!("this user may not listen on {address}; choose a port above 1023")
-        }
-        _ => format!("cannot listen on {address}: {error}"),
-    }
-}
-
-fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
+/// Opens the data directory, or creates a temporary one. The identity that is built here applies only to a new directory.
+fn open_data(settings: &Settings) -> Result<DataDirectory, DataDirError> {
     let Settings {
         shards, replicas, ..
     } = *settings;
@@ -388,7 +386,8 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
     } else {
         features::FIRST
     };
-    let single = Identity {
+
+    let single_node = Identity {
         level,
         cluster_id: new_cluster_id(),
         node_id: 1,
@@ -396,20 +395,21 @@ fn open_data(settings: &Settings) -> Result<DataDirectory, Failure> {
         replicas,
         ..Identity::default()
     };
-    let new = match &settings.cluster {
-        None => single,
+    let identity = match &settings.cluster {
+        None => single_node,
+        // The cluster's id is known only once the node has founded or joined it.
         Some(cluster) => Identity {
             cluster_id: String::new(),
             node_id: new_node_id(),
             name: cluster.name.clone(),
-            ..single
+            ..single_node
         },
     };
+
     match &settings.data {
-        Some(path) => DataDirectory::open(path, &new),
-        None => DataDirectory::temporary(&new.cluster_id, &new),
+        Some(path) => DataDirectory::open(path, &identity),
+        None => DataDirectory::temporary(&identity.cluster_id, &identity),
     }
-    .map_err(|error| error.to_string())
 }
 
 /// How other servers reach the HTTP API. None if there is none, or if it listens on all addresses and none is advertised.
@@ -427,8 +427,10 @@ fn http_origin(settings: &Settings, sockets: &Sockets) -> Option<String> {
     Some(format!("{}://{address}", scheme(&sockets.ports.http)))
 }
 
-fn config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Config {
+/// The node's configuration, from the settings and the identity of the data directory.
+fn node_config(settings: &Settings, data: &DataDirectory, sockets: &Sockets) -> Config {
     let identity = data.identity();
+
     Config {
         cluster_id: identity.cluster_id.clone(),
         level: Arc::new(FeatureLevel::new(

@@ -7,8 +7,16 @@ use clap::Args;
 use mainstay_http_client::{Client, Options};
 use mainstay_nexus::address::Origin;
 use mainstay_runtime::http_client::WithCredentials;
+use thiserror::Error;
 
-use crate::Failure;
+/// Why the Nexus flags cannot be used.
+#[derive(Debug, Error)]
+pub enum NexusError {
+    #[error("{flag} names {origin} twice")]
+    DuplicateOrigin { flag: &'static str, origin: Origin },
+    #[error("a file of the --nexus flags: {reason}")]
+    UnusableFile { reason: String },
+}
 
 /// Flags of both start commands.
 #[derive(Debug, Default, Args)]
@@ -32,23 +40,25 @@ pub struct NexusFlags {
     pub nexus_key: Option<PathBuf>,
 }
 
+/// Parses `ORIGIN=FILE`.
 fn credentials(text: &str) -> Result<(Origin, PathBuf), &'static str> {
     const FORM: &str = "it must be an origin and a file, such as https://billing.example.com:7243=/etc/mainstay/billing.key";
+
     let (origin, file) = text
         .split_once('=')
         .filter(|(_, file)| !file.is_empty())
         .ok_or(FORM)?;
+
     // A path would suggest that other endpoints of that server do not get the token.
     let has_no_path = origin.trim_end_matches('/').matches('/').count() == 2;
-    Ok((
-        Origin::of(origin).filter(|_| has_no_path).ok_or(FORM)?,
-        file.into(),
-    ))
+    let origin = Origin::of(origin).filter(|_| has_no_path).ok_or(FORM)?;
+
+    Ok((origin, file.into()))
 }
 
 impl NexusFlags {
-    /// Reads the files once, so that a mistake stops the start.
-    pub fn client(self) -> Result<Arc<Client>, Failure> {
+    /// Builds the HTTP client. It reads the files once now, so that a mistake in them stops the start.
+    pub fn client(self) -> Result<Arc<Client>, NexusError> {
         let pair = self
             .nexus_cert
             .zip(self.nexus_key)
@@ -58,6 +68,7 @@ impl NexusFlags {
             pair,
             ..Options::default()
         };
+
         for (flag, purpose, files) in [
             (
                 "--nexus-credentials",
@@ -71,18 +82,16 @@ impl NexusFlags {
             ),
         ] {
             for (origin, file) in files {
-                if options
-                    .token_files
-                    .insert((origin.clone(), purpose), file)
-                    .is_some()
-                {
-                    return Err(format!("{flag} names {origin} twice"));
+                let earlier = options.token_files.insert((origin.clone(), purpose), file);
+                if earlier.is_some() {
+                    return Err(NexusError::DuplicateOrigin { flag, origin });
                 }
             }
         }
+
         Client::new(options)
             .map(Arc::new)
-            .map_err(|why| format!("a file of the --nexus flags: {why}"))
+            .map_err(|reason| NexusError::UnusableFile { reason })
     }
 }
 

@@ -6,10 +6,10 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Kept for the stores, for states on their way to other nodes, and for connections to other nodes and servers.
+/// Descriptors that are reserved for the stores, for state transfers, and for connections to other nodes and servers.
 const RESERVE: u64 = 2_048;
-/// Enough for any server; some systems would allow a thousand million.
-const ENOUGH: u64 = 1 << 20;
+/// The highest limit that is requested. It is enough for any server; some systems would allow a thousand million.
+const FILES_MAX: u64 = 1 << 20;
 /// macOS refuses more than its kernel allows a process, also where the hard limit is unlimited. It accepts this much.
 const OPEN_MAX: u64 = 10_240;
 /// The most connections of each port; the gRPC API gets what is left.
@@ -33,25 +33,21 @@ pub struct ConnectionLimits {
 /// for programs that use `select`, which fails with more; other programs may raise it.
 pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
-    let (current, wanted) = (
-        limit.current.unwrap_or(ENOUGH),
-        limit.maximum.unwrap_or(ENOUGH).min(ENOUGH),
-    );
-    let raises = |files: &u64| {
-        current < *files
-            && setrlimit(
-                Resource::Nofile,
-                Rlimit {
-                    current: Some(*files),
-                    ..limit
-                },
-            )
-            .is_ok()
+    let current = limit.current.unwrap_or(FILES_MAX);
+    let highest = limit.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
+
+    let try_raise = |files: &u64| {
+        let raised = Rlimit {
+            current: Some(*files),
+            ..limit
+        };
+        current < *files && setrlimit(Resource::Nofile, raised).is_ok()
     };
-    let files = [wanted, OPEN_MAX]
+    let files = [highest, OPEN_MAX]
         .into_iter()
-        .find(raises)
+        .find(try_raise)
         .unwrap_or(current);
+
     let limits = ConnectionLimits::of(files, has_http, has_ui);
     tracing::info!(
         component = "network",
@@ -63,22 +59,17 @@ pub fn share(has_http: bool, has_ui: bool) -> ConnectionLimits {
 }
 
 impl ConnectionLimits {
+    /// Divides a limit of `files` descriptors among the ports.
     fn of(files: u64, has_http: bool, has_ui: bool) -> Self {
-        let all = files - RESERVE.min(files / 2);
-        let part = |wanted: bool, most: u64, share: u64| {
-            if wanted {
-                most.min(all / share).max(1)
-            } else {
-                0
-            }
-        };
-        let (http, ui, ops) = (
-            part(has_http, HTTP_MAX, 4),
-            part(has_ui, UI_MAX, 8),
-            part(true, OPS_MAX, 16),
-        );
-        let count = |limits: u64| usize::try_from(limits).unwrap_or(usize::MAX);
-        let grpc = all.saturating_sub(http + ui + ops).max(1);
+        let available = files - RESERVE.min(files / 2);
+        let share = |divisor: u64, max: u64| max.min(available / divisor).max(1);
+
+        let http = if has_http { share(4, HTTP_MAX) } else { 0 };
+        let ui = if has_ui { share(8, UI_MAX) } else { 0 };
+        let ops = share(16, OPS_MAX);
+        let grpc = available.saturating_sub(http + ui + ops).max(1);
+
+        let count = |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX);
         Self {
             grpc: count(grpc),
             http: count(http),

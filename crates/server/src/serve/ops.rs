@@ -25,8 +25,7 @@ use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use tonic::codegen::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 use tonic::{Code, Status};
 
-use super::not_bound;
-use crate::Failure;
+use super::{ServeError, not_bound};
 use crate::output::is_unprintable;
 
 /// A call that needs the same role as reading metrics.
@@ -36,10 +35,10 @@ const METADATA_CHECK: &str = "metadata";
 /// The frontend's message for an unauthenticated caller.
 const UNAUTHORIZED: &str = "Request unauthorized.";
 
-/// The process's one recorder, and what it measures. The node must be able to end, so it is not kept from here.
+/// The process's one recorder, and what it measures. The reference is weak, so that it does not keep the node alive.
 static INSTALLED: OnceLock<(Recorder, Weak<Probes>)> = OnceLock::new();
 
-/// The metrics, for a caller who is authorized already; none if the server records none.
+/// Renders the metrics for a caller who is already authorized. `None` if the server records none.
 pub(super) async fn metrics() -> Option<String> {
     let (recorder, probes) = INSTALLED.get()?;
     let probes: Arc<Probes> = probes.upgrade()?;
@@ -75,19 +74,21 @@ pub struct Ops {
 }
 
 impl Ops {
-    /// Installs the recorder and serves. What was not recorded before is not recorded at all, so this comes first.
+    /// Installs the metrics recorder and starts serving. Metrics from before this call are lost, so call it early.
     pub async fn open(
         listen: SocketAddr,
         connections: usize,
         port: Port,
         requires_auth: bool,
         stop: watch::Receiver<bool>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ServeError> {
         let socket = Socket::bind(listen, port)
             .await
-            .map_err(|error| not_bound(listen, &error))?;
-        let address = socket.local_address().map_err(|error| error.to_string())?;
-        let recorder = mainstay_ops::install(is_unprintable)?;
+            .map_err(|error| not_bound(listen, error))?;
+        let address = socket.local_address().map_err(ServeError::LocalAddress)?;
+
+        let recorder = mainstay_ops::install(is_unprintable)
+            .map_err(|reason| ServeError::Recorder { reason })?;
         let probes = Arc::new(Probes {
             requires_auth,
             node: OnceLock::new(),
@@ -95,6 +96,7 @@ impl Ops {
             stop,
         });
         let _first = INSTALLED.set((recorder.clone(), Arc::downgrade(&probes)));
+
         let served = TokioRuntime::spawn_joinable(
             "ops listener",
             run(socket, connections, recorder, probes.clone()),
@@ -134,10 +136,27 @@ pub async fn run(socket: Socket, connections: usize, recorder: Recorder, probes:
         connections,
         shutdown_timeout: Duration::ZERO,
     };
+
     tokio::join!(
         serve_with(socket, answers, bounds, std::future::pending()),
         mainstay_ops::keep_up(recorder)
     );
+}
+
+/// An empty gRPC call that needs the same role as the metrics, with the caller's `Authorization` header.
+fn authorization_probe(headers: &HeaderMap) -> Request<Body> {
+    // Five zero bytes are the gRPC frame of an empty message.
+    let mut call = Request::new(Body::new("\0\0\0\0\0".to_owned()));
+    *call.method_mut() = Method::POST;
+    *call.uri_mut() = Uri::from_static(READS_THE_CLUSTER);
+
+    call.headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    if let Some(credentials) = headers.get(AUTHORIZATION) {
+        call.headers_mut()
+            .insert(AUTHORIZATION, credentials.clone());
+    }
+    call
 }
 
 /// The state from which probes and metrics are served.
@@ -150,6 +169,7 @@ struct Probes {
 }
 
 impl Probes {
+    /// The checks that decide the node's readiness.
     fn checks(&self) -> Vec<Check> {
         let stopping = self
             .stop
@@ -213,26 +233,20 @@ impl Host for Probes {
         if !self.requires_auth && !is_enforced {
             return Box::pin(async { Ok(()) });
         }
+
         let Some(router) = self.router.get().cloned() else {
             let reason = "callers cannot be authenticated yet: the node has not started".to_owned();
             return Box::pin(async { Err((StatusCode::SERVICE_UNAVAILABLE, reason)) });
         };
-        // An empty message of a call that needs the same role.
-        let mut call = Request::new(Body::new("\0\0\0\0\0".to_owned()));
-        *call.method_mut() = Method::POST;
-        *call.uri_mut() = Uri::from_static(READS_THE_CLUSTER);
-        call.headers_mut()
-            .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        call.headers_mut().extend(
-            headers
-                .get(AUTHORIZATION)
-                .map(|value| (AUTHORIZATION, value.clone())),
-        );
+
+        // The frontend decides, so that the metrics obey the same keys and rules as the API.
+        let call = authorization_probe(headers);
         Box::pin(async move {
             let answer = router.handle(call).await;
             let Some(refusal) = Status::from_header_map(answer.headers()) else {
                 return Ok(());
             };
+
             let status = match refusal.code() {
                 Code::Ok => return Ok(()),
                 // Only authenticated callers are told a reason.

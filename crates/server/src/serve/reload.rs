@@ -1,7 +1,7 @@
 //! Hot reload of the configuration file, the dynamic configuration file, and what other modules register here: access
 //! rules and certificates. All are checked every 10 seconds and on SIGHUP.
 
-use std::fmt;
+use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -11,18 +11,18 @@ use mainstay_base::sync::lock;
 use mainstay_runtime::{AsyncRuntime, Runtime};
 use mainstay_runtime_tokio::TokioRuntime;
 
-use super::dynamic_config::Tuning;
 use super::dynamic_config::file::DynamicFile;
+use super::dynamic_config::{DynamicConfigError, Tuning, ValueError};
 use super::hangup::Hangups;
 use super::settings::Settings;
-use super::settings_file;
-use crate::{Failure, telemetry};
+use super::settings_file::{self, SettingsFileError};
+use crate::config::ConfigError;
+use crate::telemetry;
 
-const EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Uses what has changed, and answers whether anything had. What cannot be used is refused with a sentence, once; what
-/// was in use stays.
-type Again = Box<dyn FnMut() -> Result<bool, Failure> + Send>;
+/// Reloads one registered part, logs the outcome, and returns whether there was anything to log.
+type Reloader = Box<dyn FnMut() -> bool + Send>;
 
 /// Where the settings came from: the configuration file, the environment and the flags.
 pub trait SettingsSource: Send {
@@ -32,12 +32,16 @@ pub trait SettingsSource: Send {
     /// Logs every setting with its value, except secrets.
     fn log_all(&self);
 
-    /// Reads the file, and passes the settings to `take_over` if it changed. With `asked` (SIGHUP) also if it did not,
+    /// Reads the file, and passes the settings to `take_over` if it changed. With `is_requested` (SIGHUP) also if it did not,
     /// so that its errors are reported again. Returns whether anything changed.
-    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, Failure>;
+    fn again(
+        &mut self,
+        is_requested: bool,
+        take_over: &dyn Fn(&Settings),
+    ) -> Result<bool, ConfigError>;
 }
 
-/// All that can be read again. Clones share it.
+/// The registry of all that is reloaded, and the live values that follow from it. Clones share both.
 #[derive(Clone, Default)]
 pub struct Reload {
     inner: Arc<Mutex<Inner>>,
@@ -50,7 +54,7 @@ pub struct Reload {
 #[derive(Default)]
 struct Inner {
     settings: Option<Box<dyn SettingsSource>>,
-    others: Vec<(String, Again)>,
+    others: Vec<Reloader>,
 }
 
 /// What the dynamic configuration in use is made of. Either part changes without the other.
@@ -61,8 +65,14 @@ struct DynamicSources {
     defaults: Vec<String>,
     /// The last good content of the dynamic configuration file.
     file: DynamicFile,
-    /// That file, and what it held when it was last looked at or why that could not be read.
-    seen: Option<(PathBuf, Result<Vec<u8>, Failure>)>,
+    /// The latest attempt to read that file; `None` if the server has no such file.
+    last_read: Option<LastRead>,
+}
+
+/// What a file held when it was last read, whether or not that was valid, or why it could not be read.
+struct LastRead {
+    path: PathBuf,
+    content: Result<Vec<u8>, SettingsFileError>,
 }
 
 impl fmt::Debug for Reload {
@@ -76,68 +86,97 @@ impl Reload {
         lock(&self.inner)
     }
 
-    /// Has the settings read again from where they came from.
+    /// Registers the source from which the settings are reloaded.
     pub fn settings_from(&self, sources: impl SettingsSource + 'static) {
         self.inner().settings = Some(Box::new(sources));
     }
 
-    /// Has `again` called from time to time, on a thread that may wait for files. `what` names it in the log.
-    pub fn add(&self, what: &str, again: impl FnMut() -> Result<bool, Failure> + Send + 'static) {
-        self.inner().others.push((what.to_owned(), Box::new(again)));
+    /// Registers `reload`, which is called at each check on a thread that may block. `what` names it in the log.
+    ///
+    /// It applies what has changed, and returns whether anything had. If a file is invalid, it should keep the old
+    /// settings and return the error once.
+    pub fn add<E: Display>(
+        &self,
+        what: &str,
+        mut reload: impl FnMut() -> Result<bool, E> + Send + 'static,
+    ) {
+        let what = what.to_owned();
+        self.inner()
+            .others
+            .push(Box::new(move || log_outcome(&what, reload())));
     }
 
-    /// Logs what was odd about the settings, and looks for changes from now on, in a task of its own.
-    pub fn start(&self, settings: &Settings) -> Result<(), Failure> {
+    /// Applies the initial settings, logs their warnings, and spawns the task that checks for changes.
+    pub fn start(&self, settings: &Settings) -> Result<(), DynamicConfigError> {
         self.tune(settings)?;
         if let Some(path) = &settings.dynamic_file {
             self.read_dynamic_file(path, true)?;
         }
+
         if let Some(sources) = &self.inner().settings {
             sources.log();
             if settings.log_all {
                 sources.log_all();
             }
         }
-        let all = self.clone();
+
+        let reload = self.clone();
         TokioRuntime::spawn_supervised("reload", async move {
             let mut hangups = Hangups::listen();
             loop {
-                let asked = TokioRuntime::timeout(EVERY, hangups.next()).await.is_ok();
-                let all = all.clone();
-                TokioRuntime::disk(move || all.look(asked)).await;
+                let is_requested = TokioRuntime::timeout(CHECK_INTERVAL, hangups.next())
+                    .await
+                    .is_ok();
+                let reload = reload.clone();
+                TokioRuntime::disk(move || reload.check_all(is_requested)).await;
             }
         });
         Ok(())
     }
 
-    /// Passes on what a running server can take over.
-    fn tune(&self, settings: &Settings) -> Result<(), Failure> {
+    /// Applies those of the settings that can change while the server runs.
+    fn tune(&self, settings: &Settings) -> Result<(), ValueError> {
         self.slow_call.set(settings.log.slow);
+
         let mut dynamic = lock(&self.dynamic);
         self.tuning.set(
             &dynamic
                 .file
                 .config(&settings.dynamic_defaults, &settings.dynamic_values)?,
         );
+
         dynamic.defaults.clone_from(&settings.dynamic_defaults);
         dynamic.pairs.clone_from(&settings.dynamic_values);
         Ok(())
     }
 
-    /// Uses the file if it has changed, and answers whether it had. If somebody `asked`, its error is returned again.
-    fn read_dynamic_file(&self, path: &Path, asked: bool) -> Result<bool, Failure> {
-        let now = settings_file::read(path);
+    /// Applies the dynamic configuration file, and returns whether it had changed. An unchanged file is skipped unless
+    /// `is_requested`, so its error is returned only once.
+    fn read_dynamic_file(
+        &self,
+        path: &Path,
+        is_requested: bool,
+    ) -> Result<bool, DynamicConfigError> {
+        let content = settings_file::read(path);
         let mut dynamic = lock(&self.dynamic);
-        let is_new = dynamic.seen.as_ref().is_none_or(|(_, seen)| *seen != now);
-        if !is_new && !asked {
+        let is_new = dynamic
+            .last_read
+            .as_ref()
+            .is_none_or(|last| last.content != content);
+        if !is_new && !is_requested {
             return Ok(false);
         }
-        let file = now
-            .as_ref()
-            .map_err(Clone::clone)
-            .and_then(|content| DynamicFile::of(path, content));
-        dynamic.seen = Some((path.to_owned(), now));
+
+        let file = match &content {
+            Ok(bytes) => DynamicFile::of(path, bytes),
+            Err(error) => Err(error.clone().into()),
+        };
+        dynamic.last_read = Some(LastRead {
+            path: path.to_owned(),
+            content,
+        });
         let file = file?;
+
         self.tuning
             .set(&file.config(&dynamic.defaults, &dynamic.pairs)?);
         if is_new {
@@ -147,34 +186,39 @@ impl Reload {
         Ok(is_new)
     }
 
-    /// Reads again what has changed. If somebody `asked` for it, they hear of it in any case.
-    fn look(&self, asked: bool) {
+    /// Reloads what has changed. If the operator requested the check with SIGHUP, the log gets a line in any case.
+    fn check_all(&self, is_requested: bool) {
         let mut inner = self.inner();
+
         let take_over = |settings: &Settings| {
             telemetry::change(&settings.log);
-            told(
+            log_outcome(
                 "the dynamic configuration's values",
                 self.tune(settings).map(|()| false),
             );
         };
         let settings = inner.settings.as_mut();
-        let mut changed = settings
-            .is_some_and(|settings| told("the settings", settings.again(asked, &take_over)));
+        let mut changed = settings.is_some_and(|settings| {
+            log_outcome("the settings", settings.again(is_requested, &take_over))
+        });
+
         let path = lock(&self.dynamic)
-            .seen
+            .last_read
             .as_ref()
-            .map(|(path, _)| path.clone());
-        // A pipe can be read once.
+            .map(|last| last.path.clone());
+        // A pipe can be read only once.
         if let Some(path) = path.filter(|path| !path.exists() || path.is_file()) {
-            changed |= told(
+            changed |= log_outcome(
                 "the dynamic configuration's values",
-                self.read_dynamic_file(&path, asked),
+                self.read_dynamic_file(&path, is_requested),
             );
         }
-        for (what, again) in &mut inner.others {
-            changed |= told(what, again());
+
+        for reload in &mut inner.others {
+            changed |= reload();
         }
-        if asked && !changed {
+
+        if is_requested && !changed {
             tracing::info!(
                 component = "settings",
                 "SIGHUP: the settings have not changed"
@@ -183,14 +227,14 @@ impl Reload {
     }
 }
 
-/// Logs what became of something, and answers whether there was anything to log.
-fn told(what: &str, outcome: Result<bool, Failure>) -> bool {
+/// Logs the outcome of reloading `what`, and returns whether there was anything to log.
+fn log_outcome(what: &str, outcome: Result<bool, impl Display>) -> bool {
     match outcome {
         Ok(false) => return false,
         Ok(true) => tracing::info!(component = "settings", "{what}: read again"),
-        Err(wrong) => tracing::error!(
+        Err(error) => tracing::error!(
             component = "settings",
-            "{wrong}; {what} in use stay as they are"
+            "{error}; {what} in use stay as they are"
         ),
     }
     true
@@ -208,7 +252,7 @@ mod tests {
             std::fs::write(&path, format!("limit.blobSize.error: [value: {size}]")).expect("writes")
         };
         let size_after_a_look = || {
-            reload.look(false);
+            reload.check_all(false);
             reload.tuning.limits.get().blob_size
         };
         save("1");
@@ -242,8 +286,8 @@ mod tests {
                 outcome.clone()
             });
         }
-        reload.look(false);
-        reload.look(true);
+        reload.check_all(false);
+        reload.check_all(true);
         assert_eq!(*counted.lock().expect("nobody panicked"), 6);
     }
 }

@@ -9,37 +9,90 @@ use bytesize::ByteSize;
 use mainstay_api::temporal::enums::v1::IndexedValueType;
 use mainstay_node::{REPLICAS, Scaling};
 use mainstay_storage::Budget;
+use thiserror::Error;
 
-use super::addresses;
 pub use super::addresses::resolve;
+use super::addresses::{self, AddressError};
 use super::auth::AuthFlags;
-use super::dynamic_config::{DynamicConfig, development_defaults};
+use super::dynamic_config::{DynamicConfig, ValueError, development_defaults};
 use super::flags::{Budgets, ServerCommand, Start, StartDev};
 use super::http::HttpSettings;
+use super::nexus::NexusError;
 use super::reload::Reload;
-use super::tls::{ExposurePolicy, TlsFlags};
+use super::tls::{ExposurePolicy, TlsError, TlsFlags};
 use super::ui::UiSettings;
-use crate::Failure;
+use super::web_login::OidcError;
 use crate::data_dir::memory_budget::BUDGET_MIN;
 use crate::global_flags::Global;
-use crate::telemetry::{LogLevel, LogSettings};
+use crate::telemetry::{LogLevel, LogSettings, TelemetryError};
 
 const DEV_SHARDS: u32 = 4;
 /// Free disk space at which new commands are refused. It is needed for work that was already accepted, and for
 /// compaction.
 const RESERVE_BYTES: u64 = 256 << 20;
-/// The smallest budget: the write buffers already take as much.
-const BUDGET_LEAST_BYTES: u64 = 48 << 20;
+/// The smallest disk budget: the write buffers already take as much.
+const DISK_BUDGET_MIN_BYTES: u64 = 48 << 20;
 
-/// Everything that a start command says.
+/// Why the flags of a start command cannot be used.
+#[derive(Debug, Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    DynamicValue(#[from] ValueError),
+    #[error(transparent)]
+    Nexus(#[from] NexusError),
+    #[error(transparent)]
+    Oidc(#[from] OidcError),
+    #[error(transparent)]
+    Telemetry(#[from] TelemetryError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+
+    #[error("`server start-test` has no settings but its flags")]
+    TestServer,
+    #[error(
+        "--chaos repeats activities on purpose, so a production server refuses it; use `server start-dev`"
+    )]
+    ChaosInProduction,
+    #[error("--replicas {count} is not 3 or 5: three survive the loss of one node, five of two")]
+    InvalidReplicas { count: u32 },
+    #[error("--disk-budget {size} is too small; give at least {min}")]
+    DiskBudgetTooSmall { size: ByteSize, min: ByteSize },
+    #[error("--memory-budget must be at least {min}, got {size}")]
+    MemoryBudgetTooSmall { size: ByteSize, min: ByteSize },
+    #[error("--node-name {name:?} may have letters, digits, '-', '_' and '.' only")]
+    InvalidNodeName { name: String },
+    #[error(
+        "--peer-listen on all addresses needs --advertise: where do the other nodes reach this one?"
+    )]
+    AdvertiseRequired,
+    #[error(
+        "--search-attribute {pair} is not Name=Type with one of Text, Keyword, Int, Double, Bool, Datetime, KeywordList"
+    )]
+    InvalidSearchAttribute { pair: String },
+    #[error(
+        "--ui-codec-include-credentials needs --ui-codec-endpoint: no other codec server gets them"
+    )]
+    CodecCredentialsWithoutEndpoint,
+}
+
+impl SettingsError {
+    /// Whether a host name did not resolve. It may resolve later, when DNS is reachable.
+    pub fn is_unresolved(&self) -> bool {
+        matches!(self, Self::Address(AddressError::Unresolved { .. }))
+    }
+}
+
+/// The validated settings of a server.
 #[derive(Debug)]
 pub struct Settings {
     pub listen: SocketAddr,
     /// None for a temporary directory.
     pub data: Option<PathBuf>,
-    /// Of a new data directory; an existing one keeps its own.
+    /// The number of shards of a new data directory; an existing one keeps its own.
     pub shards: u32,
-    /// Of each shard of a new cluster.
+    /// The replication factor of a new cluster.
     pub replicas: u32,
     pub scaling: Scaling,
     pub budget: Budget,
@@ -48,20 +101,21 @@ pub struct Settings {
     /// The number of tokio's worker threads.
     pub worker_threads: usize,
     pub namespaces: Vec<String>,
-    /// Of the namespaces above.
+    /// The custom search attributes of `namespaces`.
     pub search_attributes: BTreeMap<String, IndexedValueType>,
     /// Values of the dynamic configuration as KEY=JSON, each of them valid.
     pub dynamic_values: Vec<String>,
-    /// Pairs that the file replaces.
+    /// Defaults of the dynamic configuration as KEY=JSON. Its file and `dynamic_values` override them.
     pub dynamic_defaults: Vec<String>,
-    /// It is not read here, so that a mistake in it does not hold up a reload of the other settings.
+    /// The dynamic configuration file. It is not read here, so that a mistake in it does not hold up a reload of the
+    /// other settings.
     pub dynamic_file: Option<PathBuf>,
     /// None for no HTTP API.
     pub http: Option<HttpSettings>,
     /// For calls to external Nexus endpoints and callback URLs.
     pub nexus_client: std::sync::Arc<mainstay_http_client::Client>,
     pub log: LogSettings,
-    /// Where metrics and probes are served; none for nowhere.
+    /// Where metrics and probes are served, if they are.
     pub ops: Option<SocketAddr>,
     /// None for a single-node server.
     pub cluster: Option<ClusterSettings>,
@@ -95,10 +149,20 @@ pub struct ClusterSettings {
     pub peer_listen: SocketAddr,
     /// Where others reach the node, if not where it listens: a host, and perhaps the peer port.
     pub advertise: Option<(String, Option<u16>)>,
+    /// The peer addresses of other nodes.
     pub join: Vec<String>,
+    /// How many nodes a new cluster waits for: `--bootstrap-expect`.
     pub expect: Option<u32>,
 }
 
+impl ClusterSettings {
+    /// The host from `--advertise`, if that was given.
+    pub fn advertised_host(&self) -> Option<&str> {
+        self.advertise.as_ref().map(|(host, _)| host.as_str())
+    }
+}
+
+/// The default scaling policy for this machine's number of cores.
 fn scaling() -> Scaling {
     let cores = std::thread::available_parallelism()
         .map_or(2, usize::from)
@@ -109,7 +173,7 @@ fn scaling() -> Scaling {
     }
 }
 
-/// One for each CPU. Beyond this many, the parts of a node that are serial would leave them idle.
+/// One worker thread for each CPU, from 2 to 64. More would be idle, since parts of a node are serial.
 pub fn default_worker_threads() -> usize {
     std::thread::available_parallelism()
         .map_or(2, usize::from)
@@ -117,17 +181,18 @@ pub fn default_worker_threads() -> usize {
 }
 
 impl Settings {
-    /// From either start command.
-    pub fn of(global: &Global, command: ServerCommand) -> Result<Self, Failure> {
-        let (settings, api) = match command {
+    /// Validates the flags of `server start` or `server start-dev`.
+    pub fn of(global: &Global, command: ServerCommand) -> Result<Self, SettingsError> {
+        let (settings, api_flag) = match command {
             ServerCommand::StartDev(flags) => (Self::dev(global, *flags)?, "--port"),
             ServerCommand::Start(flags) => (Self::start(global, *flags)?, "--listen"),
             ServerCommand::StartTest(_) => {
-                return Err("`server start-test` has no settings but its flags".into());
+                return Err(SettingsError::TestServer);
             }
         };
+
         addresses::check_distinct(&[
-            (api, Some(settings.listen)),
+            (api_flag, Some(settings.listen)),
             (
                 "--peer-listen",
                 settings.cluster.as_ref().map(|cluster| cluster.peer_listen),
@@ -143,22 +208,21 @@ impl Settings {
     }
 
     /// From the flags of `server start-dev`.
-    fn dev(global: &Global, flags: StartDev) -> Result<Self, Failure> {
+    fn dev(global: &Global, flags: StartDev) -> Result<Self, SettingsError> {
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
-        let (mut remarks, warnings) = (dynamic.remarks(), dynamic.warnings());
-        remarks.extend(
-            flags
-                .ignored
-                .given()
-                .iter()
-                .map(|flag| format!("{flag} has no effect so far")),
-        );
+        let warnings = dynamic.warnings();
+        let mut remarks = dynamic.remarks();
+        for flag in flags.ignored.given() {
+            remarks.push(format!("{flag} has no effect so far"));
+        }
+
         let listen = resolve(&flags.ip, flags.port)?;
         let ui = if flags.headless {
             None
         } else {
             Some(UiSettings::dev(&flags.ui, listen)?)
         };
+
         Ok(Self {
             listen,
             ui,
@@ -199,14 +263,13 @@ impl Settings {
     }
 
     /// From the flags of `server start`.
-    fn start(global: &Global, flags: Start) -> Result<Self, Failure> {
+    fn start(global: &Global, flags: Start) -> Result<Self, SettingsError> {
         if flags.chaos.is_some() {
-            return Err(
-                "--chaos repeats activities on purpose, so a production server refuses it; use `server start-dev`"
-                    .into(),
-            );
+            return Err(SettingsError::ChaosInProduction);
         }
         let dynamic = DynamicConfig::parse(&flags.dynamic_config_value)?;
+
+        // Each port that other machines can reach needs TLS or `--insecure`.
         let listen = addresses::listen("--listen", &flags.listen)?;
         let policy = ExposurePolicy::new(&flags.tls, flags.insecure)?;
         policy.check("--listen", listen)?;
@@ -218,28 +281,31 @@ impl Settings {
         if let Some(ui) = &ui {
             policy.check("--ui-ip", ui.listen)?;
         }
-        let ports: Vec<SocketAddr> = [listen]
+
+        let client_ports: Vec<SocketAddr> = [listen]
             .into_iter()
             .chain(ui.as_ref().map(|ui| ui.listen))
             .collect();
-        let requires_auth = ports
+        let requires_auth = client_ports
             .iter()
             .any(|port| policy.requires_auth(*port, flags.tls.tls_outside));
         let peers = cluster.as_ref().map(|cluster| cluster.peer_listen);
-        let reminders = policy.reminders(&ports, peers, flags.tls.peer_tls);
+        let reminders = policy.reminders(&client_ports, peers, flags.tls.peer_tls);
+
         // One wrong address among others does not keep a node from its cluster.
         let warnings = addresses::unreachable_of(flags.join.iter().map(String::as_str));
+
         let advertised = cluster
             .as_ref()
-            .and_then(|cluster| Some(cluster.advertise.as_ref()?.0.clone()));
+            .and_then(ClusterSettings::advertised_host)
+            .map(str::to_owned);
         let ui = ui.map(|ui| ui.advertised_as(advertised.clone()));
-        let (founders, replicas) = (
-            cluster
-                .as_ref()
-                .and_then(|cluster| cluster.expect)
-                .unwrap_or(1),
-            replicas(flags.new.replicas)?,
-        );
+        let founders = cluster
+            .as_ref()
+            .and_then(|cluster| cluster.expect)
+            .unwrap_or(1);
+        let replicas = replicas(flags.new.replicas)?;
+
         Ok(Self {
             listen,
             ui,
@@ -282,22 +348,23 @@ impl Settings {
     }
 }
 
-fn replicas(count: u32) -> Result<u32, Failure> {
+fn replicas(count: u32) -> Result<u32, SettingsError> {
     match count {
         3 | 5 => Ok(count),
-        _ => Err(format!(
-            "--replicas {count} is not 3 or 5: three survive the loss of one node, five of two"
-        )),
+        _ => Err(SettingsError::InvalidReplicas { count }),
     }
 }
 
-fn budget(flags: &Budgets) -> Result<Budget, Failure> {
+/// The disk budget, from `--disk-budget`.
+fn budget(flags: &Budgets) -> Result<Budget, SettingsError> {
     let max_bytes = flags.disk_budget.map(|size| size.as_u64());
     match flags.disk_budget {
-        Some(size) if size.as_u64() < BUDGET_LEAST_BYTES => Err(format!(
-            "--disk-budget {size} is too small; give at least {}",
-            ByteSize(BUDGET_LEAST_BYTES)
-        )),
+        Some(size) if size.as_u64() < DISK_BUDGET_MIN_BYTES => {
+            Err(SettingsError::DiskBudgetTooSmall {
+                size,
+                min: ByteSize(DISK_BUDGET_MIN_BYTES),
+            })
+        }
         _ => Ok(Budget {
             max_bytes,
             reserve_bytes: RESERVE_BYTES,
@@ -305,11 +372,13 @@ fn budget(flags: &Budgets) -> Result<Budget, Failure> {
     }
 }
 
-fn memory(flags: &Budgets) -> Result<Option<u64>, Failure> {
+/// The memory budget in bytes, from `--memory-budget`.
+fn memory(flags: &Budgets) -> Result<Option<u64>, SettingsError> {
     match flags.memory_budget {
-        Some(size) if size < BUDGET_MIN => Err(format!(
-            "--memory-budget must be at least {BUDGET_MIN}, got {size}"
-        )),
+        Some(size) if size < BUDGET_MIN => Err(SettingsError::MemoryBudgetTooSmall {
+            size,
+            min: BUDGET_MIN,
+        }),
         size => Ok(size.map(|size| size.as_u64())),
     }
 }
@@ -320,27 +389,26 @@ fn worker_threads(flags: &Budgets) -> usize {
         .map_or_else(default_worker_threads, usize::from)
 }
 
-fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
+/// The settings of a node in a cluster; `None` for a single-node server.
+fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, SettingsError> {
     let (Some(name), Some(peer_listen)) = (&flags.node_name, &flags.peer_listen) else {
         return Ok(None);
     };
-    if name.is_empty()
-        || !name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-    {
-        return Err(format!(
-            "--node-name {name:?} may have letters, digits, '-', '_' and '.' only"
-        ));
+
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if name.is_empty() || !name.chars().all(is_allowed) {
+        return Err(SettingsError::InvalidNodeName { name: name.clone() });
     }
+
     let peer_listen = addresses::listen("--peer-listen", peer_listen)?;
     let advertise = flags
         .advertise
         .as_ref()
         .map(|text| addresses::advertised(text, peer_listen.port()));
     if advertise.is_none() && peer_listen.ip().is_unspecified() {
-        return Err("--peer-listen on all addresses needs --advertise: where do the other nodes reach this one?".into());
+        return Err(SettingsError::AdvertiseRequired);
     }
+
     Ok(Some(ClusterSettings {
         name: name.clone(),
         peer_listen,
@@ -349,23 +417,24 @@ fn cluster(flags: &Start) -> Result<Option<ClusterSettings>, Failure> {
             .join
             .iter()
             .map(|address| address.trim().to_owned())
-            .filter(|a| !a.is_empty())
+            .filter(|address| !address.is_empty())
             .collect(),
         expect: flags.bootstrap_expect,
     }))
 }
 
-fn namespaces(more: Vec<String>) -> Vec<String> {
-    let mut all = vec!["default".to_owned()];
-    for name in more {
-        if !all.contains(&name) {
-            all.push(name);
+/// The namespaces to create: `default` first, and no name twice.
+fn namespaces(requested: Vec<String>) -> Vec<String> {
+    let mut names = vec!["default".to_owned()];
+    for name in requested {
+        if !names.contains(&name) {
+            names.push(name);
         }
     }
-    all
+    names
 }
 
-const TYPES: [(&str, IndexedValueType); 7] = [
+const ATTRIBUTE_TYPES: [(&str, IndexedValueType); 7] = [
     ("text", IndexedValueType::Text),
     ("keyword", IndexedValueType::Keyword),
     ("int", IndexedValueType::Int),
@@ -375,23 +444,24 @@ const TYPES: [(&str, IndexedValueType); 7] = [
     ("keywordlist", IndexedValueType::KeywordList),
 ];
 
-pub fn search_attributes(pairs: &[String]) -> Result<BTreeMap<String, IndexedValueType>, Failure> {
+/// Parses the values of `--search-attribute`, each `Name=Type`. The type is case-insensitive.
+pub fn search_attributes(
+    pairs: &[String],
+) -> Result<BTreeMap<String, IndexedValueType>, SettingsError> {
     let parse = |pair: &String| {
         let (name, kind) = pair.split_once('=').filter(|(name, _)| !name.is_empty())?;
         let kind = kind.to_ascii_lowercase();
-        TYPES
+        ATTRIBUTE_TYPES
             .iter()
             .find(|(known, _)| *known == kind)
             .map(|(_, kind)| (name.to_owned(), *kind))
     };
-    let wrong = |pair| {
-        format!(
-            "--search-attribute {pair} is not Name=Type with one of Text, Keyword, Int, Double, Bool, Datetime, KeywordList"
-        )
-    };
+
     pairs
         .iter()
-        .map(|pair| parse(pair).ok_or_else(|| wrong(pair)))
+        .map(|pair| {
+            parse(pair).ok_or_else(|| SettingsError::InvalidSearchAttribute { pair: pair.clone() })
+        })
         .collect()
 }
 

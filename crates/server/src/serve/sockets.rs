@@ -15,8 +15,7 @@ use super::ops::Ops;
 use super::settings::Settings;
 use super::tls::Ports;
 use super::ui::UiSocket;
-use super::{auth, not_bound};
-use crate::Failure;
+use super::{ServeError, auth, not_bound};
 use crate::data_dir::memory_budget;
 
 /// The listener of the gRPC API.
@@ -32,7 +31,7 @@ pub enum GrpcPort {
 
 /// The bound ports, with their TLS, authentication and connection limits.
 pub struct Sockets {
-    /// Of the gRPC API.
+    /// The address of the gRPC API.
     pub address: SocketAddr,
     pub ports: Ports,
     /// Shared by the frontend and the node.
@@ -45,23 +44,28 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// The gRPC port is returned separately, and goes to [`Sockets::listen`] when the node has started.
+    /// Reads the certificates and the authentication settings, and binds the ports. The gRPC port is returned separately:
+    /// pass it to [`Sockets::listen`] when the node has started.
     pub async fn bind(
         settings: &Settings,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(Self, GrpcPort), Failure> {
+    ) -> Result<(Self, GrpcPort), ServeError> {
         let limits = open_files::share(settings.http.is_some(), settings.ui.is_some());
         let ports = Ports::open(&settings.tls)?;
-        let name = settings.cluster.as_ref().map_or("", |own| &own.name);
+
+        let name = settings
+            .cluster
+            .as_ref()
+            .map_or("", |cluster| &cluster.name);
         let callers = auth::open(&settings.callers, name, &settings.reload)?;
         let callers = AuthConfig {
             is_required: callers.is_required || settings.requires_auth,
             ..callers
         };
 
-        let unavailable = |error| not_bound(settings.listen, &error);
+        let unavailable = |error| not_bound(settings.listen, error);
         let socket = BoundSocket::bind(settings.listen).map_err(unavailable)?;
-        let address = socket.local_address().map_err(|error| error.to_string())?;
+        let address = socket.local_address().map_err(ServeError::LocalAddress)?;
         let grpc = match settings.cluster {
             Some(_) => GrpcPort::Bound(socket),
             None => GrpcPort::Listening(socket.listen().map_err(unavailable)?),
@@ -88,6 +92,7 @@ impl Sockets {
             ),
             None => None,
         };
+
         let resources = Resources::new(memory_budget::current(settings.memory), limits.outbound);
         Ok((
             Self {
@@ -106,13 +111,14 @@ impl Sockets {
 
     /// Opens the gRPC port, if it is not open yet. It is never closed before the server stops: a balancer that has seen it
     /// open sends clients, and some SDKs give up when their first connection is reset.
-    pub fn listen(&self, grpc: GrpcPort) -> Result<Listener, Failure> {
+    pub fn listen(&self, grpc: GrpcPort) -> Result<Listener, ServeError> {
         let listener = match grpc {
             GrpcPort::Listening(listener) => listener,
             GrpcPort::Bound(socket) => socket
                 .listen()
-                .map_err(|error| not_bound(self.address, &error))?,
+                .map_err(|error| not_bound(self.address, error))?,
         };
+
         Ok(listener
             .bounded(self.limits.grpc)
             .expecting(self.ports.api.clone()))

@@ -1,5 +1,5 @@
-//! What started the server may want to hear how far it is. systemd names a socket in `NOTIFY_SOCKET` for that, and
-//! takes a line for each thing; see sd_notify(3).
+//! Status notifications for a service manager. systemd names a socket in `NOTIFY_SOCKET`, and takes `NAME=VALUE` lines
+//! there; see sd_notify(3).
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,35 +9,37 @@ use mainstay_platform::socket_address;
 
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Whoever started the server, if it listens.
+/// The connection to the service manager that started the server, if it wants notifications.
 #[derive(Debug)]
 pub struct Supervisor(Option<UnixDatagram>);
 
 impl Supervisor {
-    /// The one that this process's environment names. One that cannot be reached is as good as none: the server serves
-    /// all the same.
+    /// Connects to the socket that the environment names. If that fails, the server runs without notifications.
     pub fn of_process() -> Self {
         let name = std::env::var_os(SOCKET).filter(|name| !name.is_empty());
         let connected = name.map(|name| connect(&name)).transpose();
+
         Self(connected.unwrap_or_else(|error| {
             tracing::warn!(%error, "{SOCKET} cannot be used, so whoever started this server does not hear when it is ready");
             None
         }))
     }
 
-    /// Whoever waits for the server may go on. The status is a line for people, as `systemctl status` shows it.
+    /// Reports that startup is complete. `systemctl status` shows `status` to the operator.
     pub fn ready(&self, status: &str) {
-        self.tell(&format!("READY=1\nSTATUS={status}"));
+        self.notify(&format!("READY=1\nSTATUS={status}"));
     }
 
-    /// The server has begun to stop.
+    /// Reports that the server has begun to stop.
     pub fn stopping(&self) {
-        self.tell("STOPPING=1\nSTATUS=stops");
+        self.notify("STOPPING=1\nSTATUS=stops");
     }
 
-    fn tell(&self, text: &str) {
-        // Nobody is harmed if it is not heard.
-        let _ = self.0.as_ref().map(|socket| socket.send(text.as_bytes()));
+    fn notify(&self, text: &str) {
+        if let Some(socket) = &self.0 {
+            // A lost notification is no reason to stop the server.
+            let _ = socket.send(text.as_bytes());
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! A server for tests: one shard in memory, any namespace, and a clock that clients can unlock. It leaves nothing behind, also after SIGKILL.
 
+use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,14 +21,12 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::dynamic_config::{DynamicConfig, Tuning, development_defaults};
-use super::settings::default_worker_threads;
-use super::settings::search_attributes;
+use super::settings::{default_worker_threads, search_attributes};
 use super::signals::{stop_requested, stop_signal};
-use super::{announce, not_bound};
+use super::{ServeError, announce, not_bound};
 use crate::data_dir::new_cluster_id;
 use crate::global_flags::Global;
-use crate::telemetry::LogLevel;
-use crate::{Failure, telemetry};
+use crate::telemetry::{self, LogLevel};
 
 /// Names the directory of a run of `mainstay test` to the servers that its tests start.
 pub const RUN_VARIABLE: &str = "MAINSTAY_TEST_RUN";
@@ -60,30 +59,40 @@ pub struct TestServerFlags {
     pub dynamic_config_value: Vec<String>,
 }
 
-/// The interceptors for a seed, or for the run of `mainstay test` in a directory, which comes first. `is_stored`: histories outlive the
-/// process, which would forget where it has suggested continue-as-new.
+/// The interceptors that inject faults: those of the `mainstay test` run in the directory `run`, or else those of `seed`.
+/// Without either there are none. `is_stored` says that histories outlive the process.
 pub fn chaos(
     seed: Option<u64>,
     run: Option<&Path>,
     is_stored: bool,
-) -> Result<Vec<Arc<dyn Interceptor>>, Failure> {
+) -> Result<Vec<Arc<dyn Interceptor>>, ServeError> {
     let (mut plan, journal) = match (run, seed) {
         (Some(run), _) => {
-            let (plan, journal) = FileJournal::open(run)
-                .map_err(|error| format!("{RUN_VARIABLE}: {}: {error}", run.display()))?;
+            let (plan, journal) =
+                FileJournal::open(run).map_err(|source| ServeError::TestJournal {
+                    variable: RUN_VARIABLE,
+                    directory: run.to_owned(),
+                    source,
+                })?;
             (plan, Some(Arc::new(journal) as _))
         }
         (None, Some(seed)) => (Plan::of_seed(seed), None),
         (None, None) => return Ok(Vec::new()),
     };
-    plan.kinds
-        .retain(|kind| !is_stored || *kind != mainstay_chaos::Kind::Suggest);
+
+    // After a restart the process would not know where it has suggested continue-as-new.
+    if is_stored {
+        plan.kinds
+            .retain(|kind| *kind != mainstay_chaos::Kind::Suggest);
+    }
+
     if let (Faults::Seed(seed), None) = (&plan.faults, run) {
         announce(
             "Chaos:           ",
             format_args!("faults of seed {seed}; --log-level info shows each"),
         );
     }
+
     let chaos = Arc::new(Chaos::<TokioRuntime>::new(plan, journal));
     Ok(vec![Arc::new(Restart::new(Arc::clone(&chaos))), chaos])
 }
@@ -97,57 +106,38 @@ pub struct TestServer {
 }
 
 impl TestServer {
-    /// Port 0 takes a free one. `locks`: how often time is locked at first.
+    /// Starts a server on 127.0.0.1; port 0 takes a free one. `locks` is the initial number of locks on time skipping.
+    /// `interceptors` come before those of the test service.
     pub async fn start(
         port: u16,
         flags: &TestServerFlags,
         locks: i32,
-        own: impl IntoIterator<Item = Arc<dyn Interceptor>>,
-    ) -> Result<Self, Failure> {
+        interceptors: impl IntoIterator<Item = Arc<dyn Interceptor>>,
+    ) -> Result<Self, ServeError> {
         let tuning = Tuning::default();
         let dynamic = DynamicConfig::parse(
             &[development_defaults(), flags.dynamic_config_value.clone()].concat(),
         )?;
-        dynamic
-            .warnings()
-            .iter()
-            .for_each(|warning| tracing::warn!(component = "settings", "{warning}"));
+        for warning in dynamic.warnings() {
+            tracing::warn!(component = "settings", "{warning}");
+        }
         tuning.set(&dynamic);
+
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TokioRuntime::bind(address)
             .await
-            .map_err(|error| not_bound(address, &error))?;
-        let address = TokioRuntime::local_address(&listener).map_err(|error| error.to_string())?;
-        let config = Config {
-            cluster_id: new_cluster_id(),
-            shards: 1,
-            scaling: mainstay_node::Scaling {
-                allows_splits: false,
-                ..Default::default()
-            }
-            .into(),
-            search_attributes: BUILT_IN_ATTRIBUTES
-                .into_iter()
-                .map(|(name, kind)| (name.into(), kind))
-                .chain(search_attributes(&flags.search_attribute)?)
-                .collect(),
-            limits: tuning.limits.clone(),
-            namespace_limits: tuning.overrides.limits.clone(),
-            deployments: tuning.deployments.clone(),
-            nexus: NexusConfig {
-                settings: tuning.nexus.clone(),
-                http_client: Some(super::nexus::NexusFlags::default().client()?),
-                own_origin: None,
-            },
-            ..Config::default()
-        };
+            .map_err(|error| not_bound(address, error))?;
+        let address = TokioRuntime::local_address(&listener).map_err(ServeError::LocalAddress)?;
+
+        let config = node_config(flags, &tuning)?;
         let stores = Stores {
             log: Arc::new(MemoryLog::default()),
             state: Arc::new(MemoryState::default()),
         };
         let node = mainstay_node_tokio::start(config, stores)
             .await
-            .map_err(|error| format!("the server does not start: {error}"))?;
+            .map_err(ServeError::TestServerNotStarted)?;
+
         let services: [Arc<dyn Interceptor>; 2] = [
             Arc::new(TestService(TestClock::start(&node, locks))),
             Arc::new(AnyNamespace::default()),
@@ -155,15 +145,17 @@ impl TestServer {
         let frontend = mainstay_frontend::Config {
             shutdown_timeout: Duration::from_millis(20),
             address: address.to_string(),
-            interceptors: own.into_iter().chain(services).collect(),
+            interceptors: interceptors.into_iter().chain(services).collect(),
             ..tuning.frontend()
         };
+
         let (stop, stopped) = oneshot::channel();
         let stopped = Box::pin(async { drop(stopped.await) });
         let serving = TokioRuntime::spawn_joinable(
             "gRPC listener",
             mainstay_node_tokio::serve(listener, Router::new(node.clone(), frontend), stopped),
         );
+
         Ok(Self {
             address,
             node,
@@ -172,6 +164,7 @@ impl TestServer {
         })
     }
 
+    /// Closes the listener and halts the node.
     pub async fn stop(self) {
         drop(self.stop);
         let _panicked = self.serving.await;
@@ -179,32 +172,71 @@ impl TestServer {
     }
 }
 
-/// `server start-test`: until SIGINT or SIGTERM.
-pub fn run(global: &Global, flags: &StartTest) -> Result<(), Failure> {
+/// The configuration of a node with one shard that is never split.
+fn node_config(flags: &TestServerFlags, tuning: &Tuning) -> Result<Config, ServeError> {
+    Ok(Config {
+        cluster_id: new_cluster_id(),
+        shards: 1,
+        scaling: mainstay_node::Scaling {
+            allows_splits: false,
+            ..Default::default()
+        }
+        .into(),
+        search_attributes: BUILT_IN_ATTRIBUTES
+            .into_iter()
+            .map(|(name, kind)| (name.into(), kind))
+            .chain(search_attributes(&flags.search_attribute)?)
+            .collect(),
+        limits: tuning.limits.clone(),
+        namespace_limits: tuning.overrides.limits.clone(),
+        deployments: tuning.deployments.clone(),
+        nexus: NexusConfig {
+            settings: tuning.nexus.clone(),
+            http_client: Some(super::nexus::NexusFlags::default().client()?),
+            own_origin: None,
+        },
+        ..Config::default()
+    })
+}
+
+/// The value of an environment variable, unless it is empty.
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn seed_from_environment() -> Result<Option<u64>, ServeError> {
+    let Some(text) = variable(CHAOS_VARIABLE) else {
+        return Ok(None);
+    };
+
+    match text.to_str().and_then(|text| text.parse().ok()) {
+        Some(seed) => Ok(Some(seed)),
+        None => Err(ServeError::InvalidChaosSeed {
+            variable: CHAOS_VARIABLE,
+        }),
+    }
+}
+
+/// Runs `server start-test` until SIGINT or SIGTERM.
+pub fn run(global: &Global, flags: &StartTest) -> Result<(), ServeError> {
     telemetry::start(&global.log.settings(LogLevel::Warn)?, None);
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    let of_variable =
-        variable(CHAOS_VARIABLE).map(|seed| seed.to_str().and_then(|seed| seed.parse().ok()));
-    let of_variable = of_variable
-        .map(|seed| seed.ok_or(format!("{CHAOS_VARIABLE} must be a whole number")))
-        .transpose()?;
-    let chaos = chaos(
-        flags.chaos.or(of_variable),
-        variable(RUN_VARIABLE).map(PathBuf::from).as_deref(),
-        false,
-    )?;
-    let own = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
+
+    let seed = flags.chaos.or(seed_from_environment()?);
+    let test_run = variable(RUN_VARIABLE).map(PathBuf::from);
+    let chaos = chaos(seed, test_run.as_deref(), false)?;
+    let interceptors = chaos.into_iter().chain([Arc::new(DefaultTimeout) as _]);
+
     TokioRuntime::new(default_worker_threads()).block_on(async {
-        let stop =
-            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+        let stop = stop_signal(false).map_err(ServeError::Signals)?;
         let server = TestServer::start(
             flags.port,
             &flags.server,
             i32::from(!flags.enable_time_skipping),
-            own,
+            interceptors,
         )
         .await?;
         announce("Temporal Server: ", server.address);
+
         stop_requested(stop).await;
         server.stop().await;
         Ok(())

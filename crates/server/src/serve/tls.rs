@@ -7,7 +7,7 @@
 //! | metrics and probes | `node.crt` | nothing |
 //! | other nodes | `peer.crt` | a node's certificate |
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -17,9 +17,67 @@ use mainstay_tls::{
     Client, ClientCertificates, ClientOptions, HTTP_1, HTTP_2, Pair, Port, Server, ServerFiles,
     Verify,
 };
+use thiserror::Error;
 
 use super::certificates;
-use crate::Failure;
+
+/// Why the TLS settings cannot be used.
+#[derive(Debug, Error)]
+pub enum TlsError {
+    #[error(
+        "--certs-dir {folder} has neither node.crt nor peer.crt; make them: mainstay certs create-node NAME --host HOST --to {folder}"
+    )]
+    NoCertificates { folder: PathBuf },
+    #[error(
+        "--certs-dir {folder} cannot be read: this user lacks permission; let the server's group read it, and \
+         enter the directories above it: chgrp -R GROUP {folder} && chmod -R g+rX {folder}"
+    )]
+    FolderDenied { folder: PathBuf },
+    #[error("--certs-dir {folder} cannot be read: {source}")]
+    FolderUnreadable { folder: PathBuf, source: io::Error },
+    #[error(
+        "there is no key for {certificate}: put {name} into --certs-dir, or name it with {flag}"
+    )]
+    NoKey {
+        certificate: PathBuf,
+        name: &'static str,
+        flag: &'static str,
+    },
+    #[error(
+        "there is no certificate for {key}: put {name} into --certs-dir, or name it with {flag}"
+    )]
+    NoCertificate {
+        key: PathBuf,
+        name: &'static str,
+        flag: &'static str,
+    },
+    #[error(
+        "--require-client-cert needs a server certificate and the CA of the client certificates: \
+         --certs-dir with node.crt and client-ca.crt, or --tls-cert, --tls-key and --client-ca"
+    )]
+    IncompleteMutualTls,
+    #[error(
+        "{certificate} is there, but not the CA that verifies other nodes: copy peer-ca.crt beside it, or name it with --peer-ca"
+    )]
+    NoPeerCa { certificate: PathBuf },
+    /// The TLS library rejects a certificate or a key.
+    #[error("{reason}")]
+    Unusable { reason: String },
+    /// A certificate for other nodes has expired, or is not valid yet. A running server logs the same warning.
+    #[error("{warning}")]
+    OutsideValidity { warning: String },
+    /// Replaced files were rejected, and the old ones stay in use.
+    #[error("{}", reasons.join("; "))]
+    NotReloaded { reasons: Vec<String> },
+    #[error(
+        "{flag} {listen} can be reached by other machines. Make certificates with `mainstay certs create-node NAME --host HOST` and add \
+         --certs-dir, or add --insecure if the network is trusted"
+    )]
+    Exposed {
+        flag: &'static str,
+        listen: SocketAddr,
+    },
+}
 
 /// Flags of both start commands.
 #[derive(Clone, Debug, Default, Args)]
@@ -67,7 +125,7 @@ pub enum PeerTls {
     Required,
 }
 
-/// The files that there are.
+/// The paths of the certificate files that are configured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     pub server: Option<Pair>,
@@ -76,49 +134,50 @@ pub struct Files {
     pub peer: Option<(Pair, PathBuf)>,
 }
 
+/// The two places where a certificate or a key is looked for: its flag, or else its name in `--certs-dir`.
+#[derive(Clone, Copy)]
+struct FileSource<'a> {
+    flag: &'static str,
+    value: &'a Option<PathBuf>,
+    name: &'static str,
+}
+
 impl TlsFlags {
-    /// Finds the files.
-    pub fn files(&self) -> Result<Files, Failure> {
+    /// Finds the files, and checks that none lacks its counterpart. They are not read.
+    pub fn files(&self) -> Result<Files, TlsError> {
+        let source = |flag, value, name| FileSource { flag, value, name };
         let server = self.pair(
-            "--tls-cert",
-            &self.tls_cert,
-            "node.crt",
-            "--tls-key",
-            &self.tls_key,
-            "node.key",
+            source("--tls-cert", &self.tls_cert, "node.crt"),
+            source("--tls-key", &self.tls_key, "node.key"),
         )?;
         let peer = self.pair(
-            "--peer-cert",
-            &self.peer_cert,
-            "peer.crt",
-            "--peer-key",
-            &self.peer_key,
-            "peer.key",
+            source("--peer-cert", &self.peer_cert, "peer.crt"),
+            source("--peer-key", &self.peer_key, "peer.key"),
         )?;
         if let (Some(folder), None, None) = (&self.certs_dir, &server, &peer) {
-            let folder = folder.display();
-            return Err(format!(
-                "--certs-dir {folder} has neither node.crt nor peer.crt; make them: mainstay certs create-node NAME --host HOST --to {folder}"
-            ));
+            return Err(TlsError::NoCertificates {
+                folder: folder.clone(),
+            });
         }
+
+        // With `--tls-outside`, clients connect in plaintext even if the directory has a server certificate.
         let server = server.filter(|_| !self.tls_outside);
         let client_ca = self.find(&self.client_ca, "client-ca.crt")?;
         if self.require_client_cert && (client_ca.is_none() || server.is_none()) {
-            return Err("--require-client-cert needs a server certificate and the CA of the client certificates: \
-                        --certs-dir with node.crt and client-ca.crt, or --tls-cert, --tls-key and --client-ca"
-                .into());
+            return Err(TlsError::IncompleteMutualTls);
         }
+
         let peer_ca = self.find(&self.peer_ca, "peer-ca.crt")?;
         let peer = match (peer, peer_ca) {
             (Some(pair), Some(authority)) => Some((pair, authority)),
             (Some(pair), None) => {
-                return Err(format!(
-                    "{} is there, but not the CA that verifies other nodes: copy peer-ca.crt beside it, or name it with --peer-ca",
-                    pair.certificate.display()
-                ));
+                return Err(TlsError::NoPeerCa {
+                    certificate: pair.certificate,
+                });
             }
             (None, _) => None,
         };
+
         Ok(Files {
             server,
             client_ca,
@@ -126,42 +185,45 @@ impl TlsFlags {
         })
     }
 
-    fn find(&self, flag: &Option<PathBuf>, name: &str) -> Result<Option<PathBuf>, Failure> {
+    /// The path that a flag gives, or else the file `name` in `--certs-dir` if it exists.
+    fn find(&self, flag: &Option<PathBuf>, name: &str) -> Result<Option<PathBuf>, TlsError> {
         let (None, Some(folder)) = (flag, &self.certs_dir) else {
             return Ok(flag.clone());
         };
-        let (path, folder) = (folder.join(name), folder.display());
+
+        let path = folder.join(name);
+        let folder = folder.clone();
         match path.try_exists() {
             Ok(exists) => Ok(exists.then_some(path)),
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(format!(
-                "--certs-dir {folder} cannot be read: this user lacks permission; let the server's group read it, and \
-                 enter the directories above it: chgrp -R GROUP {folder} && chmod -R g+rX {folder}"
-            )),
-            Err(error) => Err(format!("--certs-dir {folder} cannot be read: {error}")),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Err(TlsError::FolderDenied { folder })
+            }
+            Err(source) => Err(TlsError::FolderUnreadable { folder, source }),
         }
     }
 
-    /// A certificate and its key; each by its flag, or else by its name in the directory.
+    /// Finds a certificate and its key. One without the other is an error.
     fn pair(
         &self,
-        cert_flag: &str,
-        cert: &Option<PathBuf>,
-        cert_name: &str,
-        key_flag: &str,
-        key: &Option<PathBuf>,
-        key_name: &str,
-    ) -> Result<Option<Pair>, Failure> {
-        match (self.find(cert, cert_name)?, self.find(key, key_name)?) {
+        certificate: FileSource<'_>,
+        key: FileSource<'_>,
+    ) -> Result<Option<Pair>, TlsError> {
+        let certificate_path = self.find(certificate.value, certificate.name)?;
+        let key_path = self.find(key.value, key.name)?;
+
+        match (certificate_path, key_path) {
             (Some(certificate), Some(key)) => Ok(Some(Pair { certificate, key })),
             (None, None) => Ok(None),
-            (Some(certificate), None) => Err(format!(
-                "there is no key for {}: put {key_name} into --certs-dir, or name it with {key_flag}",
-                certificate.display()
-            )),
-            (None, Some(key)) => Err(format!(
-                "there is no certificate for {}: put {cert_name} into --certs-dir, or name it with {cert_flag}",
-                key.display()
-            )),
+            (Some(certificate), None) => Err(TlsError::NoKey {
+                certificate,
+                name: key.name,
+                flag: key.flag,
+            }),
+            (None, Some(key)) => Err(TlsError::NoCertificate {
+                key,
+                name: certificate.name,
+                flag: certificate.flag,
+            }),
         }
     }
 }
@@ -178,20 +240,21 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Reads the certificates.
-    pub fn open(flags: &TlsFlags) -> Result<Self, Failure> {
+    /// Reads the certificates, and refuses those for other nodes if they are outside their validity period.
+    pub fn open(flags: &TlsFlags) -> Result<Self, TlsError> {
         let files = flags.files()?;
         certificates::check(&files)?;
         Self::load(flags)
     }
 
     /// The same as [`Self::open`], without the checks that depend on the clock.
-    pub fn load(flags: &TlsFlags) -> Result<Self, Failure> {
+    pub fn load(flags: &TlsFlags) -> Result<Self, TlsError> {
         let files = flags.files()?;
         let mut ports = Self {
             files: files.clone(),
             ..Self::default()
         };
+
         if let Some(pair) = &files.server {
             let optional = files
                 .client_ca
@@ -203,28 +266,30 @@ impl Ports {
                 }
                 _ => optional.clone(),
             };
+
             let port = |clients: &ClientCertificates, protocols: &[&'static [u8]]| {
-                let (pair, clients, protocols) =
-                    (pair.clone(), clients.clone(), protocols.to_vec());
                 Server::open(ServerFiles {
-                    pair,
-                    clients,
-                    protocols,
+                    pair: pair.clone(),
+                    clients: clients.clone(),
+                    protocols: protocols.to_vec(),
                 })
                 .map(Port::Tls)
+                .map_err(|reason| TlsError::Unusable { reason })
             };
             ports.api = port(&clients, &[HTTP_2])?;
             ports.http = port(&clients, &[HTTP_2, HTTP_1])?;
             ports.pages = port(&optional, &[HTTP_2, HTTP_1])?;
             ports.ops = port(&ClientCertificates::No, &[HTTP_2, HTTP_1])?;
         }
+
         if let Some((pair, authority)) = &files.peer {
             let clients = ClientCertificates::Nodes(authority.clone());
             let server = Server::open(ServerFiles {
                 pair: pair.clone(),
                 clients,
                 protocols: Vec::new(),
-            })?;
+            })
+            .map_err(|reason| TlsError::Unusable { reason })?;
             ports.peers = match flags.peer_tls {
                 PeerTls::Optional => Port::Both(server),
                 PeerTls::Required => Port::Tls(server),
@@ -235,13 +300,14 @@ impl Ports {
     }
 
     /// Loads the current peer certificate for outgoing connections to other nodes.
-    pub fn load_peer_identity(&self) -> Result<(), Failure> {
+    pub fn load_peer_identity(&self) -> Result<(), TlsError> {
         let Some(files) = self.peers.server().map(Server::files) else {
             return Ok(());
         };
         let ClientCertificates::Nodes(authority) = &files.clients else {
             return Ok(());
         };
+
         let options = ClientOptions {
             ca_file: Some(authority.clone()),
             pair: Some(files.pair.clone()),
@@ -249,7 +315,7 @@ impl Ports {
             ..ClientOptions::default()
         };
         set_peer_identity(PeerIdentity {
-            client: Client::new(&options)?,
+            client: Client::new(&options).map_err(|reason| TlsError::Unusable { reason })?,
             allows_plaintext: matches!(self.peers, Port::Both(_)),
         });
         Ok(())
@@ -278,14 +344,14 @@ pub fn host_names(port: &Port) -> Vec<String> {
 pub struct ExposurePolicy {
     /// Whether clients use TLS, here or in front of the server.
     pub clients: bool,
-    /// Whether nodes do.
+    /// Whether nodes use TLS between them.
     pub nodes: bool,
     /// Whether the network is trusted.
     pub insecure: bool,
 }
 
 impl ExposurePolicy {
-    pub fn new(flags: &TlsFlags, insecure: bool) -> Result<Self, Failure> {
+    pub fn new(flags: &TlsFlags, insecure: bool) -> Result<Self, TlsError> {
         let files = flags.files()?;
         Ok(Self {
             clients: files.server.is_some() || flags.tls_outside,
@@ -294,48 +360,47 @@ impl ExposurePolicy {
         })
     }
 
-    /// Whether a port may listen there.
-    pub fn check(self, flag: &str, listen: SocketAddr) -> Result<(), Failure> {
-        let is_safe = if flag == "--peer-listen" {
+    /// Refuses an address that other machines can reach without TLS, unless the network is trusted.
+    pub fn check(self, flag: &'static str, listen: SocketAddr) -> Result<(), TlsError> {
+        let has_tls = if flag == "--peer-listen" {
             self.nodes
         } else {
             self.clients
         };
-        if listen.ip().is_loopback() || self.insecure || is_safe {
+
+        if listen.ip().is_loopback() || self.insecure || has_tls {
             return Ok(());
         }
-        Err(format!(
-            "{flag} {listen} can be reached by other machines. Make certificates with `mainstay certs create-node NAME --host HOST` and add \
-             --certs-dir, or add --insecure if the network is trusted"
-        ))
+        Err(TlsError::Exposed { flag, listen })
     }
 
-    /// What operators should not forget.
+    /// Warnings about insecure settings, given the addresses for clients and for other nodes.
     pub fn reminders(
         self,
         clients: &[SocketAddr],
         nodes: Option<SocketAddr>,
         peer_tls: PeerTls,
     ) -> Vec<String> {
-        let mut found = Vec::new();
-        let is_far = |address: &SocketAddr| !address.ip().is_loopback();
-        if self.insecure
-            && (clients.iter().any(is_far)
-                || nodes.is_some_and(|nodes| is_far(&nodes) && !self.nodes))
-        {
-            found.push(
+        let is_remote = |address: &SocketAddr| !address.ip().is_loopback();
+        let exposes_clients = clients.iter().any(is_remote);
+        let exposes_nodes = nodes.as_ref().is_some_and(is_remote) && !self.nodes;
+
+        let mut reminders = Vec::new();
+        if self.insecure && (exposes_clients || exposes_nodes) {
+            reminders.push(
                 "runs with --insecure: whoever reaches its ports can read and change everything; `mainstay certs` and \
                  `mainstay auth key create` close them"
                     .into(),
             );
         }
+
         if self.nodes && nodes.is_some() && peer_tls == PeerTls::Optional {
-            found.push(
+            reminders.push(
                 "connects to other nodes without TLS if they have no certificate; once all have certificates, start each without --peer-tls=optional"
                     .into(),
             );
         }
-        found
+        reminders
     }
 
     /// Whether a port requires authentication.
@@ -360,8 +425,8 @@ mod tests {
     fn files_are_found_by_name_or_flag_and_a_missing_one_is_named() {
         let folder = tempfile::tempdir().expect("a folder");
         let put = |name: &str| std::fs::write(folder.path().join(name), "").expect("is written");
-        let refused = |flags: &TlsFlags| flags.files().expect_err("is refused");
-        assert_eq!(TlsFlags::default().files(), Ok(Files::default()));
+        let refused = |flags: &TlsFlags| flags.files().expect_err("is refused").to_string();
+        assert_eq!(TlsFlags::default().files().ok(), Some(Files::default()));
         assert!(refused(&flags(folder.path())).contains("certs create-node NAME"));
         put("node.crt");
         assert!(refused(&flags(folder.path())).contains("node.key"));
@@ -419,7 +484,10 @@ mod tests {
                 && !open.requires_auth(near, false)
                 && open.requires_auth(near, true)
         );
-        let refused = open.check("--listen", far).expect_err("is refused");
+        let refused = open
+            .check("--listen", far)
+            .expect_err("is refused")
+            .to_string();
         assert!(
             refused.contains("--certs-dir") && refused.contains("--insecure"),
             "{refused}"

@@ -16,16 +16,17 @@ use mainstay_tls::Port;
 use mainstay_ui as ui;
 use tokio::task::JoinHandle;
 
+use super::auth::AuthSetupError;
 use super::flags::Ui;
-use super::settings::resolve;
+use super::settings::{SettingsError, resolve};
 use super::web_login::WebLogin;
-use super::{not_bound, scheme, tls};
-use crate::Failure;
+use super::{BindError, ServeError, not_bound, scheme, tls};
 
 type Router = mainstay_frontend::Router<TokioRuntime, Node<TokioRuntime>>;
 
-/// Default port of the web interface: so far above the port of the gRPC API.
-const PORT_ABOVE: u16 = 1_000;
+/// The web interface's default port is this far above the port of the gRPC API.
+const DEFAULT_PORT_OFFSET: u16 = 1_000;
+/// The connection limit while a document is shown instead of a node.
 const DOCUMENT_CONNECTIONS: usize = 64;
 
 /// The address and the configuration of the web interface.
@@ -38,18 +39,18 @@ pub struct UiSettings {
 
 impl UiSettings {
     /// For `server start-dev`, which has a web interface unless `--headless` is given.
-    pub fn dev(flags: &Ui, api: SocketAddr) -> Result<Self, Failure> {
+    pub fn dev(flags: &Ui, api: SocketAddr) -> Result<Self, SettingsError> {
         // With port 0 the system picks a free one, for the web interface as well.
         let default = if api.port() == 0 {
             0
         } else {
-            api.port().checked_add(PORT_ABOVE).unwrap_or(0)
+            api.port().checked_add(DEFAULT_PORT_OFFSET).unwrap_or(0)
         };
         Self::new(flags, api, flags.ui_port.unwrap_or(default))
     }
 
     /// For `server start`, which has a web interface only if `--ui-port` is given.
-    pub fn start(flags: &Ui, api: SocketAddr) -> Result<Option<Self>, Failure> {
+    pub fn start(flags: &Ui, api: SocketAddr) -> Result<Option<Self>, SettingsError> {
         flags
             .ui_port
             .map(|port| Self::new(flags, api, port))
@@ -62,16 +63,15 @@ impl UiSettings {
         self
     }
 
-    fn new(flags: &Ui, api: SocketAddr, port: u16) -> Result<Self, Failure> {
+    fn new(flags: &Ui, api: SocketAddr, port: u16) -> Result<Self, SettingsError> {
         let listen = match &flags.ui_ip {
             Some(host) => resolve(host, port)?,
             None => SocketAddr::new(api.ip(), port),
         };
         if flags.ui_codec_include_credentials && flags.ui_codec_endpoint.is_empty() {
-            return Err(
-                "--ui-codec-include-credentials needs --ui-codec-endpoint: no other codec server gets them".into()
-            );
+            return Err(SettingsError::CodecCredentialsWithoutEndpoint);
         }
+
         let config = ui::Config {
             public_path: flags.ui_public_path.clone(),
             hosts: flags.ui_allowed_host.clone(),
@@ -88,16 +88,12 @@ impl UiSettings {
     }
 
     /// Binds the port. This comes first, so that a port in use stops the start before the data is touched.
-    pub async fn bind(&self, port: Port) -> Result<UiSocket, Failure> {
-        let failed = |error| {
-            format!(
-                "the web interface cannot start: {}; --headless goes without it, --ui-port chooses",
-                not_bound(self.listen, &error)
-            )
-        };
+    pub async fn bind(&self, port: Port) -> Result<UiSocket, ServeError> {
+        let failed = |error| ServeError::BindUi(not_bound(self.listen, error));
         let scheme = scheme(&port);
         let mut config = self.config.clone();
         config.hosts.extend(tls::host_names(&port));
+
         let socket = Socket::bind(self.listen, port).await.map_err(failed)?;
         let address = socket.local_address().map_err(failed)?;
         Ok(UiSocket {
@@ -120,28 +116,32 @@ pub struct UiSocket {
 }
 
 impl UiSocket {
-    /// One that shows a document instead of a node.
-    pub async fn of_document(listen: SocketAddr, document: ui::Document) -> Result<Self, Failure> {
+    /// Binds a plaintext socket whose pages show a document instead of a node.
+    pub async fn of_document(
+        listen: SocketAddr,
+        document: ui::Document,
+    ) -> Result<Self, BindError> {
         let socket = Socket::bind(listen, Port::Plain)
             .await
-            .map_err(|error| not_bound(listen, &error))?;
+            .map_err(|error| not_bound(listen, error))?;
         let address = socket
             .local_address()
-            .map_err(|error| not_bound(listen, &error))?;
-        let (version, document) = (env!("CARGO_PKG_VERSION").into(), Some(Arc::new(document)));
+            .map_err(|error| not_bound(listen, error))?;
+
         Ok(Self {
             socket,
             scheme: "http",
             address,
             config: ui::Config {
-                version,
-                document,
+                version: env!("CARGO_PKG_VERSION").into(),
+                document: Some(Arc::new(document)),
                 ..Default::default()
             },
             open_id: None,
         })
     }
 
+    /// Serves the pages of a socket from [`Self::of_document`] until `stop` resolves.
     pub fn serve_document(self, stop: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.listen(Arc::new(NoServer), DOCUMENT_CONNECTIONS, Box::pin(stop))
     }
@@ -158,7 +158,7 @@ impl UiSocket {
         node: Node<TokioRuntime>,
         callers: AuthConfig,
         tls_outside: bool,
-    ) -> Result<WebLogin, Failure> {
+    ) -> Result<WebLogin, AuthSetupError> {
         WebLogin::new(
             node,
             callers,
@@ -177,7 +177,7 @@ impl UiSocket {
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
         self.listen(
-            Arc::new(InProcess(router, login)),
+            Arc::new(InProcess { router, login }),
             connections,
             Box::pin(stop),
         )
@@ -199,6 +199,7 @@ impl UiSocket {
     }
 }
 
+/// The backend of pages that show a document: it refuses every call.
 struct NoServer;
 
 impl ui::Server for NoServer {
@@ -209,23 +210,27 @@ impl ui::Server for NoServer {
     }
 }
 
-struct InProcess(Router, WebLogin);
+/// The backend of a server's pages: it passes their calls to the frontend's router.
+struct InProcess {
+    router: Router,
+    login: WebLogin,
+}
 
 impl ui::Server for InProcess {
     fn call(&self, request: ui::Call) -> ui::ResponseFuture {
-        let router = self.0.clone();
+        let router = self.router.clone();
         Box::pin(async move { router.handle(request).await })
     }
 
     fn auth(&self) -> Option<&dyn ui::AuthBackend> {
-        Some(&self.1)
+        Some(&self.login)
     }
 
     fn fence(&self) -> Option<String> {
-        self.1.node().fence_notice()
+        self.login.node().fence_notice()
     }
 
     fn is_held(&self) -> bool {
-        self.1.node().awaits_release()
+        self.login.node().awaits_release()
     }
 }

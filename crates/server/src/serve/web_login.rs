@@ -1,7 +1,8 @@
 //! Authentication for the web interface: the OIDC flags, and the backend that the pages use.
 
+use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
@@ -17,8 +18,20 @@ use mainstay_node::{Node, Service};
 use mainstay_runtime::Runtime;
 use mainstay_runtime_tokio::TokioRuntime;
 use mainstay_ui::{AuthBackend, LOG_IN, StoreFuture};
+use thiserror::Error;
 
-use crate::Failure;
+use super::auth::AuthSetupError;
+
+/// Why the OIDC flags cannot be used.
+#[derive(Debug, Error)]
+pub enum OidcError {
+    #[error("--oidc-client-secret-file {path} cannot be read: {source}")]
+    UnreadableSecret { path: PathBuf, source: io::Error },
+    #[error("--oidc-client-secret-file {path} is empty")]
+    EmptySecret { path: PathBuf },
+    #[error("the identity provider of --oidc-issuer: {reason}")]
+    InvalidProvider { reason: String },
+}
 
 /// Flags of the web interface.
 #[derive(Clone, Debug, Default, Args)]
@@ -48,22 +61,12 @@ pub struct WebLoginFlags {
 
 impl WebLoginFlags {
     /// The identity provider, if one is configured.
-    pub fn open_id(&self) -> Result<Option<Arc<OpenId>>, Failure> {
+    pub fn open_id(&self) -> Result<Option<Arc<OpenId>>, OidcError> {
         let Some(issuer) = &self.oidc_issuer else {
             return Ok(None);
         };
-        let secret = self.oidc_client_secret_file.as_ref().map(|path| {
-            let named =
-                |error: String| format!("--oidc-client-secret-file {} {error}", path.display());
-            let text = std::fs::read_to_string(path)
-                .map_err(|error| named(format!("cannot be read: {error}")))?;
-            let text = text.trim();
-            if text.is_empty() {
-                Err(named("is empty".into()))
-            } else {
-                Ok(text.to_owned())
-            }
-        });
+
+        let secret = self.oidc_client_secret_file.as_deref().map(read_secret);
         let scopes = if self.oidc_scopes.is_empty() {
             vec!["profile".into(), "email".into()]
         } else {
@@ -76,9 +79,25 @@ impl WebLoginFlags {
             ca_file: self.oidc_ca.clone(),
             scopes,
         };
-        let open_id = OpenId::new(settings)
-            .map_err(|problem| format!("the identity provider of --oidc-issuer: {problem}"))?;
+
+        let open_id =
+            OpenId::new(settings).map_err(|reason| OidcError::InvalidProvider { reason })?;
         Ok(Some(Arc::new(open_id)))
+    }
+}
+
+/// Reads the OIDC client secret, without the whitespace around it.
+fn read_secret(path: &Path) -> Result<String, OidcError> {
+    let text = std::fs::read_to_string(path).map_err(|source| OidcError::UnreadableSecret {
+        path: path.to_owned(),
+        source,
+    })?;
+
+    match text.trim() {
+        "" => Err(OidcError::EmptySecret {
+            path: path.to_owned(),
+        }),
+        secret => Ok(secret.to_owned()),
     }
 }
 
@@ -102,20 +121,28 @@ impl WebLogin {
         open_id: Option<Arc<OpenId>>,
         listen: SocketAddr,
         encrypted: bool,
-    ) -> Result<Self, Failure> {
-        if open_id.as_ref().is_some_and(|system| system.is_insecure()) {
+    ) -> Result<Self, AuthSetupError> {
+        if open_id
+            .as_ref()
+            .is_some_and(|provider| provider.is_insecure())
+        {
             tracing::warn!(
                 "--oidc-issuer is not encrypted: an attacker on the network could log in as any user; use https:"
             );
         }
+
         let rules = match &callers.authenticator {
             Some(rules) => rules.clone(),
             // Without rules, a claim can still list permissions.
             None => Arc::new(
-                Login::new(Rules::default(), &JwtSettings::default())
-                    .map_err(|wrong| wrong.text)?,
+                Login::new(Rules::default(), &JwtSettings::default()).map_err(|invalid| {
+                    AuthSetupError::InvalidDefaults {
+                        reason: invalid.text,
+                    }
+                })?,
             ),
         };
+
         Ok(Self {
             node,
             callers,
@@ -131,17 +158,22 @@ impl WebLogin {
         &self.node
     }
 
-    fn record(&self, caller: Option<&Caller>, address: Option<SocketAddr>, refusal: Option<&str>) {
+    /// Records a login in the audit log. `refusal` is the reason if it failed.
+    fn audit_login(
+        &self,
+        caller: Option<&Caller>,
+        address: Option<SocketAddr>,
+        refusal: Option<&str>,
+    ) {
         let event = AuditEvent {
             caller,
             address,
             refusal,
             ..AuditEvent::new(TokioRuntime::wall_clock(), LOG_IN, MethodKind::Change)
         };
-        self.callers
-            .audit
-            .iter()
-            .for_each(|audit| audit.record(&event));
+        if let Some(audit) = &self.callers.audit {
+            audit.record(&event);
+        }
     }
 }
 
@@ -195,6 +227,8 @@ impl AuthBackend for WebLogin {
 
     fn caller_from_claims(&self, claims: &Claims) -> Result<Caller, AuthError> {
         let caller = self.rules.caller_from_claims(claims)?;
+
+        // A user without any role could see nothing, so the login fails with the likely causes.
         if caller.grants.is_empty() {
             let no_role = format!(
                 "no rule gives {} a role, and no permission does",
@@ -209,6 +243,7 @@ impl AuthBackend for WebLogin {
                 reasons.into_iter().flatten().collect::<Vec<_>>().join("; "),
             ));
         }
+
         Ok(caller)
     }
 
@@ -218,12 +253,12 @@ impl AuthBackend for WebLogin {
             kind = caller.kind.name(),
             "a user logged in to the web interface"
         );
-        self.record(Some(caller), address, None);
+        self.audit_login(Some(caller), address, None);
     }
 
     fn login_failed(&self, reason: &str, address: Option<SocketAddr>) {
         tracing::warn!("a login to the web interface failed: {reason}");
-        self.record(None, address, Some(reason));
+        self.audit_login(None, address, Some(reason));
     }
 
     fn request_denied(&self, caller: Option<&Caller>, denial: Denial<'_>) {
@@ -250,7 +285,7 @@ mod tests {
             oidc_client_secret_file: Some(secret.clone()),
             ..WebLoginFlags::default()
         };
-        let wrong = |flags: &WebLoginFlags| flags.open_id().expect_err("is wrong");
+        let wrong = |flags: &WebLoginFlags| flags.open_id().expect_err("is wrong").to_string();
         assert!(wrong(&flags).starts_with(&format!(
             "--oidc-client-secret-file {} cannot be read",
             secret.display()

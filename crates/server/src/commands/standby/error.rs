@@ -10,6 +10,7 @@ use mainstay_storage::StorageError;
 use crate::commands::backup::PathError;
 use crate::data_dir::DataDirError;
 use crate::output::{UnknownFormat, printable};
+use crate::serve::BindError;
 use crate::telemetry::TelemetryError;
 
 /// How to promote a standby whose archive cannot be used.
@@ -34,8 +35,8 @@ pub enum StandbyCommandError {
     Archive(#[from] Problem),
     #[error(transparent)]
     Standby(#[from] StandbyError),
-    #[error("{reason}")]
-    Bind { reason: String },
+    #[error(transparent)]
+    Bind(#[from] BindError),
 
     #[error("{path} holds the data of a server: it was promoted, or never was a standby")]
     HoldsServer { path: PathBuf },

@@ -119,12 +119,9 @@ async fn serve_probes(
     address: SocketAddr,
     probes: &Arc<Probes>,
 ) -> Result<(), StandbyCommandError> {
-    let socket =
-        Socket::bind(address, Port::Plain)
-            .await
-            .map_err(|error| StandbyCommandError::Bind {
-                reason: not_bound(address, &error),
-            })?;
+    let socket = Socket::bind(address, Port::Plain)
+        .await
+        .map_err(|error| not_bound(address, error))?;
     let recorder = mainstay_ops::install(is_unprintable)
         .map_err(|reason| StandbyCommandError::Metrics { reason })?;
 

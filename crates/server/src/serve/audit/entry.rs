@@ -17,6 +17,7 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 const VALUE_BYTES_MAX: usize = TEXT_BYTES_MAX / 2;
 /// Ends a text that was cut.
 const CUT: &str = "…";
+/// The reason in the line of a call whose outcome is unknown.
 const ABANDONED: &str =
     "the client went away or its deadline passed; the call may have taken effect";
 
@@ -25,7 +26,7 @@ const ABANDONED: &str =
 pub struct Entry {
     pub at: Timestamp,
     pub address: Option<SocketAddr>,
-    /// How often the same happened since the line before it.
+    /// How many identical denials this line stands for; 0 for a single event.
     pub repeated: u64,
     pub what: Details,
 }
@@ -92,7 +93,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A text with at most so many of its bytes, and a mark if it had more.
+/// Truncates a text to `bytes_max` bytes, and appends a mark if it was longer.
 fn bounded(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
@@ -100,6 +101,7 @@ fn bounded(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned() + CUT
 }
 
+/// Truncates the values of one object, each by itself and all together.
 fn bounded_values(values: &AuditValues) -> AuditValues {
     // Short values get their room first, so that a long filter cannot push out the others.
     let mut by_length: Vec<_> = values.iter().collect();
@@ -125,6 +127,7 @@ fn bounded_details(details: &AuditDetails) -> AuditDetails {
 }
 
 impl Entry {
+    /// Copies an event, with its texts truncated.
     pub fn of(event: &AuditEvent<'_>) -> Self {
         let (outcome, reason) = match (event.refusal, event.failure) {
             (Some(reason), _) => ("refused", reason),
@@ -133,14 +136,17 @@ impl Entry {
             (None, None) => ("done", ""),
         };
         // A call that was allowed without a caller was anonymous.
-        let nobody = if outcome == "refused" { "" } else { "anybody" };
+        let how_without_caller = if outcome == "refused" { "" } else { "anybody" };
+
         let name = |text: &str| bounded(text, NAME_BYTES_MAX);
         let what = Details {
             caller: event
                 .caller
                 .map(|caller| name(&caller.name))
                 .unwrap_or_default(),
-            how: event.caller.map_or(nobody, |caller| caller.kind.name()),
+            how: event
+                .caller
+                .map_or(how_without_caller, |caller| caller.kind.name()),
             key_id: event
                 .caller
                 .map(|caller| caller.key_id.clone())
@@ -155,6 +161,7 @@ impl Entry {
             outcome,
             reason: bounded(reason, TEXT_BYTES_MAX),
         };
+
         Self {
             at: event.at,
             address: event.address,
@@ -178,7 +185,7 @@ impl Entry {
         }
     }
 
-    /// The bytes of its texts.
+    /// The total bytes of its texts, by which the queue's memory is bounded.
     pub fn size(&self) -> usize {
         let what = &self.what;
         let texts = [
@@ -206,12 +213,12 @@ impl Entry {
         self.what.outcome == "refused"
     }
 
-    /// Where it came from, whichever connection it was.
+    /// The caller's IP address, which is the same for all of its connections.
     pub fn host(&self) -> Option<std::net::IpAddr> {
         self.address.map(|address| address.ip())
     }
 
-    /// The line, with its end.
+    /// Formats the entry as a line of JSON, including the newline.
     pub fn line(&self, node: &str) -> String {
         let what = &self.what;
         let line = Line {
@@ -235,7 +242,8 @@ impl Entry {
             reason: &what.reason,
             repeated: self.repeated,
         };
-        // Texts and numbers alone always have a form in JSON.
+
+        // Serializing strings and numbers cannot fail.
         printable_json(&serde_json::to_string(&line).unwrap_or_default()) + "\n"
     }
 }

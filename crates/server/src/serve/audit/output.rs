@@ -6,92 +6,98 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::Failure;
+use super::AuditError;
 
-/// Lines that wait for the disk, in bytes.
-const WAITING_MAX: usize = 4 << 20;
+/// The buffer counts as full from this size on.
+const BUFFER_BYTES_MAX: usize = 4 << 20;
 
+/// The open file, with a buffer of lines.
 pub struct Output {
     path: PathBuf,
     file: File,
     /// Whole lines that are not written yet.
-    waiting: Vec<u8>,
-    /// How much of them the file has, if it took a part of a line.
-    begun: usize,
+    buffer: Vec<u8>,
+    /// How many bytes of the buffer's first line are in the file already.
+    partial_bytes: usize,
 }
 
-fn open(path: &Path) -> Result<File, Failure> {
+fn open(path: &Path) -> Result<File, AuditError> {
     // Readable by the owner, and by the group that collects logs.
     let file = OpenOptions::new()
         .append(true)
         .create(true)
         .mode(0o640)
         .open(path);
-    file.map_err(|error| format!("the audit log {} cannot be opened: {error}", path.display()))
+    file.map_err(|source| AuditError::Open {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 impl Output {
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub fn open(path: &Path) -> Result<Self, AuditError> {
         Ok(Self {
             path: path.to_owned(),
             file: open(path)?,
-            waiting: Vec::new(),
-            begun: 0,
+            buffer: Vec::new(),
+            partial_bytes: 0,
         })
     }
 
-    /// Whether too much waits for the disk.
+    /// Whether the buffer is full. [`Self::add`] does not enforce that: the caller should stop adding.
     pub fn is_full(&self) -> bool {
-        self.waiting.len() >= WAITING_MAX
+        self.buffer.len() >= BUFFER_BYTES_MAX
     }
 
+    /// Buffers a line, which must include its newline.
     pub fn add(&mut self, line: &str) {
-        self.waiting.extend_from_slice(line.as_bytes());
+        self.buffer.extend_from_slice(line.as_bytes());
     }
 
-    /// Writes all that waits. What cannot be written goes on waiting.
-    pub fn write(&mut self) -> Result<(), Failure> {
+    /// Flushes the buffer, after reopening a rotated file. What cannot be written stays buffered.
+    pub fn write(&mut self) -> Result<(), AuditError> {
         if self.was_moved() {
             self.file = open(&self.path)?;
             // The new file gets the whole line.
-            self.begun = 0;
+            self.partial_bytes = 0;
         }
-        while self.begun < self.waiting.len() {
-            match self.file.write(&self.waiting[self.begun..]) {
-                Ok(0) => return Err(self.failed(&io::ErrorKind::WriteZero.into())),
+
+        while self.partial_bytes < self.buffer.len() {
+            match self.file.write(&self.buffer[self.partial_bytes..]) {
+                Ok(0) => return Err(self.failed(io::ErrorKind::WriteZero.into())),
                 Ok(written) => self.written(written),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.failed(&error)),
+                Err(error) => return Err(self.failed(error)),
             }
         }
         Ok(())
     }
 
-    /// Forgets the lines that the file has wholly.
+    /// Accounts for `count` more bytes in the file, and removes the lines from the buffer that are now complete there.
     pub(super) fn written(&mut self, count: usize) {
-        self.begun += count;
-        let whole = self.waiting[..self.begun]
+        self.partial_bytes += count;
+
+        let complete_bytes = self.buffer[..self.partial_bytes]
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |end| end + 1);
-        self.waiting.drain(..whole);
-        self.begun -= whole;
+        self.buffer.drain(..complete_bytes);
+        self.partial_bytes -= complete_bytes;
     }
 
-    fn failed(&self, error: &io::Error) -> Failure {
-        format!(
-            "the audit log {} cannot be written: {error}",
-            self.path.display()
-        )
+    fn failed(&self, source: io::Error) -> AuditError {
+        AuditError::Write {
+            path: self.path.clone(),
+            source,
+        }
     }
 
-    /// Whether the path leads to another file now, or to none.
+    /// Whether the file was rotated: the path leads to another file now, or to none.
     fn was_moved(&self) -> bool {
-        let same = |there: Metadata, ours: Metadata| {
-            (there.dev(), there.ino()) == (ours.dev(), ours.ino())
-        };
+        let file_id = |metadata: Metadata| (metadata.dev(), metadata.ino());
+
         match (std::fs::metadata(&self.path), self.file.metadata()) {
-            (Ok(there), Ok(ours)) => !same(there, ours),
+            (Ok(at_path), Ok(open)) => file_id(at_path) != file_id(open),
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
             _ => false,
         }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::entry::{Details, Entry};
 
-const WHILE: Duration = Duration::from_secs(60);
-/// How many different ones are told apart. Beyond it each has a line of its own.
+/// How long repeats are counted before their line is written.
+const WINDOW: Duration = Duration::from_secs(60);
+/// How many different denials are tracked. Beyond that, each further one gets a line of its own.
 const KINDS_MAX: usize = 1_000;
 /// A denial with more bytes of text is not remembered either, which bounds the memory.
 const ENTRY_BYTES_MAX: usize = 4 << 10;
@@ -17,24 +18,30 @@ const ENTRY_BYTES_MAX: usize = 4 << 10;
 #[derive(Default)]
 pub struct Repeats(BTreeMap<(Option<IpAddr>, Details), Repeat>);
 
+/// The repeats of one denial in the current window.
 struct Repeat {
+    /// When the window began.
     since: Instant,
+    /// How many repeats were suppressed in it.
     count: u64,
+    /// The latest of them, whose time and address go into the line.
     last: Entry,
 }
 
 impl Repeats {
-    /// Returns what is to be written now.
+    /// Returns the entry if it is to be written now, or `None` if it was counted as a repeat.
     pub fn take(&mut self, entry: Entry, now: Instant) -> Option<Entry> {
         if !entry.is_refusal() {
             return Some(entry);
         }
+
         let key = (entry.host(), entry.what.clone());
         if let Some(repeat) = self.0.get_mut(&key) {
             repeat.count += 1;
             repeat.last = entry;
             return None;
         }
+
         if self.0.len() < KINDS_MAX && entry.size() <= ENTRY_BYTES_MAX {
             self.0.insert(
                 key,
@@ -48,27 +55,30 @@ impl Repeats {
         Some(entry)
     }
 
-    /// Lines for those whose minute is over.
+    /// Returns a summary for each denial whose window is over, and forgets those that were not repeated in it.
     pub fn due(&mut self, now: Instant) -> Vec<Entry> {
         let mut due = Vec::new();
         self.0.retain(|_, repeat| {
-            if now.saturating_duration_since(repeat.since) < WHILE {
+            if now.saturating_duration_since(repeat.since) < WINDOW {
                 return true;
             }
-            let is_going_on = repeat.count > 0;
-            if is_going_on {
+
+            let was_repeated = repeat.count > 0;
+            if was_repeated {
                 due.push(Entry {
                     repeated: repeat.count,
                     ..repeat.last.clone()
                 });
-                (repeat.since, repeat.count) = (now, 0);
+                repeat.since = now;
+                repeat.count = 0;
             }
-            is_going_on
+            was_repeated
         });
+
         due
     }
 
-    /// Lines for all that was counted.
+    /// Returns a summary for each denial with repeats, also if its window is not over, and forgets all of them.
     pub fn all(&mut self) -> Vec<Entry> {
         let repeats = std::mem::take(&mut self.0)
             .into_values()

@@ -215,7 +215,9 @@ fn a_path_that_cannot_be_written_is_named() {
         panic!("opened")
     };
     assert!(
-        wrong.starts_with("the audit log /no/such/audit.jsonl cannot be opened"),
+        wrong
+            .to_string()
+            .starts_with("the audit log /no/such/audit.jsonl cannot be opened"),
         "{wrong}"
     );
 }

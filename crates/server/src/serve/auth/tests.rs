@@ -7,6 +7,10 @@ use super::*;
 
 const RULES: &str = "[[rule]]\nwhen = { common_name = \"{ns}\" }\ngrant = [\"{ns}:worker\"]\n";
 
+fn reload(files: &mut AuthFiles) -> Result<bool, String> {
+    files.reload_changed().map_err(|error| error.to_string())
+}
+
 fn grants(files: &AuthFiles) -> String {
     let holder = Certificate {
         common_name: "billing".into(),
@@ -31,7 +35,7 @@ fn without_flags_nobody_is_known() {
         jwt_audience: Some("a".into()),
         ..AuthFlags::default()
     };
-    let wrong = AuthFiles::open(&flags).err().expect("refused");
+    let wrong = AuthFiles::open(&flags).err().expect("refused").to_string();
     assert!(
         wrong.starts_with("--jwt-audience configures JWTs"),
         "{wrong}"
@@ -50,7 +54,7 @@ fn a_wrong_file_changes_nothing() {
         admin_key_hash: Some(hashes.clone()),
         ..AuthFlags::default()
     };
-    let said = AuthFiles::open(&flags).err().expect("refused");
+    let said = AuthFiles::open(&flags).err().expect("refused").to_string();
     assert!(said.contains("rules.toml cannot be read"), "{said}");
     fs::write(&rules, RULES).expect("writes");
     fs::write(&hashes, "# none yet\n").expect("writes");
@@ -58,18 +62,18 @@ fn a_wrong_file_changes_nothing() {
         .expect("opens")
         .expect("knows somebody");
     assert_eq!(
-        (grants(&files).as_str(), files.reload_changed()),
+        (grants(&files).as_str(), reload(&mut files)),
         ("billing:worker", Ok(false))
     );
 
     fs::write(&rules, RULES.replace("worker", "boss")).expect("writes");
-    let said = files.reload_changed().expect_err("refused");
+    let said = files.reload_changed().expect_err("refused").to_string();
     assert!(
         said.contains("rules.toml, line 3: \"boss\" is not a role"),
         "{said}"
     );
     assert_eq!(
-        (grants(&files).as_str(), files.reload_changed()),
+        (grants(&files).as_str(), reload(&mut files)),
         ("billing:worker", Ok(false)),
         "it is said once"
     );
@@ -89,12 +93,12 @@ fn a_wrong_file_changes_nothing() {
     assert!(files.reload_changed().is_err() && files.login.epoch() > epoch);
     fs::write(&rules, RULES.replace("worker", "read")).expect("writes");
     assert_eq!(
-        (files.reload_changed(), grants(&files).as_str()),
+        (reload(&mut files), grants(&files).as_str()),
         (Ok(true), "billing:read")
     );
     let epoch = files.login.epoch();
     fs::remove_file(&hashes).expect("removes");
-    assert!(files.reload_changed() == Ok(true) && files.login.epoch() > epoch);
+    assert!(reload(&mut files) == Ok(true) && files.login.epoch() > epoch);
 }
 
 #[test]
@@ -108,7 +112,7 @@ fn flags_go_first_and_errors_say_where_they_are() {
         access_rules: Some(rules),
         ..AuthFlags::default()
     };
-    let said = AuthFiles::open(&flags).err().expect("refused");
+    let said = AuthFiles::open(&flags).err().expect("refused").to_string();
     assert!(
         said.contains("rules.toml, line 4: permissions_regex: \"(\" is not a regular expression"),
         "{said}"
@@ -132,7 +136,7 @@ fn flags_go_first_and_errors_say_where_they_are() {
         jwt_refresh: Some("often".into()),
         ..flags.clone()
     };
-    let said = AuthFiles::open(&wrong).err().expect("refused");
+    let said = AuthFiles::open(&wrong).err().expect("refused").to_string();
     assert_eq!(
         said,
         "--jwt-refresh often is not a duration; write it as 10m or 1h"
@@ -141,7 +145,7 @@ fn flags_go_first_and_errors_say_where_they_are() {
         jwt_key_source: vec!["login.example".into()],
         ..flags
     };
-    let said = AuthFiles::open(&wrong).err().expect("refused");
+    let said = AuthFiles::open(&wrong).err().expect("refused").to_string();
     assert!(
         said.starts_with("--jwt-key-source: \"login.example\" must begin with https://"),
         "{said}"

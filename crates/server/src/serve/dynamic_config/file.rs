@@ -5,20 +5,21 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::keys::{Scope, key_of, setting_of, takes_list};
-use super::values::truth;
+use super::values::boolean;
 use super::yaml::{self, Content, Node};
-use super::{DynamicConfig, Verdict, at_most, others};
-use crate::Failure;
+use super::{DynamicConfig, DynamicConfigError, ValueError, Verdict, at_most, others};
 use crate::serve::settings_file::{self, Mistake};
 
-/// Values and constraints of one file. Aliases could make millions of them from a few lines.
+/// The most values and constraints in one file. Aliases could make millions of them from a few lines.
 const ITEMS_MAX: usize = 50_000;
-/// Characters of a key, constraint or value, for the same reason. No name of a namespace is longer.
+/// The most characters of a key, constraint or value, for the same reason. No name of a namespace is longer.
 const TEXT_MAX: usize = 1_000;
-/// Items of a value that is a list.
+/// The most items of a value that is a list.
 const RULES_MAX: usize = 1_000;
-/// A wrong value is an error only for keys that are obeyed since this level, whose release was the first to read the file.
+/// An invalid value is an error only if its key's `since` is at most this feature level, whose release was the first to
+/// read the file. For other keys it is only reported.
 const FILE_SINCE: u32 = 3;
+/// The hint that ends the mistakes about the file's structure.
 const SHAPE: &str = "each key takes a list, as in: frontend.namespaceRPS: [{value: 500, constraints: {namespace: billing}}]";
 
 /// The values of a file, in its order.
@@ -33,9 +34,9 @@ struct Value {
     line: usize,
     key: String,
     namespace: Option<String>,
-    /// The other constraints.
+    /// The constraints other than `namespace`, as names and values.
     constraints: Vec<(String, String)>,
-    /// None for a list, a map or nothing.
+    /// The value. `None` if it is missing, too long, or a list or map that the key does not take.
     text: Option<String>,
 }
 
@@ -49,21 +50,20 @@ pub struct Report {
 }
 
 impl DynamicFile {
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    /// Reads and parses the file.
+    pub fn read(path: &Path) -> Result<Self, DynamicConfigError> {
         Self::of(path, &settings_file::read(path)?)
     }
 
-    /// From what the file at `path` holds. The error is its first mistake.
-    pub fn of(path: &Path, content: &[u8]) -> Result<Self, Failure> {
-        Self::parse(content).map_err(|mistakes| {
-            let said = mistakes
-                .first()
-                .map(|first| format!(", line {}: {}", first.line, first.what));
-            format!("{}{}", path.display(), said.unwrap_or_default())
+    /// Parses the content of the file at `path`. The error reports only the first mistake.
+    pub fn of(path: &Path, content: &[u8]) -> Result<Self, DynamicConfigError> {
+        Self::parse(content).map_err(|mistakes| DynamicConfigError::InvalidFile {
+            path: path.to_owned(),
+            mistakes,
         })
     }
 
-    /// The values, or all that is wrong.
+    /// Parses the content of a file, or returns all of its mistakes.
     pub fn parse(content: &[u8]) -> Result<Self, Vec<Mistake>> {
         let text = settings_file::text(content).map_err(|mistake| vec![mistake])?;
         let Some(root) = yaml::parse(&text).map_err(|mistake| vec![mistake])? else {
@@ -75,10 +75,11 @@ impl DynamicFile {
                 format!("this is no dynamic configuration: {SHAPE}"),
             )]);
         };
+
         let mut reader = Reader::default();
         for (key, list) in keys {
-            if let Err(wrong) = reader.key(key, list) {
-                reader.mistakes.push(wrong);
+            if let Err(invalid) = reader.key(key, list) {
+                reader.mistakes.push(invalid);
             }
             if reader.items > ITEMS_MAX {
                 return Err(vec![mistake(
@@ -87,6 +88,7 @@ impl DynamicFile {
                 )]);
             }
         }
+
         reader.file.drop_replaced();
         if reader.mistakes.is_empty() {
             Ok(reader.file)
@@ -95,17 +97,20 @@ impl DynamicFile {
         }
     }
 
-    /// Of the two names of a setting, the later one counts.
+    /// Marks values as not obeyed if a later line sets the same setting under its other name.
     fn drop_replaced(&mut self) {
-        let mut lines = BTreeMap::new();
-        for (value, verdict) in self
-            .values
-            .iter_mut()
-            .rev()
-            .filter(|(_, verdict)| !matches!(verdict, Verdict::NotObeyed(_)))
-        {
-            if let Some(later) = setting_of(&value.key)
-                .and_then(|name| lines.insert((name, value.namespace.clone()), value.line))
+        // The line of the next value for each setting and namespace.
+        let mut later_lines = BTreeMap::new();
+
+        for (value, verdict) in self.values.iter_mut().rev() {
+            if matches!(verdict, Verdict::NotObeyed(_)) {
+                continue;
+            }
+            let Some(setting) = setting_of(&value.key) else {
+                continue;
+            };
+
+            if let Some(later) = later_lines.insert((setting, value.namespace.clone()), value.line)
             {
                 *verdict =
                     Verdict::NotObeyed(format!("line {later} replaces it, under another name"));
@@ -117,35 +122,46 @@ impl DynamicFile {
         self.values.is_empty()
     }
 
-    /// The settings that follow from the file and from pairs KEY=JSON, which replace its values without constraints.
-    pub fn config(&self, defaults: &[String], pairs: &[String]) -> Result<DynamicConfig, Failure> {
-        let (mut for_all, mut own) = (defaults.to_vec(), BTreeMap::<&str, Vec<String>>::new());
+    /// Combines the file with pairs KEY=JSON. From the lowest precedence to the highest: `defaults`, the file's values
+    /// without constraints, `pairs`, and the file's values for one namespace.
+    pub fn config(
+        &self,
+        defaults: &[String],
+        pairs: &[String],
+    ) -> Result<DynamicConfig, ValueError> {
+        let mut for_all = defaults.to_vec();
+        let mut by_namespace = BTreeMap::<&str, Vec<String>>::new();
         for (value, verdict) in &self.values {
             if let (Verdict::Obeyed | Verdict::Partly(_), Some(text)) = (verdict, &value.text) {
-                let list = value
-                    .namespace
-                    .as_deref()
-                    .map_or(&mut for_all, |name| own.entry(name).or_default());
+                let list = match &value.namespace {
+                    Some(name) => by_namespace.entry(name).or_default(),
+                    None => &mut for_all,
+                };
                 list.push(format!("{}={text}", value.key));
             }
         }
         for_all.extend_from_slice(pairs);
+
         let mut config = DynamicConfig::parse(&for_all)?;
-        // The report tells those of the file.
+        // The file's capped values are listed in its report instead.
         config.capped = DynamicConfig::parse(pairs)?.capped;
-        for (name, own) in own {
-            let own = DynamicConfig::parse(&[for_all.as_slice(), &own].concat())?;
+
+        for (name, overrides) in by_namespace {
+            let of_namespace = DynamicConfig::parse(&[for_all.as_slice(), &overrides].concat())?;
             config
                 .namespaces
-                .insert(name.to_owned(), own.of_namespace());
-            if own.limits != config.limits {
-                config.namespace_limits.insert(name.to_owned(), own.limits);
+                .insert(name.to_owned(), of_namespace.of_namespace());
+            if of_namespace.limits != config.limits {
+                config
+                    .namespace_limits
+                    .insert(name.to_owned(), of_namespace.limits);
             }
         }
+
         Ok(config)
     }
 
-    /// What becomes of each value beside these pairs KEY=JSON.
+    /// Reports whether each value takes effect, given the pairs KEY=JSON that override the file.
     pub fn report(&self, pairs: &[String]) -> Report {
         let mut report = Report::default();
         for (value, verdict) in &self.values {
@@ -156,6 +172,7 @@ impl DynamicFile {
             let is_replaced = value.namespace.is_none()
                 && key_of(&value.key).is_some()
                 && pairs.iter().any(is_same);
+
             let shown = value.shown();
             match verdict {
                 Verdict::Obeyed | Verdict::Partly(_) if is_replaced => {
@@ -169,6 +186,7 @@ impl DynamicFile {
                 Verdict::Meaningless => report.meaningless.push(shown),
             }
         }
+
         report
     }
 }
@@ -188,7 +206,7 @@ impl Report {
             .concat()
     }
 
-    /// One line for each section, since the log drops lines that come from the same place too often.
+    /// Logs one line for each section, since the log drops lines that come from the same place too often.
     pub fn log(&self, path: &Path) {
         let name = path.display();
         if !self.obeyed.is_empty() {
@@ -215,21 +233,25 @@ impl Report {
     }
 }
 
+/// Collects the values and the mistakes of a file, key by key.
 #[derive(Default)]
 struct Reader {
     file: DynamicFile,
     mistakes: Vec<Mistake>,
     /// The line of each key, in lower case.
     keys: BTreeMap<String, usize>,
+    /// How many values and constraints were read, which `ITEMS_MAX` bounds.
     items: usize,
 }
 
 impl Reader {
+    /// Reads the list of one key. Invalid values are added to `mistakes`; a malformed list ends with an error.
     fn key(&mut self, name: &Node, list: &Node) -> Result<(), Mistake> {
         let key =
             short_text(name).ok_or_else(|| mistake(name, format!("this is no key: {SHAPE}")))?;
         let shown = key.escape_debug();
-        // Pasted from a page, and a key that looks right would have no meaning.
+
+        // An invisible character from a web page would make a key that looks right have no effect.
         if let Some(c) = key.chars().find(|c| !c.is_ascii_graphic()) {
             return Err(mistake(
                 name,
@@ -239,12 +261,14 @@ impl Reader {
                 ),
             ));
         }
+
         if let Some(first) = self.keys.insert(key.to_ascii_lowercase(), name.line) {
             return Err(mistake(
                 name,
                 format!("{shown} is in line {first} already; put all its values into one list"),
             ));
         }
+
         let items = match &*list.content {
             Content::List(items) => items.as_slice(),
             Content::Null => &[],
@@ -255,25 +279,24 @@ impl Reader {
                 ));
             }
         };
+
         // The line of the value that counts for all namespaces, or for one.
-        let mut firsts = BTreeMap::new();
+        let mut first_lines = BTreeMap::new();
         for item in items {
             if self.items > ITEMS_MAX {
                 break;
             }
+
             let value = self.value(key, item)?;
-            let verdict = value.judge(&mut firsts).map_err(|what| Mistake {
-                line: value.line,
-                what,
-            });
-            match verdict {
+            match value.judge(&mut first_lines) {
                 Ok(verdict) => self.file.values.push((value, verdict)),
-                Err(wrong) => self.mistakes.push(wrong),
+                Err(invalid) => self.mistakes.push(invalid),
             }
         }
         Ok(())
     }
 
+    /// Reads one item of a key's list: a map with `value`, and perhaps `constraints`.
     fn value(&mut self, key: &str, item: &Node) -> Result<Value, Mistake> {
         let shown = key.escape_debug();
         let Content::Map(fields) = &*item.content else {
@@ -283,6 +306,7 @@ impl Reader {
             ));
         };
         self.items += fields.len().max(1);
+
         let mut value = Value {
             line: item.line,
             key: key.into(),
@@ -290,16 +314,18 @@ impl Reader {
             constraints: Vec::new(),
             text: None,
         };
+
         let mut seen = Vec::new();
         for (name, field) in fields {
-            let called = short_text(name).unwrap_or_default();
-            if seen.contains(&called) {
+            let field_name = short_text(name).unwrap_or_default();
+            if seen.contains(&field_name) {
                 return Err(mistake(
                     name,
-                    format!("an item of {shown} has {called} twice; begin each item with -"),
+                    format!("an item of {shown} has {field_name} twice; begin each item with -"),
                 ));
             }
-            match (called, &*field.content) {
+
+            match (field_name, &*field.content) {
                 ("value", Content::List(rules)) if takes_list(key) => {
                     self.items += rules.len();
                     value.text = list_as_json(rules);
@@ -308,9 +334,9 @@ impl Reader {
                 ("constraints", Content::Null) => {}
                 ("constraints", Content::Map(constraints)) => {
                     self.items += constraints.len();
-                    constraints
-                        .iter()
-                        .try_for_each(|(name, wanted)| value.constrain(name, wanted))?;
+                    for (name, required) in constraints {
+                        value.constrain(name, required)?;
+                    }
                 }
                 ("constraints", _) => {
                     return Err(mistake(
@@ -318,37 +344,39 @@ impl Reader {
                         format!("the constraints of {shown} are no map: {SHAPE}"),
                     ));
                 }
-                // Temporal passes over it, and so a misplaced constraint makes the value count for everybody.
-                _ if is_constraint(called) => {
+                // Temporal ignores unknown fields, so a misplaced constraint would make the value count for all namespaces.
+                _ if is_constraint(field_name) => {
                     let what = format!(
                         "{shown} takes value and constraints, not {}; check spelling and indentation",
-                        called.escape_debug()
+                        field_name.escape_debug()
                     );
                     if key_of(key).is_some_and(|key| key.since <= FILE_SINCE) {
                         return Err(mistake(name, what));
                     }
                     value
                         .constraints
-                        .push((called.into(), "(outside of constraints)".into()));
+                        .push((field_name.into(), "(outside of constraints)".into()));
                 }
                 _ => continue,
             }
-            seen.push(called);
+            seen.push(field_name);
         }
         Ok(value)
     }
 }
 
 impl Value {
-    fn constrain(&mut self, name: &Node, wanted: &Node) -> Result<(), Mistake> {
-        let (Some(called), Some(text)) = (short_text(name), short_text(wanted)) else {
+    /// Adds a constraint. An empty namespace is the same as none.
+    fn constrain(&mut self, name: &Node, required: &Node) -> Result<(), Mistake> {
+        let (Some(constraint), Some(text)) = (short_text(name), short_text(required)) else {
             return Err(mistake(
                 name,
                 "a constraint takes one value, as in: namespace: billing".into(),
             ));
         };
-        if !called.eq_ignore_ascii_case("namespace") {
-            self.constraints.push((called.into(), text.into()));
+
+        if !constraint.eq_ignore_ascii_case("namespace") {
+            self.constraints.push((constraint.into(), text.into()));
         } else if self.namespace.is_some() {
             return Err(mistake(
                 name,
@@ -366,11 +394,14 @@ impl Value {
         Ok(())
     }
 
-    /// An error is a value that would be obeyed, and is wrong.
-    fn judge(&self, firsts: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Failure> {
+    /// Decides whether the value takes effect. It is a mistake if it would, but is invalid.
+    ///
+    /// `first_lines` has the line of the key's first value for each namespace so far, and is updated.
+    fn judge(&self, first_lines: &mut BTreeMap<Option<String>, usize>) -> Result<Verdict, Mistake> {
         let Some(known) = key_of(&self.key) else {
             return Ok(others::judge(&self.key, self.text.as_deref()));
         };
+
         match (self.constraints.first(), &self.namespace, known.scope) {
             (Some((name, _)), ..) => {
                 return Ok(Verdict::NotObeyed(format!(
@@ -385,36 +416,51 @@ impl Value {
             }
             (None, ..) => {}
         }
-        if let Some(first) = firsts.get(&self.namespace) {
+
+        if let Some(first) = first_lines.get(&self.namespace) {
             return Ok(Verdict::NotObeyed(format!(
                 "line {first} has the same constraints, and the first value counts"
             )));
         }
-        firsts.insert(self.namespace.clone(), self.line);
-        match self
-            .judge_text(known.name)
-            .map_err(|wrong| printable(&wrong))
-        {
-            Err(wrong) if known.since > FILE_SINCE => Ok(Verdict::NotObeyed(wrong)),
-            verdict => verdict,
-        }
+        first_lines.insert(self.namespace.clone(), self.line);
+
+        self.judge_text(known.name).or_else(|error| {
+            let what = printable(&error.to_string());
+            if known.since > FILE_SINCE {
+                Ok(Verdict::NotObeyed(what))
+            } else {
+                Err(Mistake {
+                    line: self.line,
+                    what,
+                })
+            }
+        })
     }
 
-    fn judge_text(&self, key: &str) -> Result<Verdict, Failure> {
+    /// Validates the text as a value of `key`, by parsing it as the flag would.
+    fn judge_text(&self, key: &'static str) -> Result<Verdict, ValueError> {
         let text = self.text.as_ref().ok_or_else(|| {
             if takes_list(key) {
-                format!("{key} needs a list of at most {RULES_MAX} plain items")
+                ValueError::NeedsList {
+                    key,
+                    items_max: RULES_MAX,
+                }
             } else {
-                format!("{key} needs a single value")
+                ValueError::NeedsScalar { key }
             }
         })?;
+
         let mut config = DynamicConfig::parse(&[format!("{key}={text}")])?;
-        config.invalid.pop().map_or(Ok(()), Err)?;
+        if let Some(error) = config.invalid.pop() {
+            return Err(error);
+        }
+
         if key == "frontend.namespaceRPS" && config.namespace_rps == 0 {
             return Ok(Verdict::Partly(
                 "0 means no limit here, where Temporal refuses every call".into(),
             ));
         }
+
         Ok(config
             .capped
             .first()
@@ -423,25 +469,27 @@ impl Value {
             }))
     }
 
-    /// As `line 3: frontend.namespaceRPS = 5 for namespace billing`.
+    /// Formats the value for a report, as `line 3: frontend.namespaceRPS = 5 for namespace billing`.
     fn shown(&self) -> String {
         let mut shown = format!("line {}: {}", self.line, self.key);
         if let Some(text) = &self.text {
             let _ = write!(shown, " = {text}");
         }
+
         let namespace = self.namespace.iter().map(|name| ("namespace", name));
         let constraints = namespace.chain(
             self.constraints
                 .iter()
-                .map(|(name, wanted)| (name.as_str(), wanted)),
+                .map(|(name, required)| (name.as_str(), required)),
         );
-        for (index, (name, wanted)) in constraints.enumerate() {
+        for (index, (name, required)) in constraints.enumerate() {
             let _ = write!(
                 shown,
-                "{} {name} {wanted}",
+                "{} {name} {required}",
                 if index == 0 { " for" } else { "," }
             );
         }
+
         printable(&shown)
     }
 }
@@ -453,35 +501,42 @@ fn is_constraint(field: &str) -> bool {
         .any(|known| others::is_typo(field, known))
 }
 
-/// A list of texts or flat maps, as `--dynamic-config-value` takes it.
+/// Converts a list of scalars or of address rules to the JSON that `--dynamic-config-value` takes. `None` if the list is
+/// too long, or has other items.
 fn list_as_json(items: &[Node]) -> Option<String> {
-    let field = |(name, value): &(Node, Node)| {
-        let (name, text) = (short_text(name)?, short_text(value)?);
-        let as_truth = truth(name, text)
-            .ok()
-            .filter(|_| name.eq_ignore_ascii_case("AllowInsecure"));
-        let name = ["Pattern", "AllowInsecure"]
-            .into_iter()
-            .find(|known| known.eq_ignore_ascii_case(name))
-            .unwrap_or(name);
-        Some((
-            name.to_owned(),
-            as_truth.map_or_else(|| text.into(), serde_json::Value::from),
-        ))
-    };
-    let item = |item: &Node| match &*item.content {
+    if items.len() > RULES_MAX {
+        return None;
+    }
+
+    let item_as_json = |item: &Node| match &*item.content {
         Content::Map(fields) if fields.len() <= 2 => fields
             .iter()
-            .map(field)
+            .map(|(name, value)| rule_field_as_json(name, value))
             .collect::<Option<serde_json::Map<_, _>>>()
             .map(serde_json::Value::from),
         _ => short_text(item).map(serde_json::Value::from),
     };
-    let items: Vec<_> =
-        (items.len() <= RULES_MAX).then(|| items.iter().map(item).collect::<Option<_>>())??;
+    let items: Vec<_> = items.iter().map(item_as_json).collect::<Option<_>>()?;
     serde_json::to_string(&items).ok()
 }
 
+/// Converts a field of an address rule. Known names get their proper case, and `AllowInsecure` becomes a boolean.
+fn rule_field_as_json(name: &Node, value: &Node) -> Option<(String, serde_json::Value)> {
+    let name = short_text(name)?;
+    let text = short_text(value)?;
+
+    let name = ["Pattern", "AllowInsecure"]
+        .into_iter()
+        .find(|known| known.eq_ignore_ascii_case(name))
+        .unwrap_or(name);
+    let value = match boolean(name, text) {
+        Ok(is_allowed) if name == "AllowInsecure" => is_allowed.into(),
+        _ => text.into(),
+    };
+    Some((name.to_owned(), value))
+}
+
+/// The text of a scalar with at most `TEXT_MAX` characters. The check of its bytes spares counting a huge one.
 fn short_text(node: &Node) -> Option<&str> {
     node.text()
         .filter(|text| text.len() <= 4 * TEXT_MAX && text.chars().count() <= TEXT_MAX)
@@ -494,7 +549,7 @@ fn mistake(node: &Node, what: String) -> Mistake {
     }
 }
 
-/// YAML's escapes let a text hold control characters.
+/// Escapes control characters, which YAML's own escapes let a text hold.
 fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {

@@ -7,19 +7,20 @@ use mainstay_base::limits::{
 };
 use mainstay_nexus::Settings as Nexus;
 
-use super::DynamicConfig;
-use super::values::{blob_size, bytes, count, duration, nanos, parsed, texts, truth};
-use crate::Failure;
+use super::values::{blob_size, boolean, bytes, count, duration, nanos, parsed, texts};
+use super::{DynamicConfig, ValueError};
 
-type Setter = fn(&mut DynamicConfig, &str, &str) -> Result<(), Failure>;
+/// Parses a value and stores it. Its arguments are the configuration, the key as it was written, and the value.
+type Setter = fn(&mut DynamicConfig, &str, &str) -> Result<(), ValueError>;
 
-/// For whom a key can have a value of its own.
+/// Whether a key has one value for the server, or can have one for each namespace.
 #[derive(Clone, Copy)]
 pub enum Scope {
     Server,
     Namespace,
 }
 
+/// A key of the dynamic configuration that is obeyed.
 pub struct Key {
     pub name: &'static str,
     pub scope: Scope,
@@ -45,7 +46,7 @@ pub const KEYS: &[Key] = &[
         Namespace,
         2,
         |config, key, value| {
-            config.workflow_pause = truth(key, value)?;
+            config.workflow_pause = boolean(key, value)?;
             Ok(())
         },
     ),
@@ -59,7 +60,7 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    // The same, and it comes first unless it is 0, as in Temporal.
+    // The same limit. It takes precedence unless it is 0, as in Temporal.
     key(
         "frontend.globalNamespaceRPS",
         Namespace,
@@ -80,12 +81,15 @@ pub const KEYS: &[Key] = &[
         Server,
         4,
         |config, key, value| {
-            let least = duration(key, value)?;
+            let minimum = duration(key, value)?;
             // Earlier releases ignored the key, and what they accepted stays accepted.
-            if least.as_secs() > 3_600 {
-                return Err(format!("{key} must be at most 1h, got {value}"));
+            if minimum.as_secs() > 3_600 {
+                return Err(ValueError::AboveOneHour {
+                    key: key.to_owned(),
+                    value: value.to_owned(),
+                });
             }
-            config.retention_min = Some(least);
+            config.retention_min = Some(minimum);
             Ok(())
         },
     ),
@@ -147,13 +151,13 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    // Whether workers register versions and people route workflows to them.
+    // Whether workers register versions and operators route workflows to them.
     key(
         "system.enableDeploymentVersions",
         Server,
         2,
         |config, key, value| {
-            config.deployments.enabled = truth(key, value)?;
+            config.deployments.enabled = boolean(key, value)?;
             Ok(())
         },
     ),
@@ -177,7 +181,8 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    // Worker deployments of a namespace, versions of a deployment, task queues of a version, versions of a task queue.
+    // The next four limit the worker deployments of a namespace, the versions of a deployment, the task queues of a
+    // version, and the versions of a task queue.
     key(
         "matching.maxDeployments",
         Server,
@@ -214,7 +219,7 @@ pub const KEYS: &[Key] = &[
             Ok(())
         },
     ),
-    // When a version that gets no more workflows is looked at first, and how often after that.
+    // When the drainage of a version that gets no more workflows is first checked, and how often after that.
     key(
         "matching.wv.VersionDrainageStatusVisibilityGracePeriod",
         Server,
@@ -253,7 +258,11 @@ pub const KEYS: &[Key] = &[
             } else {
                 Nexus::check_template(&template)
                     .map(|()| template)
-                    .map_err(|why| format!("{key} is {value}, but {why}"))?
+                    .map_err(|reason| ValueError::InvalidTemplate {
+                        key: key.to_owned(),
+                        value: value.to_owned(),
+                        reason,
+                    })?
             };
             Ok(())
         },
@@ -263,7 +272,7 @@ pub const KEYS: &[Key] = &[
         Server,
         3,
         |config, key, value| {
-            config.nexus.uses_system_callback = truth(key, value)?;
+            config.nexus.uses_system_callback = boolean(key, value)?;
             Ok(())
         },
     ),
@@ -274,9 +283,9 @@ pub const KEYS: &[Key] = &[
         3,
         |config, key, value| {
             let count = count(key, value)?;
-            config.capped.extend(
-                (count as usize > PENDING_MAX).then(|| (key.to_owned(), PENDING_MAX as i64)),
-            );
+            if count as usize > PENDING_MAX {
+                config.capped.push((key.to_owned(), PENDING_MAX as i64));
+            }
             config.nexus.operations_max = count.min(PENDING_MAX as u32);
             Ok(())
         },
@@ -286,7 +295,7 @@ pub const KEYS: &[Key] = &[
         Server,
         3,
         |config, key, value| {
-            config.nexus.has_standalone = truth(key, value)?;
+            config.nexus.has_standalone = boolean(key, value)?;
             Ok(())
         },
     ),
@@ -295,7 +304,7 @@ pub const KEYS: &[Key] = &[
         Server,
         3,
         |config, key, value| {
-            config.nexus.has_system_endpoint = truth(key, value)?;
+            config.nexus.has_system_endpoint = boolean(key, value)?;
             Ok(())
         },
     ),
@@ -303,49 +312,51 @@ pub const KEYS: &[Key] = &[
         "activity.enableStandalone",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.standalone_activities = on),
+        |config, key, value| {
+            boolean(key, value).map(|on| config.switches.standalone_activities = on)
+        },
     ),
     key(
         "activity.enableCallbacks",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.activity_callbacks = on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.activity_callbacks = on),
     ),
     key(
         "history.enableUpdateCallbacks",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.update_callbacks = on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.update_callbacks = on),
     ),
     key(
         "frontend.workflowRulesAPIsEnabled",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.workflow_rules = on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.workflow_rules = on),
     ),
     key(TIME_SKIPPING, Namespace, 3, |config, key, value| {
-        truth(key, value).map(|on| config.switches.time_skipping = on)
+        boolean(key, value).map(|on| config.switches.time_skipping = on)
     }),
-    // Temporal needs both of these. Here either does it.
+    // Temporal needs both of the next two keys for worker commands. Here either one sets the switch.
     key(
         "system.enableCancelActivityWorkerCommand",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.worker_commands = on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.worker_commands = on),
     ),
     key(
         "frontend.WorkerCommandsEnabled",
         Namespace,
         3,
-        |config, key, value| truth(key, value).map(|on| config.switches.worker_commands = on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.worker_commands = on),
     ),
-    // Pages are for completions that no message holds, so the limit on their size rises unless it is set.
+    // Pagination is for completions that do not fit into one message, so it raises the limit on their size unless that is set.
     key(
         "history.enableWorkflowTaskCompletionPagination",
         Namespace,
         3,
         |config, key, value| {
-            config.switches.completion_pages = truth(key, value)?;
+            config.switches.completion_pages = boolean(key, value)?;
             if config.switches.completion_pages && config.limits.transaction_size == 0 {
                 config.limits.transaction_size = TRANSACTION_SIZE_CEILING as u64;
             }
@@ -370,26 +381,28 @@ pub const KEYS: &[Key] = &[
         "frontend.enableSchedules",
         Namespace,
         4,
-        |config, key, value| truth(key, value).map(|on| config.switches.disabled.schedules = !on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.disabled.schedules = !on),
     ),
     key(
         "frontend.enableBatcher",
         Namespace,
         4,
-        |config, key, value| truth(key, value).map(|on| config.switches.disabled.batch_jobs = !on),
+        |config, key, value| {
+            boolean(key, value).map(|on| config.switches.disabled.batch_jobs = !on)
+        },
     ),
     key(
         "frontend.enableUpdateWorkflowExecution",
         Namespace,
         4,
-        |config, key, value| truth(key, value).map(|on| config.switches.disabled.updates = !on),
+        |config, key, value| boolean(key, value).map(|on| config.switches.disabled.updates = !on),
     ),
     key(
         "system.enableEagerWorkflowStart",
         Namespace,
         4,
         |config, key, value| {
-            truth(key, value).map(|on| config.switches.disabled.eager_starts = !on)
+            boolean(key, value).map(|on| config.switches.disabled.eager_starts = !on)
         },
     ),
     key(
@@ -397,21 +410,21 @@ pub const KEYS: &[Key] = &[
         Namespace,
         4,
         |config, key, value| {
-            truth(key, value).map(|on| config.switches.disabled.eager_activities = !on)
+            boolean(key, value).map(|on| config.switches.disabled.eager_activities = !on)
         },
     ),
     key(
         "system.disallowQuery",
         Namespace,
         4,
-        |config, key, value| truth(key, value).map(|off| config.switches.disabled.queries = off),
+        |config, key, value| boolean(key, value).map(|off| config.switches.disabled.queries = off),
     ),
     key(
         "history.enableCHASMSignalBacklinks",
         Namespace,
         4,
         |config, key, value| {
-            truth(key, value).map(|on| config.limits.signal_backlinks_size = u32::from(on) << 20)
+            boolean(key, value).map(|on| config.limits.signal_backlinks_size = u32::from(on) << 20)
         },
     ),
     key(
@@ -532,7 +545,7 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// Settings with two names.
+/// Settings with two names, as pairs of an alias and the canonical name.
 const ALIASES: [(&str, &str); 5] = [
     (
         "component.callbacks.allowedAddresses",
@@ -556,13 +569,13 @@ const ALIASES: [(&str, &str); 5] = [
     ),
 ];
 
-/// Any case will do, as in Temporal.
+/// Looks up a key, ignoring case as Temporal does.
 pub fn key_of(written: &str) -> Option<&'static Key> {
     KEYS.iter()
         .find(|key| written.eq_ignore_ascii_case(key.name))
 }
 
-/// The same for both names of a setting.
+/// The canonical name of a key, which is the same for both names of a setting.
 pub fn setting_of(written: &str) -> Option<&'static str> {
     let name = key_of(written)?.name;
     Some(
@@ -573,7 +586,8 @@ pub fn setting_of(written: &str) -> Option<&'static str> {
     )
 }
 
-fn by_other_name(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), Failure> {
+/// The setter of an alias: it calls that of the canonical name.
+fn by_other_name(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), ValueError> {
     setting_of(key)
         .and_then(key_of)
         .map_or(Ok(()), |other| (other.set)(config, key, value))
@@ -588,9 +602,11 @@ pub fn takes_list(key: &str) -> bool {
     })
 }
 
-fn allowed_addresses(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), Failure> {
-    let form = r#"[{"Pattern": "*.example.com:7243", "AllowInsecure": false}]"#;
-    config.nexus.allowed_addresses = serde_json::from_str(value)
-        .map_err(|error| format!("{key} must be a list such as {form}: {error}"))?;
+fn allowed_addresses(config: &mut DynamicConfig, key: &str, value: &str) -> Result<(), ValueError> {
+    config.nexus.allowed_addresses =
+        serde_json::from_str(value).map_err(|error| ValueError::InvalidAddressRules {
+            key: key.to_owned(),
+            reason: error.to_string(),
+        })?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Keys of Temporal's dynamic configuration that cannot be set here. Only those that are known to be harmless are called so.
+//! Keys of Temporal's dynamic configuration that cannot be set here, and what to tell an operator who sets one.
 
 use mainstay_base::limits::{
     HISTORY_COUNT_MAX, ID_LENGTH_MAX, MEMO_SIZE_MAX, PENDING_MAX, SIGNALS_MAX,
@@ -6,7 +6,7 @@ use mainstay_base::limits::{
 };
 use mainstay_base::wildcard;
 
-use super::values::{size, truth};
+use super::values::{boolean, size};
 use super::{KEYS, Verdict};
 
 /// Limits that are constants here.
@@ -26,14 +26,18 @@ const FIXED: [(&str, u64); 10] = [
     ("history.maxTotalUpdates", UPDATES_MAX as u64),
 ];
 
-/// Edits within which an unknown name is taken for a typo of a known one.
+/// The edit distance up to which an unknown name is taken for a typo of a known one.
 const TYPO_EDITS: usize = 2;
 
+/// All keys that Temporal defines.
 fn temporal_keys() -> impl Iterator<Item = &'static str> {
     include_str!("temporal-keys.txt").lines().skip(1)
 }
 
-/// The kind of the decision for a key, and its text.
+/// Looks up a key in `decisions.txt`, and returns the kind and the text of its decision.
+///
+/// Each section of that file has a heading `KIND: TEXT` and then patterns of keys. Wildcards match only keys that
+/// Temporal defines, so that a misspelt key is not called harmless.
 fn decision(key: &str) -> Option<(&'static str, &'static str)> {
     let listed = temporal_keys().find(|known| key.eq_ignore_ascii_case(known));
     let is_meant = |pattern: &str| {
@@ -41,22 +45,23 @@ fn decision(key: &str) -> Option<(&'static str, &'static str)> {
             wildcard::matches(pattern, name)
         })
     };
+
     let mut sections = include_str!("decisions.txt")
         .split("\n\n")
         .filter_map(|section| section.split_once('\n'));
-    sections
-        .find(|(_, patterns)| patterns.split_whitespace().any(is_meant))?
-        .0
-        .split_once(": ")
+    let (heading, _) = sections.find(|(_, patterns)| patterns.split_whitespace().any(is_meant))?;
+    heading.split_once(": ")
 }
 
+/// Whether `written` is `known` or a typo of it, ignoring case.
 pub(super) fn is_typo(written: &str, known: &str) -> bool {
     known.len().abs_diff(written.len()) <= TYPO_EDITS
         && strsim::osa_distance(&known.to_ascii_lowercase(), &written.to_ascii_lowercase())
             <= TYPO_EDITS
 }
 
-/// `value`: none for a list or a map.
+/// Judges the value of a key that cannot be set. It counts as obeyed if it equals what is fixed here. `value` is `None`
+/// for a list or a map.
 pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
     if let Some((_, fixed)) = FIXED
         .iter()
@@ -68,10 +73,11 @@ pub(super) fn judge(key: &str, value: Option<&str>) -> Verdict {
             Verdict::NotObeyed(format!("this limit is fixed at {fixed}"))
         };
     }
+
     Verdict::NotObeyed(match decision(key) {
         Some(("harmless", _)) => return Verdict::Meaningless,
         Some(("fixed", fixed))
-            if value.map(|value| truth(key, value)) == Some(truth(key, fixed)) =>
+            if value.map(|value| boolean(key, value)) == Some(boolean(key, fixed)) =>
         {
             return Verdict::Obeyed;
         }

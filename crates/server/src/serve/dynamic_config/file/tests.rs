@@ -27,8 +27,10 @@ fn file(text: &str) -> DynamicFile {
     DynamicFile::parse(text.as_bytes()).expect("is fine")
 }
 
-fn wrong(text: &str) -> Failure {
-    DynamicFile::of(Path::new("F"), text.as_bytes()).expect_err(text)
+fn wrong(text: &str) -> String {
+    DynamicFile::of(Path::new("F"), text.as_bytes())
+        .expect_err(text)
+        .to_string()
 }
 
 #[test]
