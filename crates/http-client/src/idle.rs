@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+/// The most origins that have idle connections at a time.
 pub(crate) const ORIGINS: usize = 8;
 /// From the start of a call until its connection is closed: longer than a call and two idle timeouts.
 const CLOSED_AFTER: Duration = Duration::from_secs(20);
 
-/// With the start of the last call to each.
+/// The origins that may have idle connections, each with the start of the last call to it.
 #[derive(Debug, Default)]
 pub(crate) struct KeptOrigins(Mutex<BTreeMap<String, Instant>>);
 
@@ -19,13 +20,14 @@ impl KeptOrigins {
         reason = "real sockets close by the real clock"
     )]
     pub(crate) fn admit(&self, origin: &str) -> bool {
-        let (mut kept, now) = (
-            self.0.lock().unwrap_or_else(PoisonError::into_inner),
-            Instant::now(),
-        );
-        kept.retain(|_, last| now - *last < CLOSED_AFTER);
-        let is_kept = kept.len() < ORIGINS || kept.contains_key(origin);
-        kept.extend(is_kept.then(|| (origin.to_owned(), now)));
-        is_kept
+        let mut origins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        origins.retain(|_, last_call| now - *last_call < CLOSED_AFTER);
+
+        let is_admitted = origins.len() < ORIGINS || origins.contains_key(origin);
+        if is_admitted {
+            origins.insert(origin.to_owned(), now);
+        }
+        is_admitted
     }
 }

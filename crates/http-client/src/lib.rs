@@ -46,20 +46,23 @@ pub struct Options {
 #[derive(Debug, Default)]
 pub struct Client {
     options: Options,
+    /// The CAs from `Options::ca_file`.
     own_roots: Option<RootCertStore>,
-    /// Made at the first request, since reading the system's CAs would slow down every start.
-    /// Without the certificate, and with it.
+    /// The pools of requests without the client certificate, and of those with it. Each is made at its first request,
+    /// since reading the system's CAs would slow down every start.
     pools: [OnceLock<Result<Pools, String>>; 2],
     certificate: Option<Arc<ClientPair>>,
     kept: idle::KeptOrigins,
+    /// The value of `NO_PROXY`.
     no_proxy: String,
 }
 
+/// The connection pools for one TLS configuration.
 #[derive(Debug)]
 struct Pools {
     /// Uses the proxy that the environment names, if any.
     remote: reqwest::Client,
-    /// For loopback, which is another machine to a proxy.
+    /// Connects directly: for loopback, which a proxy would take for its own, and for what is exempt from the proxy.
     local: reqwest::Client,
     /// The same two without idle connections.
     remote_once: reqwest::Client,
@@ -67,13 +70,15 @@ struct Pools {
 }
 
 impl Client {
+    /// Reads each file once, so that a mistake shows before the first request.
+    ///
     /// # Errors
     /// If a file cannot be used; the text names it.
     pub fn new(options: Options) -> Result<Self, String> {
-        options
-            .token_files
-            .values()
-            .try_for_each(|path| tokens::read(path).map(drop))?;
+        for path in options.token_files.values() {
+            tokens::read(path)?;
+        }
+
         let own_roots = options
             .ca_file
             .as_deref()
@@ -83,6 +88,7 @@ impl Client {
         let no_proxy = std::env::var("NO_PROXY")
             .or_else(|_| std::env::var("no_proxy"))
             .unwrap_or_default();
+
         Ok(Self {
             options,
             own_roots,
@@ -92,7 +98,7 @@ impl Client {
         })
     }
 
-    /// A client for a neighbour of this process: no proxy, no credentials, and a new connection for each request.
+    /// A client for a service beside this process: no proxy, no credentials, and a new connection for each request.
     #[must_use]
     pub fn direct() -> Self {
         Self {
@@ -104,7 +110,8 @@ impl Client {
         }
     }
 
-    fn pools(
+    /// Builds the pools. `idle_connections` is divided evenly among the origins that may keep some.
+    fn build_pools(
         &self,
         idle_connections: usize,
         certificate: Option<&Arc<ClientPair>>,
@@ -115,6 +122,7 @@ impl Client {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             roots
         });
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -125,6 +133,7 @@ impl Client {
             Some(pair) => tls.with_client_cert_resolver(pair.clone()),
             None => tls.with_no_client_auth(),
         };
+
         let idle_max = idle_connections / idle::ORIGINS;
         let builder = |idle_max| {
             let builder = reqwest::Client::builder()
@@ -137,6 +146,7 @@ impl Client {
                 .user_agent(USER_AGENT)
                 .tls_backend_preconfigured(tls.clone())
         };
+
         let [remote, remote_once] =
             [idle_max, 0].map(|idle_max| builder(idle_max).build().map_err(causes));
         let [local, local_once] =
@@ -149,6 +159,28 @@ impl Client {
         })
     }
 
+    /// Picks the pool for a request: with or without the proxy, and with or without keeping the connection open.
+    fn choose_pool<'a>(
+        &self,
+        pools: &'a Pools,
+        origin: &str,
+        is_loopback: bool,
+        has_certificate: bool,
+    ) -> &'a reqwest::Client {
+        let is_direct =
+            self.options.ignores_proxy || is_loopback || no_proxy::covers(&self.no_proxy, origin);
+        // Connections with the certificate are pooled apart, so they count as another origin.
+        let may_stay_open = self.kept.admit(&format!("{origin} {has_certificate}"));
+
+        match (is_direct, may_stay_open) {
+            (true, true) => &pools.local,
+            (true, false) => &pools.local_once,
+            (false, true) => &pools.remote,
+            (false, false) => &pools.remote_once,
+        }
+    }
+
+    /// Sends a request with the credentials that its extensions ask for, and reads the whole response.
     async fn exchange(
         &self,
         mut request: Request<Bytes>,
@@ -158,6 +190,7 @@ impl Client {
         let origin = Origin::of(&request.uri().to_string());
         let purpose = request.extensions().get::<WithCredentials>().copied();
         let certificate = purpose.and(self.certificate.as_ref());
+
         if let Some(path) = origin
             .clone()
             .zip(purpose)
@@ -168,67 +201,77 @@ impl Client {
                 tokens::read(path).map_err(HttpError::Transport)?,
             );
         }
+
         let shares = request.extensions_mut().remove::<CallShares>();
         let idle_connections = shares.as_ref().map_or(0, |shares| shares.idle_connections);
         let pools = self.pools[usize::from(certificate.is_some())]
-            .get_or_init(|| self.pools(idle_connections, certificate))
+            .get_or_init(|| self.build_pools(idle_connections, certificate))
             .as_ref()
             .map_err(|why| HttpError::Transport(why.clone()))?;
-        let is_direct = self.options.ignores_proxy
-            || origin.as_ref().is_some_and(|origin| origin.is_loopback());
+
+        let is_loopback = origin.as_ref().is_some_and(|origin| origin.is_loopback());
         let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
-        let is_direct = is_direct || no_proxy::covers(&self.no_proxy, &origin);
-        let pool = match (
-            is_direct,
-            self.kept
-                .admit(&format!("{origin} {}", certificate.is_some())),
-        ) {
-            (true, true) => &pools.local,
-            (true, false) => &pools.local_once,
-            (false, true) => &pools.remote,
-            (false, false) => &pools.remote_once,
-        };
-        let mut response = pool
+        let pool = self.choose_pool(pools, &origin, is_loopback, certificate.is_some());
+
+        let response = pool
             .execute(request.try_into().map_err(failed)?)
             .await
             .map_err(failed)?;
-        let expected = response.content_length().map_or(body_size_max, |declared| {
-            declared.min(body_size_max as u64) as usize
-        });
-        let (mut content, mut reservation) = (Vec::new(), None);
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
-            if content.len() + chunk.len() > body_size_max {
-                return Err(HttpError::TooLarge);
-            }
-            content.extend_from_slice(&chunk);
-            if let Some(shares) = shares
-                .as_ref()
-                .filter(|_| reservation.is_none() && Quota::counts(content.len()))
-            {
-                reservation = Some(shares.responses.reserve(&origin, expected).await);
-            }
-        }
-        let is_gzip = response
-            .headers()
-            .get(CONTENT_ENCODING)
-            .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
-        // Go asks for it, so some servers have never sent anything else.
-        if is_gzip && !content.is_empty() {
-            if let Some(shares) = &shares {
-                drop(reservation.take());
-                reservation = Some(shares.responses.reserve(&origin, body_size_max).await);
-            }
-            content = decompressed(&content, body_size_max)?;
-            response.headers_mut().remove(CONTENT_ENCODING);
-        }
-        let mut whole = Response::new(match reservation {
-            Some(reservation) => reservation.attach(content.into()),
-            None => content.into(),
-        });
-        *whole.status_mut() = response.status();
-        *whole.headers_mut() = std::mem::take(response.headers_mut());
-        Ok(whole)
+        read_response(response, body_size_max, &origin, shares.as_ref()).await
     }
+}
+
+/// Reads a whole response and decompresses it. A large body is counted against the share of `origin` until it is dropped.
+async fn read_response(
+    mut response: reqwest::Response,
+    body_size_max: usize,
+    origin: &str,
+    shares: Option<&CallShares>,
+) -> Result<Response<Bytes>, HttpError> {
+    let failed = |error| HttpError::Transport(causes(error));
+    let expected = response.content_length().map_or(body_size_max, |declared| {
+        declared.min(body_size_max as u64) as usize
+    });
+    let mut content = Vec::new();
+    let mut reservation = None;
+
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        if content.len() + chunk.len() > body_size_max {
+            return Err(HttpError::TooLarge);
+        }
+        content.extend_from_slice(&chunk);
+
+        // Small bodies are not counted. Once this one is large enough, reserve its whole expected size.
+        if let Some(shares) = shares
+            && reservation.is_none()
+            && Quota::counts(content.len())
+        {
+            reservation = Some(shares.responses.reserve(origin, expected).await);
+        }
+    }
+
+    // Go's client asks for gzip, so some servers have never sent anything else.
+    let is_gzip = response
+        .headers()
+        .get(CONTENT_ENCODING)
+        .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"gzip"));
+    if is_gzip && !content.is_empty() {
+        // The decompressed size is unknown, so the reservation is replaced by one for the limit.
+        if let Some(shares) = shares {
+            drop(reservation.take());
+            reservation = Some(shares.responses.reserve(origin, body_size_max).await);
+        }
+        content = decompressed(&content, body_size_max)?;
+        response.headers_mut().remove(CONTENT_ENCODING);
+    }
+
+    let mut whole = Response::new(match reservation {
+        Some(reservation) => reservation.attach(content.into()),
+        None => content.into(),
+    });
+    *whole.status_mut() = response.status();
+    *whole.headers_mut() = std::mem::take(response.headers_mut());
+    Ok(whole)
 }
 
 impl HttpClient for Client {
@@ -237,12 +280,14 @@ impl HttpClient for Client {
     }
 }
 
+/// Decompresses gzip, but no more than one byte beyond `size_max`.
 fn decompressed(gzip: &[u8], size_max: usize) -> Result<Vec<u8>, HttpError> {
     let mut plain = Vec::new();
     let read = flate2::read::MultiGzDecoder::new(gzip)
         .take((size_max as u64).saturating_add(1))
         .read_to_end(&mut plain);
     read.map_err(|error| HttpError::Transport(format!("the response is not valid gzip: {error}")))?;
+
     if plain.len() > size_max {
         Err(HttpError::TooLarge)
     } else {
@@ -254,6 +299,7 @@ fn decompressed(gzip: &[u8], size_max: usize) -> Result<Vec<u8>, HttpError> {
 fn causes(error: reqwest::Error) -> String {
     let error = error.without_url();
     let mut text = error.to_string();
+
     for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
         let cause = cause.to_string();
         if !text.contains(&cause) {

@@ -1,6 +1,6 @@
 //! The forms of `NO_PROXY` that Go takes, and so Temporal, and that the library does not: `host:port` and `*.domain`.
 
-/// `origin`: with its scheme and its port.
+/// Whether `list`, the value of `NO_PROXY`, exempts `origin` from the proxy. The origin must have its scheme and its port.
 pub(crate) fn covers(list: &str, origin: &str) -> bool {
     let Some((host, port)) = origin
         .split_once("://")
@@ -8,6 +8,7 @@ pub(crate) fn covers(list: &str, origin: &str) -> bool {
     else {
         return false;
     };
+
     list.to_ascii_lowercase()
         .split(',')
         .map(str::trim)

@@ -6,27 +6,31 @@ use http::HeaderValue;
 
 const SIZE_MAX: u64 = 16 << 10;
 
-/// The value of the `authorization` header. An error never quotes the file.
+/// Reads a token file, and returns the value of the `authorization` header. An error never quotes the file's content.
 pub(crate) fn read(path: &Path) -> Result<HeaderValue, String> {
-    let failed = |error| format!("the token file {} cannot be read: {error}", path.display());
-    let wrong = || {
+    let unreadable = |error| format!("the token file {} cannot be read: {error}", path.display());
+    let malformed = || {
         format!(
             "the token file {} must hold one token, in UTF-8, and nothing else",
             path.display()
         )
     };
+
     // Reading a FIFO or a device could block for ever.
-    let metadata = std::fs::metadata(path).map_err(failed)?;
+    let metadata = std::fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() || metadata.len() > SIZE_MAX {
-        return Err(wrong());
+        return Err(malformed());
     }
-    let text = String::from_utf8(std::fs::read(path).map_err(failed)?).map_err(|_| wrong())?;
+
+    let text =
+        String::from_utf8(std::fs::read(path).map_err(unreadable)?).map_err(|_| malformed())?;
     let token = text.trim_start_matches('\u{feff}').trim();
     let token = token.strip_prefix("Bearer ").unwrap_or(token);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(wrong());
+        return Err(malformed());
     }
-    let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| wrong())?;
+
+    let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| malformed())?;
     value.set_sensitive(true);
     Ok(value)
 }

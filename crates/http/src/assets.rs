@@ -1,6 +1,6 @@
 //! A web interface that the user brings: the files of a static build, served as they are.
 //!
-//! A path that is no file is one of the interface's own pages, so it gets `index.html`, which knows what to do with it.
+//! A path that names no file is taken for a client-side route of the interface, so it gets `index.html`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,11 @@ use crate::problem::Problem;
 const INDEX: &str = "index.html";
 /// Names of files below this folder contain a hash of their content.
 const IMMUTABLE: &str = "/_app/immutable/";
-const FOR_EVER: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
-const ASK_AGAIN: HeaderValue = HeaderValue::from_static("no-cache");
-/// The interface shows pages of its own in frames, and nobody else shows it in one.
+const CACHE_FOR_EVER: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
+const CACHE_REVALIDATE: HeaderValue = HeaderValue::from_static("no-cache");
+/// The interface may show its own pages in frames, and no other site may frame it.
 const POLICY: HeaderValue = HeaderValue::from_static("frame-src 'self'; frame-ancestors 'self'");
-const KINDS: [(&str, &str); 15] = [
+const CONTENT_TYPES: [(&str, &str); 15] = [
     ("css", "text/css; charset=utf-8"),
     ("gif", "image/gif"),
     ("html", "text/html; charset=utf-8"),
@@ -44,14 +44,9 @@ const KINDS: [(&str, &str); 15] = [
 /// # Errors
 /// If the directory cannot be read.
 pub(crate) async fn serve(root: &Path, path: &str) -> Result<HttpResponse, Problem> {
-    let (root, wanted) = (root.to_owned(), relative(path));
-    let read = tokio::task::spawn_blocking(move || {
-        let found = wanted.and_then(|wanted| read(&root, &wanted).transpose());
-        found.unwrap_or_else(|| {
-            read(&root, Path::new(INDEX))
-                .and_then(|page| page.ok_or(io::ErrorKind::NotFound.into()))
-        })
-    });
+    let root = root.to_owned();
+    let requested = relative(path);
+    let read = tokio::task::spawn_blocking(move || read_or_index(&root, requested.as_deref()));
     let unreadable = |error: &dyn std::fmt::Display| {
         Problem::new(Code::Internal, format!("the web interface: {error}"))
     };
@@ -59,24 +54,37 @@ pub(crate) async fn serve(root: &Path, path: &str) -> Result<HttpResponse, Probl
         .await
         .map_err(|error| unreadable(&error))?
         .map_err(|error| unreadable(&error))?;
+
     let mut answer = Response::new(Either::Left(Full::new(bytes.into())));
     let headers = answer.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind(&name)));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type(&name)));
     headers.insert(
         CACHE_CONTROL,
         if path.starts_with(IMMUTABLE) {
-            FOR_EVER
+            CACHE_FOR_EVER
         } else {
-            ASK_AGAIN
+            CACHE_REVALIDATE
         },
     );
     if name.ends_with(INDEX) {
         headers.insert(CONTENT_SECURITY_POLICY, POLICY);
     }
+
     Ok(answer)
 }
 
-/// The file that a path names; none if it names the root, or something that is no plain name.
+/// Reads the requested file, or `index.html` if there is no such file. Returns its path and its bytes.
+fn read_or_index(root: &Path, requested: Option<&Path>) -> io::Result<(PathBuf, Vec<u8>)> {
+    if let Some(requested) = requested
+        && let Some(file) = read(root, requested)?
+    {
+        return Ok(file);
+    }
+
+    read(root, Path::new(INDEX))?.ok_or(io::ErrorKind::NotFound.into())
+}
+
+/// The relative file path for a URL path. `None` for the root, and if a segment is hidden or could leave the directory.
 fn relative(path: &str) -> Option<PathBuf> {
     let mut file = PathBuf::new();
     for segment in path.split('/').filter(|segment| !segment.is_empty()) {
@@ -86,15 +94,17 @@ fn relative(path: &str) -> Option<PathBuf> {
         }
         file.push(name.as_ref());
     }
+
     (!file.as_os_str().is_empty()).then_some(file)
 }
 
-/// A file's name and bytes; none if it is none of the directory.
+/// Reads a file below `root`, and returns its canonical path and its bytes. `None` if there is no such file.
 fn read(root: &Path, file: &Path) -> io::Result<Option<(PathBuf, Vec<u8>)>> {
     let root = root.canonicalize()?;
     let Ok(file) = root.join(file).canonicalize() else {
         return Ok(None);
     };
+
     // A symbolic link may lead out of the directory.
     if !file.starts_with(&root) || !file.is_file() {
         return Ok(None);
@@ -102,15 +112,15 @@ fn read(root: &Path, file: &Path) -> io::Result<Option<(PathBuf, Vec<u8>)>> {
     std::fs::read(&file).map(|bytes| Some((file, bytes)))
 }
 
-fn kind(file: &Path) -> &'static str {
-    let ending = file
+fn content_type(file: &Path) -> &'static str {
+    let extension = file
         .extension()
-        .and_then(|ending| ending.to_str())
+        .and_then(|extension| extension.to_str())
         .unwrap_or_default();
-    KINDS
+    CONTENT_TYPES
         .iter()
-        .find(|(known, _)| *known == ending)
-        .map_or("application/octet-stream", |(_, kind)| kind)
+        .find(|(known, _)| *known == extension)
+        .map_or("application/octet-stream", |(_, content_type)| content_type)
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use crate::BODY_SIZE_MAX;
 
 const GRPC: &str = "application/grpc";
 /// The bytes before a gRPC message: whether it is compressed, and its length.
-const PREFIX: usize = 5;
+const FRAME_HEADER_BYTES: usize = 5;
 /// Headers of a request that the services see.
 const FORWARDED: [&str; 10] = [
     "authorization",
@@ -46,13 +46,14 @@ const FORWARDED: [&str; 10] = [
     "tracestate",
     "x-forwarded-for",
 ];
-/// A header with this before its name is forwarded without it.
-const METADATA: &str = "grpc-metadata-";
+/// A header whose name has this prefix is forwarded without the prefix.
+const METADATA_PREFIX: &str = "grpc-metadata-";
 const CLIENT_NAME: &str = "client-name";
 const CLIENT_VERSION: &str = "client-version";
+/// The `client-name` of calls whose HTTP request has none.
 const OWN_NAME: &str = "temporal-server-http";
 
-/// What answers gRPC calls.
+/// The gRPC services behind the HTTP API. In a server it is the frontend's router.
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Answers one call. Dropping the future cancels the call.
     fn call(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
@@ -70,12 +71,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Reports a request that was denied before it became a call, for the audit log.
     fn audit_denial(&self, _: Denial<'_>) {}
 
-    /// Where large bodies are counted.
+    /// The memory quotas against which large bodies are counted.
     fn resources(&self) -> Option<&Resources> {
         None
     }
 
-    /// Most bytes that the body of a request may have.
+    /// The most bytes that the body of a request may have.
     fn body_size_max(&self) -> usize {
         BODY_SIZE_MAX
     }
@@ -101,13 +102,13 @@ impl<R: Runtime, S: Service> Backend for Router<R, S> {
     fn body_size_max(&self) -> usize {
         match self.request_size_max() {
             ..=GRPC_MESSAGE_SIZE_MAX => BODY_SIZE_MAX,
-            // JSON has payloads in Base64.
+            // JSON has payloads in base64, which takes four bytes for three.
             raised => raised / 3 * 4,
         }
     }
 }
 
-/// Calls on behalf of a client, with what the way in knows of it: its address, its certificate, and who it is.
+/// A backend that adds the HTTP client's address, certificate and identity to each call.
 #[derive(Clone)]
 pub(crate) struct OnBehalf<B> {
     backend: B,
@@ -115,12 +116,12 @@ pub(crate) struct OnBehalf<B> {
 }
 
 impl<B> OnBehalf<B> {
-    /// `given` are the extensions of an HTTP request.
-    pub(crate) fn new(backend: B, given: &Extensions) -> Self {
+    /// `extensions` are those of the HTTP request.
+    pub(crate) fn new(backend: B, extensions: &Extensions) -> Self {
         let mut client = Extensions::new();
-        copy::<SocketAddr>(given, &mut client);
-        copy::<Arc<Certificate>>(given, &mut client);
-        copy::<Arc<Caller>>(given, &mut client);
+        copy::<SocketAddr>(extensions, &mut client);
+        copy::<Arc<Certificate>>(extensions, &mut client);
+        copy::<Arc<Caller>>(extensions, &mut client);
         Self { backend, client }
     }
 }
@@ -138,7 +139,7 @@ impl<B: Backend> Backend for OnBehalf<B> {
     }
 }
 
-/// Calls an RPC with a message; answers the encoded message that comes back.
+/// Calls an RPC with a message, and returns the encoded response.
 ///
 /// # Errors
 /// The status with which the services refuse.
@@ -151,7 +152,7 @@ pub(crate) async fn call<B: Backend>(
     send(backend, rpc, Body::new(Full::new(framed(message))), headers).await
 }
 
-/// The same with a message that is costly to make. It is made only when the services ask for it, which is after they have authenticated
+/// Like [`call`], for a message that is costly to make. It is made only when the services ask for it, which is after they have authenticated
 /// the caller.
 ///
 /// # Errors
@@ -162,33 +163,35 @@ pub(crate) async fn call_lazily<B: Backend, M: Message, E: From<Status>>(
     message: impl Future<Output = Result<M, E>>,
     headers: HeaderMap,
 ) -> Result<Bytes, E> {
-    let ((want, wanted), (give, given)) = (oneshot::channel(), oneshot::channel());
-    let mut answer = pin!(send(
-        backend,
-        rpc,
-        Body::new(Lazy {
-            want: Some(want),
-            given: Some(given)
-        }),
-        headers
-    ));
+    let (demand_sender, demand) = oneshot::channel();
+    let (frame_sender, frame) = oneshot::channel();
+    let body = Body::new(LazyFrame {
+        demand: Some(demand_sender),
+        frame: Some(frame),
+    });
+    let mut answer = pin!(send(backend, rpc, body, headers));
+
+    // Run the call until it either ends or reads its body.
     tokio::select! {
         biased;
         answer = &mut answer => return Ok(answer?),
-        Ok(()) = wanted => {}
+        Ok(()) = demand => {}
     }
+
     // If the call has ended meanwhile, its answer says why.
-    let _given = give.send(framed(&message.await?));
+    let _sent = frame_sender.send(framed(&message.await?));
     Ok(answer.await?)
 }
 
 /// A body that asks for its one frame when it is first read.
-struct Lazy {
-    want: Option<oneshot::Sender<()>>,
-    given: Option<oneshot::Receiver<Bytes>>,
+struct LazyFrame {
+    /// Signals the first read.
+    demand: Option<oneshot::Sender<()>>,
+    /// Delivers the frame; `None` once it has been read.
+    frame: Option<oneshot::Receiver<Bytes>>,
 }
 
-impl http_body::Body for Lazy {
+impl http_body::Body for LazyFrame {
     type Data = Bytes;
     type Error = Status;
 
@@ -196,14 +199,16 @@ impl http_body::Body for Lazy {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(want) = self.want.take() {
-            let _wanted = want.send(());
+        if let Some(demand) = self.demand.take() {
+            let _sent = demand.send(());
         }
-        let Some(given) = &mut self.given else {
+
+        let Some(receiver) = &mut self.frame else {
             return Poll::Ready(None);
         };
-        let frame = ready!(Pin::new(given).poll(context));
-        self.given = None;
+        let frame = ready!(Pin::new(receiver).poll(context));
+        self.frame = None;
+
         Poll::Ready(Some(
             frame
                 .map(Frame::data)
@@ -212,6 +217,7 @@ impl http_body::Body for Lazy {
     }
 }
 
+/// Makes the gRPC call, and returns the message of its response without the frame.
 async fn send<B: Backend>(
     backend: &B,
     rpc: &MethodDescriptor,
@@ -225,33 +231,36 @@ async fn send<B: Backend>(
         .map_err(|_| Status::internal("the RPC has no path"))?;
     *request.method_mut() = http::Method::POST;
     *request.headers_mut() = headers;
+
+    // A call that fails at once has its status in the headers, and any other in the trailers.
     let answer = backend.call(request).await;
-    if let Some(status) =
-        Status::from_header_map(answer.headers()).filter(|status| status.code() != tonic::Code::Ok)
-    {
+    if let Some(status) = error_status(answer.headers()) {
         return Err(status);
     }
     let answer = answer.into_body().collect().await?;
-    if let Some(status) = answer
-        .trailers()
-        .and_then(Status::from_header_map)
-        .filter(|s| s.code() != tonic::Code::Ok)
-    {
+    if let Some(status) = answer.trailers().and_then(error_status) {
         return Err(status);
     }
+
     unframed(answer.to_bytes())
         .ok_or_else(|| Status::internal("the response is not a valid message"))
 }
 
+/// The gRPC status in headers or trailers, unless it is missing or OK.
+fn error_status(headers: &HeaderMap) -> Option<Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != tonic::Code::Ok)
+}
+
 /// The headers of a call, from those of an HTTP request.
-pub(crate) fn headers(given: &HeaderMap) -> HeaderMap {
+pub(crate) fn headers(http_headers: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
     headers.insert(TE, HeaderValue::from_static("trailers"));
     headers.insert(CLIENT_NAME, HeaderValue::from_static(OWN_NAME));
     headers.insert(CLIENT_VERSION, HeaderValue::from_static(SERVER_VERSION));
-    for (name, value) in given {
-        let forwarded = match name.as_str().strip_prefix(METADATA) {
+
+    for (name, value) in http_headers {
+        let forwarded = match name.as_str().strip_prefix(METADATA_PREFIX) {
             Some(name) => HeaderName::from_bytes(name.as_bytes())
                 .ok()
                 .filter(is_metadata),
@@ -262,28 +271,33 @@ pub(crate) fn headers(given: &HeaderMap) -> HeaderMap {
             headers.insert(name, value.clone());
         }
     }
+
     headers
 }
 
-/// Whether a name may stand for metadata: not one that gRPC or HTTP uses, nor one that is forwarded as itself.
+/// Whether a client may set this header through the metadata prefix: not one of gRPC's own, nor `Authorization`.
 fn is_metadata(name: &HeaderName) -> bool {
     !name.as_str().starts_with("grpc-") && ![CONTENT_TYPE, TE, AUTHORIZATION].contains(name)
 }
 
+/// Encodes a message as an uncompressed gRPC frame.
 fn framed(message: &impl Message) -> Bytes {
-    let mut out = Vec::with_capacity(PREFIX + message.encoded_len());
-    out.extend([0; PREFIX]);
+    let mut out = Vec::with_capacity(FRAME_HEADER_BYTES + message.encoded_len());
+    out.extend([0; FRAME_HEADER_BYTES]);
     // Encoding into a vector does not fail.
     let _ = message.encode(&mut out);
-    let length = u32::try_from(out.len() - PREFIX).unwrap_or(u32::MAX);
-    out[1..PREFIX].copy_from_slice(&length.to_be_bytes());
+
+    let length = u32::try_from(out.len() - FRAME_HEADER_BYTES).unwrap_or(u32::MAX);
+    out[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
     out.into()
 }
 
+/// The message in a gRPC frame. `None` unless `answer` is exactly one uncompressed frame.
 fn unframed(mut answer: Bytes) -> Option<Bytes> {
-    if answer.remaining() < PREFIX || answer.get_u8() != 0 {
+    if answer.remaining() < FRAME_HEADER_BYTES || answer.get_u8() != 0 {
         return None;
     }
+
     let length = usize::try_from(answer.get_u32()).ok()?;
     (answer.len() == length).then_some(answer)
 }

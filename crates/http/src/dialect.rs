@@ -12,30 +12,32 @@ const API_V1: &str = "/api/v1/";
 /// How answers are written, and how requests are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dialect {
-    /// Indented.
+    /// Whether answers are indented.
     pub pretty: bool,
     /// Payloads are written as the JSON that they hold, where they hold some.
     pub shorthand: bool,
-    /// A payload in a request is the JSON that it shall hold, unless it looks exactly like a payload. Otherwise an object with no
-    /// other fields than a payload's is one; other values, which could mean nothing else, are still what it shall hold.
+    /// How an object is read where a request has a payload. If true, it is the payload's content unless it looks exactly
+    /// like a payload. If false, it is a payload if it has no other fields than a payload's. Other values are always content.
     pub reads_shorthand: bool,
 }
 
 impl Dialect {
     /// What a request asks for. The query wins over `Accept`, which wins over the path.
     pub fn of(path: &str, query: &str, headers: &HeaderMap) -> Self {
-        let by_path = !path.starts_with(API_V1);
+        let path_uses_shorthand = !path.starts_with(API_V1);
         let mut dialect = Self {
             pretty: false,
-            shorthand: by_path,
-            reads_shorthand: by_path,
+            shorthand: path_uses_shorthand,
+            reads_shorthand: path_uses_shorthand,
         };
+
         let text = |name| {
             headers
                 .get(name)
                 .and_then(|value| value.to_str().ok())
                 .unwrap_or_default()
         };
+
         for suffix in suffixes(text(ACCEPT)) {
             match suffix {
                 "pretty" => dialect.pretty = true,
@@ -44,6 +46,7 @@ impl Dialect {
                 _ => {}
             }
         }
+
         for suffix in suffixes(text(CONTENT_TYPE)) {
             match suffix {
                 "no-payload-shorthand" => dialect.reads_shorthand = false,
@@ -51,19 +54,24 @@ impl Dialect {
                 _ => {}
             }
         }
+
         for (name, _) in form_urlencoded::parse(query.as_bytes()) {
             match name.as_ref() {
                 "pretty" => dialect.pretty = true,
                 "noPayloadShorthand" => dialect.shorthand = false,
-                "payloadShorthand" => (dialect.shorthand, dialect.reads_shorthand) = (true, true),
+                "payloadShorthand" => {
+                    dialect.shorthand = true;
+                    dialect.reads_shorthand = true;
+                }
                 _ => {}
             }
         }
+
         dialect
     }
 }
 
-/// What follows `application/json` in the first media type that begins so.
+/// The `+` suffixes of the first media type that begins with `application/json`.
 fn suffixes(media_types: &str) -> impl Iterator<Item = &str> {
     let mut types = media_types
         .split(',')

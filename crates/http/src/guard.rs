@@ -1,8 +1,8 @@
 //! Protection against DNS rebinding and cross-site request forgery (CSRF).
 //!
 //! A browser can reach servers in its own network that the site's owner cannot. Two ways of attack are closed:
-//! - an unknown name in `Host`: an attacker can make a name of his own lead to this server (DNS rebinding), and then
-//!   his page counts as one of this server. That is impossible with IP addresses and `localhost`.
+//! - an unknown name in `Host`: attackers can make a name of their own lead to this server (DNS rebinding), and then
+//!   their page counts as one of this server. That is impossible with IP addresses and `localhost`.
 //! - a request of another site's page that changes something: browsers send such a request without asking the server
 //!   first only if its body is a form or plain text. So a body must be declared as JSON, and `Origin`, if given, must
 //!   be this server.
@@ -19,7 +19,7 @@ const SEC_FETCH_SITE: &str = "sec-fetch-site";
 /// The host allowlist of one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {
-    /// In lower case.
+    /// Patterns of host names, in lower case.
     allowed: Vec<String>,
 }
 
@@ -48,26 +48,30 @@ impl Guard {
             .authority()
             .map(|authority| authority.as_str())
             .or_else(|| text(HOST.as_str()));
-        // Browsers always send it; only very old clients do not.
+
+        // A request without a host cannot come from a browser, only from a very old client.
         let Some(authority) = authority else {
             return Ok(());
         };
-        if !self.knows(authority) {
+        if !self.is_allowed_host(authority) {
             return Err(Problem::new(
                 Code::PermissionDenied,
                 format!(
                     "Host not allowed: {}; add it to --http-allowed-hosts",
-                    name_of(authority)
+                    host_of(authority)
                 ),
             ));
         }
+
         if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
             return Ok(());
         }
-        let foreign = text(SEC_FETCH_SITE)
-            .is_some_and(|site| !matches!(site, "same-origin" | "none"))
-            || text(ORIGIN.as_str()).is_some_and(|origin| !self.is_own(origin, authority));
-        if foreign {
+
+        let is_cross_site =
+            text(SEC_FETCH_SITE).is_some_and(|site| !matches!(site, "same-origin" | "none"));
+        let has_foreign_origin =
+            text(ORIGIN.as_str()).is_some_and(|origin| !self.is_trusted_origin(origin, authority));
+        if is_cross_site || has_foreign_origin {
             return Err(Problem::new(
                 Code::PermissionDenied,
                 "cross-origin requests are not allowed",
@@ -76,62 +80,66 @@ impl Guard {
         Ok(())
     }
 
-    fn knows(&self, authority: &str) -> bool {
-        let name = name_of(authority).to_ascii_lowercase();
+    /// Whether the host is an IP address, a name of this machine (`localhost`), or on the allowlist.
+    fn is_allowed_host(&self, authority: &str) -> bool {
+        let name = host_of(authority).to_ascii_lowercase();
         let address = name.trim_start_matches('[').trim_end_matches(']');
         address.parse::<std::net::IpAddr>().is_ok()
             || name == "localhost"
             || name.ends_with(".localhost")
-            || self.lists(&name)
+            || self.is_listed(&name)
     }
 
-    fn lists(&self, name: &str) -> bool {
+    fn is_listed(&self, name: &str) -> bool {
         self.allowed
             .iter()
             .any(|pattern| wildcard::matches(pattern, name))
     }
 
-    fn is_own(&self, origin: &str, authority: &str) -> bool {
-        let Some((_, of_origin)) = origin.split_once("://") else {
+    /// Whether an `Origin` is the server that the request addresses, or on the allowlist.
+    fn is_trusted_origin(&self, origin: &str, authority: &str) -> bool {
+        let Some((_, origin_authority)) = origin.split_once("://") else {
             return false;
         };
-        of_origin.eq_ignore_ascii_case(authority)
-            || self.lists(&name_of(of_origin).to_ascii_lowercase())
+        origin_authority.eq_ignore_ascii_case(authority)
+            || self.is_listed(&host_of(origin_authority).to_ascii_lowercase())
     }
 }
 
-/// Whether a body may be read as JSON.
+/// Checks that a body is declared as JSON.
 ///
 /// # Errors
-/// If it says that it is something else, or says nothing.
+/// If its `Content-Type` is another, or missing.
 pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
-    let kind = headers
+    let media_type = headers
         .get(CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let kind = kind
+    let media_type = media_type
         .split(';')
         .next()
         .unwrap_or_default()
         .trim()
         .to_ascii_lowercase();
-    if kind
+    if media_type
         .strip_prefix("application/json")
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('+'))
     {
         return Ok(());
     }
-    let said = if kind.is_empty() {
+
+    let declared = if media_type.is_empty() {
         "none".to_owned()
     } else {
-        kind
+        media_type
     };
-    let text = format!("the body must have the Content-Type application/json, not {said}");
+    let text = format!("the body must have the Content-Type application/json, not {declared}");
     Err(Problem::invalid(text).with(StatusCode::UNSUPPORTED_MEDIA_TYPE))
 }
 
 /// An authority without its port.
-fn name_of(authority: &str) -> &str {
+fn host_of(authority: &str) -> &str {
+    // The colons inside the brackets of an IPv6 address begin no port.
     let bracket = authority.rfind(']').map_or(0, |at| at + 1);
     match authority[bracket..].rfind(':') {
         Some(colon) => &authority[..bracket + colon],
@@ -229,8 +237,8 @@ mod tests {
 
     #[test]
     fn a_body_says_that_it_is_json() {
-        let with = |kind: &'static str| {
-            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(kind))])
+        let with = |media_type: &'static str| {
+            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))])
         };
         for good in [
             "application/json",

@@ -32,7 +32,7 @@ use crate::{BODY_SIZE_MAX, Config, Dialect, json, query, routes};
 /// How much of a body that is too large is still read: many clients do not read the answer before they have sent everything.
 const BODY_SIZE_DRAINED: usize = 4 * BODY_SIZE_MAX;
 
-/// All callers of this port have one share of memory.
+/// The tenant of the memory quotas: all callers of this port have one share.
 const TENANT: &str = "/http";
 
 /// A client that has not sent its body in this time is refused.
@@ -42,12 +42,13 @@ const BODY_IS_LATE: &str = "timed out reading the request body";
 /// How long the body of a refused request is read and dropped, for the same clients.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is answered beside the RPCs.
+/// A resource that is served beside the RPCs.
 enum Document {
-    /// What Temporal's web interface asks first.
+    /// The settings for Temporal's web interface.
     Settings,
     /// The description of all routes, as this content type.
     OpenApi(&'static str),
+    /// A redirect to this path.
     Moved(&'static str),
 }
 
@@ -76,6 +77,7 @@ pub fn paths() -> Vec<String> {
         .iter()
         .map(|(path, _)| *path)
         .chain([history::PATH]);
+
     rpcs.chain(documents.map(|path| format!("GET {path}")))
         .chain(ROUTES.map(str::to_owned))
         .collect()
@@ -100,7 +102,7 @@ struct HandlerState {
     openapi: OnceLock<Bytes>,
 }
 
-/// What the descriptors say.
+/// The API's protobuf descriptors, and the routes that refer to them.
 pub(crate) struct Api {
     pub(crate) pool: DescriptorPool,
     pub(crate) routes: Routes,
@@ -141,13 +143,15 @@ impl<B: Backend> Handler<B> {
                 .await
                 .map(|body| Either::Left(Full::new(body)));
         }
+
         let mut answer = match self.shared.api.get_or_init(Api::new) {
             Ok(api) => {
-                let path_and_query = (
-                    request.uri().path(),
-                    request.uri().query().unwrap_or_default(),
+                let uri = request.uri();
+                let dialect = Dialect::of(
+                    uri.path(),
+                    uri.query().unwrap_or_default(),
+                    request.headers(),
                 );
-                let dialect = Dialect::of(path_and_query.0, path_and_query.1, request.headers());
                 match self.answer(api, request, dialect).await {
                     Ok(answer) => answer,
                     Err(problem) => problem
@@ -162,6 +166,7 @@ impl<B: Backend> Handler<B> {
                 answer
             }
         };
+
         let headers = answer.headers_mut();
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers
@@ -187,6 +192,7 @@ impl<B: Backend> Handler<B> {
         })
     }
 
+    /// Dispatches a request that is not for Nexus: to an RPC, a history download, a document, or the web interface's files.
     async fn answer<T>(
         &self,
         api: &Api,
@@ -199,51 +205,34 @@ impl<B: Backend> Handler<B> {
     {
         let (head, body) = request.into_parts();
         self.check_guard(&head)?;
+
         let backend = OnBehalf::new(self.backend.clone(), &head.extensions);
         let path = head.uri.path();
         let verb = if head.method == Method::HEAD {
             Method::GET
         } else {
-            head.method
+            head.method.clone()
         };
-        let interface = self
+
+        let ui_root = self
             .shared
             .config
             .ui_assets
             .as_ref()
             .filter(|_| verb == Method::GET && !path.starts_with("/api/"));
-        // Pages of the interface have paths that the services have too; only a browser that goes to one asks for HTML.
-        if let Some(root) = interface.filter(|_| wants_html(&head.headers)) {
+        // Some pages of the interface have the same paths as RPCs. Only a browser that navigates to one asks for HTML.
+        if let Some(root) = ui_root.filter(|_| wants_html(&head.headers)) {
             return assets::serve(root, path).await;
         }
-        if let Some(found) = api.routes.find(&verb, path)? {
-            let (rpc, mut body) = (found.route.rpc.clone(), Some(body));
-            let query = head.uri.query().unwrap_or_default();
-            let limits = BodyLimits {
-                size_max: self.backend.body_size_max(),
-                resources: self.backend.resources(),
-            };
-            let message = async {
-                request_message(found, query, &head.headers, body.take(), limits, dialect).await
-            };
-            let answer =
-                call::call_lazily(&backend, &rpc, message, call::headers(&head.headers)).await;
-            if let Some(unread) = body {
-                let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
-            }
-            let answer = DynamicMessage::decode(rpc.output(), answer?)
-                .map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-            let mut text = Bytes::from(json::write(&answer, dialect));
-            if let Some(resources) = limits.resources {
-                text = resources
-                    .responses
-                    .count(TENANT, text, verb == Method::GET)
-                    .ok_or_else(|| shed("responses"))?;
-            }
-            return Ok(json_answer(text));
+
+        if let Some(matched) = api.routes.find(&verb, path)? {
+            return self
+                .answer_rpc(&backend, matched, &head, body, dialect)
+                .await;
         }
-        if let Some(run) = history::asked(path)? {
-            only(&verb, &Method::GET)?;
+
+        if let Some(run) = history::requested_run(path)? {
+            require_method(&verb, &Method::GET)?;
             return history::download(
                 backend,
                 &api.pool,
@@ -253,10 +242,11 @@ impl<B: Backend> Handler<B> {
             )
             .await;
         }
+
         match DOCUMENTS.iter().find(|(known, _)| *known == path) {
             Some((_, Document::Moved(to))) => Ok(moved(to)),
             Some((_, document)) => {
-                only(&verb, &Method::GET)?;
+                require_method(&verb, &Method::GET)?;
                 Ok(match document {
                     Document::OpenApi(kind) => self.openapi(api, kind),
                     _ => json_answer(
@@ -266,32 +256,83 @@ impl<B: Backend> Handler<B> {
                     ),
                 })
             }
-            None => match interface {
+            None => match ui_root {
                 Some(root) => assets::serve(root, path).await,
                 None => Err(Problem::not_found()),
             },
         }
     }
 
+    /// Transcodes a request into a call of the matched RPC, and its response into JSON.
+    async fn answer_rpc<T>(
+        &self,
+        backend: &OnBehalf<B>,
+        matched: RouteMatch<'_>,
+        head: &Parts,
+        body: T,
+        dialect: Dialect,
+    ) -> Result<HttpResponse, Problem>
+    where
+        T: http_body::Body<Data = Bytes> + Send,
+        T::Error: std::error::Error + Send + Sync + 'static,
+    {
+        let rpc = matched.route.rpc.clone();
+        let query = head.uri.query().unwrap_or_default();
+        let limits = BodyLimits {
+            size_max: self.backend.body_size_max(),
+            resources: self.backend.resources(),
+        };
+
+        // The body is read only once the services have authenticated the caller. If they refuse, it is drained.
+        let mut body = Some(body);
+        let message = async {
+            request_message(matched, query, &head.headers, body.take(), limits, dialect).await
+        };
+        let answer = call::call_lazily(backend, &rpc, message, call::headers(&head.headers)).await;
+        if let Some(unread) = body {
+            drain(unread).await;
+        }
+
+        let answer = DynamicMessage::decode(rpc.output(), answer?)
+            .map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
+        let mut text = Bytes::from(json::write(&answer, dialect));
+
+        // Only the answer to a read may be shed for lack of memory, since a write has taken effect by now.
+        if let Some(resources) = limits.resources {
+            let is_read = matches!(head.method, Method::GET | Method::HEAD);
+            text = resources
+                .responses
+                .count(TENANT, text, is_read)
+                .ok_or_else(|| shed("responses"))?;
+        }
+        Ok(json_answer(text))
+    }
+
+    /// Passes a request on a Nexus route to the frontend, which reads the body when it needs it.
     async fn nexus<T>(&self, route: Route, request: Request<T>) -> Response<Bytes>
     where
         T: http_body::Body<Data = Bytes> + Send,
         T::Error: std::error::Error + Send + Sync + 'static,
     {
         let (head, body) = request.into_parts();
-        // A completion proves itself by its token, and its sender would give up for good if a host name were missing from the allowlist.
+
+        // Completions skip the guard: their token authenticates them, and their sender would give up for good if a host
+        // name were missing from the allowlist.
         if matches!(route, Route::Handler(..))
             && let Err(problem) = self.check_guard(&head)
         {
             return write_refusal(&handler_error(UNAUTHORIZED, problem.message()));
         }
+
         let mut body = Some(body);
-        let response = self
-            .backend
-            .nexus(route, head, Unread(&mut body, self.backend.resources()))
-            .await;
+        let lazy_body = UnreadBody {
+            body: &mut body,
+            resources: self.backend.resources(),
+        };
+        let response = self.backend.nexus(route, head, lazy_body).await;
+
         if let Some(unread) = body {
-            let _drained = timeout(DRAIN_TIMEOUT, collect(unread, BodyLimits::default())).await;
+            drain(unread).await;
         }
         response
     }
@@ -301,6 +342,7 @@ impl<B: Backend> Handler<B> {
             .shared
             .openapi
             .get_or_init(|| document(api).to_string().into());
+
         let mut answer = Response::new(Either::Left(Full::new(text.clone())));
         answer
             .headers_mut()
@@ -325,7 +367,7 @@ fn moved(to: &'static str) -> HttpResponse {
     answer
 }
 
-fn only(verb: &Method, allowed: &Method) -> Result<(), Problem> {
+fn require_method(verb: &Method, allowed: &Method) -> Result<(), Problem> {
     if verb == allowed {
         Ok(())
     } else {
@@ -333,9 +375,9 @@ fn only(verb: &Method, allowed: &Method) -> Result<(), Problem> {
     }
 }
 
-/// The request of an RPC: from the body, then from the query, then from the path, which wins.
+/// Builds the request of an RPC from the body, then the query, then the path. A later source overrides an earlier one.
 async fn request_message<T>(
-    found: RouteMatch<'_>,
+    matched: RouteMatch<'_>,
     query: &str,
     headers: &HeaderMap,
     body: Option<T>,
@@ -346,8 +388,9 @@ where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
-    let RouteMatch { route, fields } = found;
+    let RouteMatch { route, fields } = matched;
     let eager = dialect.reads_shorthand;
+
     let mut message = match &route.body {
         Body::None => DynamicMessage::new(route.rpc.input()),
         Body::Whole => {
@@ -368,9 +411,10 @@ where
             message
         }
     };
+
     if route.body != Body::Whole {
-        let taken: Vec<_> = fields.iter().map(|(fields, _)| *fields).collect();
-        query::set_all(&mut message, query, &taken)?;
+        let path_fields: Vec<_> = fields.iter().map(|(fields, _)| *fields).collect();
+        query::set_all(&mut message, query, &path_fields)?;
     }
     for (fields, text) in &fields {
         query::set(&mut message, fields, text)?;
@@ -378,6 +422,7 @@ where
     Ok(message)
 }
 
+/// Reads a JSON body within `BODY_TIMEOUT` and the limits.
 async fn read_body<T>(
     headers: &HeaderMap,
     body: Option<T>,
@@ -394,6 +439,7 @@ where
     let text = timeout(BODY_TIMEOUT, collect(body, limits))
         .await
         .map_err(|_| late())??;
+
     let too_large = || {
         Problem::invalid(format!(
             "the request body is larger than {} bytes",
@@ -401,51 +447,62 @@ where
         ))
     };
     let text = text.ok_or_else(|| too_large().with(StatusCode::PAYLOAD_TOO_LARGE))?;
+
     if !text.is_empty() {
         expect_json(headers)?;
     }
     Ok(text)
 }
 
-/// A body that is taken when it is read.
-struct Unread<'a, T>(&'a mut Option<T>, Option<&'a Resources>);
+/// A request body that the frontend may read. If it does not, the body stays with the handler, to be drained.
+struct UnreadBody<'a, T> {
+    body: &'a mut Option<T>,
+    resources: Option<&'a Resources>,
+}
 
-impl<T> LazyBody for Unread<'_, T>
+impl<T> LazyBody for UnreadBody<'_, T>
 where
     T: http_body::Body<Data = Bytes> + Send,
     T::Error: std::error::Error + Send + Sync + 'static,
 {
     async fn read(self, size_max: usize) -> Result<Option<Bytes>, String> {
-        let Some(body) = self.0.take() else {
+        let Some(body) = self.body.take() else {
             return Ok(Some(Bytes::new()));
         };
-        let read = timeout(
-            BODY_TIMEOUT,
-            collect(
-                body,
-                BodyLimits {
-                    size_max,
-                    resources: self.1,
-                },
-            ),
-        )
-        .await;
+
+        let limits = BodyLimits {
+            size_max,
+            resources: self.resources,
+        };
+        let read = timeout(BODY_TIMEOUT, collect(body, limits)).await;
         read.map_err(|_| BODY_IS_LATE)?
             .map_err(|problem| problem.message().to_owned())
     }
 }
 
+/// The limits on reading a body. With the default ones, nothing of it is kept.
 #[derive(Clone, Copy, Default)]
 struct BodyLimits<'a> {
     size_max: usize,
+    /// The memory quotas against which a large body is counted.
     resources: Option<&'a Resources>,
 }
 
+/// The refusal of a request for which the memory quota `part` has no room.
 fn shed(part: &str) -> Problem {
     mainstay_frontend::status_of(&Resources::refusal(part).into()).into()
 }
 
-/// Reads a body, and keeps it if it has at most `size_max` bytes and the node has memory for it.
+/// Reads and discards the body of a refused request, since many clients read the answer only after they have sent it all.
+async fn drain<T>(body: T)
+where
+    T: http_body::Body<Data = Bytes> + Send,
+    T::Error: std::error::Error + Send + Sync + 'static,
+{
+    let _drained = timeout(DRAIN_TIMEOUT, collect(body, BodyLimits::default())).await;
+}
+
+/// Reads a body. `None` if it has more than `size_max` bytes, and an error if the node has no memory for it.
 async fn collect<T>(
     body: T,
     BodyLimits {
@@ -461,8 +518,12 @@ where
         .size_hint()
         .upper()
         .map_or(size_max, |declared| declared.min(size_max as u64) as usize);
+
     let mut body = pin!(body);
-    let (mut text, mut length, mut reserved) = (Vec::new(), 0, None);
+    let mut text = Vec::new();
+    let mut length = 0;
+    let mut reserved = None;
+
     while let Some(frame) = body.as_mut().frame().await {
         let frame =
             frame.map_err(|error| Problem::invalid(format!("the request body: {error}")))?;
@@ -470,6 +531,8 @@ where
             continue;
         };
         length += data.len();
+
+        // Small bodies are not counted. Once this one is large enough, reserve its whole expected size.
         if reserved.is_none() && Quota::counts(length.min(size_max)) {
             reserved = resources.map(|resources| {
                 resources
@@ -478,12 +541,15 @@ where
                     .ok_or_else(|| shed("requests"))
             });
         }
+
+        // A body that will be refused is still read up to a point, so that its client gets to see the answer.
         if length <= size_max && reserved.as_ref().is_none_or(Result::is_ok) {
             text.extend_from_slice(&data);
         } else if length > BODY_SIZE_DRAINED.max(2 * size_max) {
             break;
         }
     }
+
     Ok(match reserved {
         _ if length > size_max => None,
         Some(reservation) => Some(reservation?.attach(text.into())),

@@ -30,7 +30,7 @@ const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 const RPC: &str = "GetWorkflowExecutionHistory";
 /// The type of the array's elements.
 pub(crate) const EVENT: &str = "temporal.api.history.v1.HistoryEvent";
-/// Where it is.
+/// The route of the download.
 pub(crate) const PATH: &str =
     "/api/v1/namespaces/{namespace}/workflows/{workflow}/run/{run}/history.json";
 /// How many pages are read ahead of the client.
@@ -39,17 +39,17 @@ const PAGES_AHEAD: usize = 1;
 /// The body of an answer that is written as it is read.
 pub type Stream = Channel<Bytes, std::convert::Infallible>;
 
-/// Which history.
+/// The run whose history is downloaded.
 pub(crate) struct Run {
     namespace: String,
     execution: WorkflowExecution,
 }
 
-/// The run whose history a path asks for.
+/// The run whose history a path asks for; `None` if the path is not that of a download.
 ///
 /// # Errors
-/// If a segment is no text.
-pub(crate) fn asked(path: &str) -> Result<Option<Run>, Problem> {
+/// If a segment is not UTF-8.
+pub(crate) fn requested_run(path: &str) -> Result<Option<Run>, Problem> {
     let segments: Vec<&str> = path.split('/').collect();
     let [
         "",
@@ -66,6 +66,7 @@ pub(crate) fn asked(path: &str) -> Result<Option<Run>, Problem> {
     else {
         return Ok(None);
     };
+
     let execution = WorkflowExecution {
         workflow_id: unescape(workflow)?,
         run_id: unescape(run)?,
@@ -76,7 +77,7 @@ pub(crate) fn asked(path: &str) -> Result<Option<Run>, Problem> {
     }))
 }
 
-/// Answers once the first page is there, and goes on writing in a task of its own, which ends when nobody reads any more.
+/// Answers once the first page is read. A task writes the further pages, and ends early if the client goes away.
 ///
 /// # Errors
 /// If the first page cannot be read. A later error is the last element of the array, as an object with `error`.
@@ -91,10 +92,9 @@ pub(crate) async fn download<B: Backend>(
     let rpc = pool
         .get_service_by_name(SERVICE)
         .and_then(|service| service.methods().find(|rpc| rpc.name() == RPC));
-    let (rpc, event) = (
-        rpc.ok_or_else(missing)?,
-        pool.get_message_by_name(EVENT).ok_or_else(missing)?,
-    );
+    let rpc = rpc.ok_or_else(missing)?;
+    let event = pool.get_message_by_name(EVENT).ok_or_else(missing)?;
+
     let request = GetWorkflowExecutionHistoryRequest {
         namespace: run.namespace,
         execution: Some(run.execution),
@@ -107,11 +107,13 @@ pub(crate) async fn download<B: Backend>(
         request,
         headers,
         dialect,
-        written: false,
+        has_elements: false,
     };
-    let (first, more) = pages.next().await?;
+
+    let first = pages.next().await?;
     let (sender, body) = Stream::new(PAGES_AHEAD);
-    tokio::spawn(pages.write(first, more, sender));
+    tokio::spawn(pages.write(first, sender));
+
     let mut answer = Response::new(Either::Right(body));
     answer
         .headers_mut()
@@ -123,14 +125,14 @@ pub(crate) async fn download<B: Backend>(
     Ok(answer)
 }
 
-/// An event as JSON for a file, which somebody may show on a terminal.
+/// An event as JSON for a file. Unprintable characters are escaped, since the file may be shown on a terminal.
 fn exported(event: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
     printable_json(&String::from_utf8_lossy(&json::write(event, dialect))).into_bytes()
 }
 
-/// The fields of a history as JSON.
+/// The top-level fields of a history file, unparsed.
 #[derive(Deserialize)]
-struct Lists<'a> {
+struct HistoryFields<'a> {
     #[serde(borrow)]
     events: &'a RawValue,
     /// Events that had arrived while a worker had a workflow task, and are not in the history yet.
@@ -140,19 +142,21 @@ struct Lists<'a> {
 
 const NO_EVENTS: &str = "not a workflow history: it has no list of events";
 
-impl<'a> Lists<'a> {
-    /// Of an object with `events`, an array of events, or an array of one such object.
+impl<'a> HistoryFields<'a> {
+    /// Accepts an object with `events`, an array of events, or an array of one such object.
     fn of(history: &'a RawValue) -> Result<Self, String> {
         let of_object = |value: &'a RawValue| -> Option<Self> {
-            value
-                .get()
-                .starts_with('{')
-                .then(|| serde_json::from_str(value.get()).ok())
-                .flatten()
+            if !value.get().starts_with('{') {
+                return None;
+            }
+            serde_json::from_str(value.get()).ok()
         };
+
         if history.get().starts_with('{') {
             return of_object(history).ok_or_else(|| NO_EVENTS.into());
         }
+
+        // The first element tells an array of histories from an array of events.
         let first = json::elements(history, 1).ok_or("not a workflow history")?;
         match first.first().copied().and_then(of_object) {
             Some(only) if first.len() == 1 => Ok(only),
@@ -166,18 +170,18 @@ impl<'a> Lists<'a> {
     }
 }
 
-/// What a file with a history says.
+/// The content of a history file.
 #[derive(Debug)]
 pub struct HistoryFile {
     /// The encoded events, and behind them those that were waiting.
     pub events: Vec<Bytes>,
-    /// The namespace that it is from. Temporal's tools name none.
+    /// The namespace that the history is from. Temporal's tools name none.
     pub namespace: Option<String>,
-    /// What was left out of the events.
+    /// The unknown fields and enum values that were left out of the events.
     pub unknown: UnknownNames,
 }
 
-/// Writes and reads events as the elements of such an array, for whoever has a history without a server.
+/// Converts history events to and from JSON, for commands that handle a history without a server.
 pub struct Events(MessageDescriptor);
 
 impl Events {
@@ -196,7 +200,7 @@ impl Events {
     /// An encoded event as JSON, with its payloads as they are.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the bytes are not an event.
     pub fn json(&self, event: Bytes) -> Result<Vec<u8>, String> {
         let event =
             DynamicMessage::decode(self.0.clone(), event).map_err(|error| error.to_string())?;
@@ -219,39 +223,49 @@ impl Events {
             .map_err(|_| "invalid UTF-16: an unpaired surrogate")?;
         let history: &RawValue =
             serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
-        let Lists {
+
+        let HistoryFields {
             events,
             waiting,
             namespace,
-        } = Lists::of(history)?;
+        } = HistoryFields::of(history)?;
+
         let namespace = namespace
             .map(|name| serde_json::from_str::<String>(name.get()))
             .transpose();
         let namespace = namespace
             .map_err(|_| "its namespace is not a string")?
             .filter(|name| !name.is_empty());
-        let (max, mut all) = (HISTORY_COUNT_MAX as usize, Vec::new());
+
+        let max = HISTORY_COUNT_MAX as usize;
+        let mut raw_events = Vec::new();
         for list in [Some(events), waiting].into_iter().flatten() {
-            all.extend(json::elements(list, max).ok_or(NO_EVENTS)?);
+            raw_events.extend(json::elements(list, max).ok_or(NO_EVENTS)?);
         }
-        if all.len() > max {
+        if raw_events.len() > max {
             return Err(format!(
                 "the history is too long: it has more than {max} events, which is the limit"
             ));
         }
-        let (mut size, mut unknown) = (0, UnknownNames::default());
-        let encoded = all.into_iter().zip(1..).map(|(event, number)| {
-            let event = json::read_recorded(self.0.clone(), event.get().as_bytes(), &mut unknown);
-            let event = event.map_err(|wrong| format!("event {number}: {wrong}"))?.encode_to_vec();
+
+        let mut events = Vec::new();
+        let mut unknown = UnknownNames::default();
+        let mut size = 0;
+        for (raw_event, number) in raw_events.into_iter().zip(1..) {
+            let event =
+                json::read_recorded(self.0.clone(), raw_event.get().as_bytes(), &mut unknown)
+                    .map_err(|error| format!("event {number}: {error}"))?
+                    .encode_to_vec();
+
             size += event.len();
             if size > IMPORT_SIZE_MAX {
                 return Err(format!(
                     "the history is too large: event {number} exceeds the limit of {IMPORT_SIZE_MAX} bytes"
                 ));
             }
-            Ok(event.into())
-        });
-        let events = encoded.collect::<Result<Vec<Bytes>, String>>()?;
+            events.push(event.into());
+        }
+
         Ok(HistoryFile {
             events,
             namespace,
@@ -260,6 +274,13 @@ impl Events {
     }
 }
 
+/// One page of a history, as a part of the JSON array.
+struct Page {
+    text: Vec<u8>,
+    is_last: bool,
+}
+
+/// Reads a history page by page.
 struct Pages<B> {
     backend: B,
     rpc: MethodDescriptor,
@@ -267,13 +288,17 @@ struct Pages<B> {
     request: GetWorkflowExecutionHistoryRequest,
     headers: HeaderMap,
     dialect: Dialect,
-    /// Whether the next event has one before it.
-    written: bool,
+    /// Whether the array has been begun with an element.
+    has_elements: bool,
 }
 
 impl<B: Backend> Pages<B> {
-    /// The events of the next page, and whether there are more pages.
-    async fn next(&mut self) -> Result<(Vec<u8>, bool), Status> {
+    /// What precedes the next element: the opening bracket, or a comma.
+    fn separator(&self) -> &'static str {
+        if self.has_elements { ",\n" } else { "[" }
+    }
+
+    async fn next(&mut self) -> Result<Page, Status> {
         let answer = call::call(
             &self.backend,
             &self.rpc,
@@ -281,44 +306,52 @@ impl<B: Backend> Pages<B> {
             self.headers.clone(),
         )
         .await?;
-        let wrong = |error: prost::DecodeError| Status::internal(error.to_string());
-        let page = GetWorkflowExecutionHistoryResponse::decode(answer).map_err(wrong)?;
+        let undecodable = |error: prost::DecodeError| Status::internal(error.to_string());
+        let page = GetWorkflowExecutionHistoryResponse::decode(answer).map_err(undecodable)?;
+
         let mut text = Vec::new();
         for event in page.history.unwrap_or_default().events {
-            let event = DynamicMessage::decode(self.event.clone(), event).map_err(wrong)?;
-            text.extend(if self.written { ",\n" } else { "[" }.as_bytes());
+            let event = DynamicMessage::decode(self.event.clone(), event).map_err(undecodable)?;
+            text.extend(self.separator().as_bytes());
             text.append(&mut exported(&event, self.dialect));
-            self.written = true;
+            self.has_elements = true;
         }
+
         self.request.next_page_token = page.next_page_token;
-        Ok((text, !self.request.next_page_token.is_empty()))
+        Ok(Page {
+            text,
+            is_last: self.request.next_page_token.is_empty(),
+        })
     }
 
-    async fn write(
-        mut self,
-        first: Vec<u8>,
-        more: bool,
-        mut sender: Sender<Bytes, std::convert::Infallible>,
-    ) {
-        let (mut page, mut more) = (first, more);
+    /// Sends `first` and all further pages to the client, and closes the array.
+    async fn write(mut self, first: Page, mut sender: Sender<Bytes, std::convert::Infallible>) {
+        let mut page = first;
+
         loop {
-            if sender.send_data(page.into()).await.is_err() {
+            if sender.send_data(page.text.into()).await.is_err() {
                 return;
             }
-            if !more {
+            if page.is_last {
                 break;
             }
-            (page, more) = match self.next().await {
+
+            page = match self.next().await {
                 Ok(next) => next,
+                // The HTTP status has been sent already, so the error becomes the last element.
                 Err(status) => {
-                    let separator = if self.written { ",\n" } else { "[" };
-                    self.written = true;
+                    let separator = self.separator();
+                    self.has_elements = true;
                     let error = serde_json::json!({"error": status.message()});
-                    (format!("{separator}{error}").into_bytes(), false)
+                    Page {
+                        text: format!("{separator}{error}").into_bytes(),
+                        is_last: true,
+                    }
                 }
             };
         }
-        let end = if self.written { "]\n" } else { "[]\n" };
+
+        let end = if self.has_elements { "]\n" } else { "[]\n" };
         let _ = sender.send_data(end.into()).await;
     }
 }

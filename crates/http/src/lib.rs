@@ -1,11 +1,11 @@
-//! The HTTP/JSON API: Temporal's services for whoever has no gRPC.
+//! The HTTP/JSON API: Temporal's services for clients without gRPC.
 //!
 //! It transcodes. A request that matches a route of `routes.txt` becomes a message by its descriptor, goes through the
 //! same router as every gRPC call (no socket between), and the answer becomes JSON. So validation, limits, deadlines
 //! and metrics are those of [`mainstay_frontend`], and this crate knows no RPC by name but one: the history that can be
 //! downloaded as a stream.
 //!
-//! A request passes `serve` (connection), `guard` (host allowlist and CSRF checks), `handler` (what is asked), `routes`
+//! A request passes `serve` (connection), `guard` (host allowlist and CSRF checks), `handler` (dispatch), `routes`
 //! and `query` (path to message), `json` (text to message and back), `call` (the services), and `problem` when
 //! something is refused.
 
@@ -35,10 +35,10 @@ pub use serve::{Bounds, Socket, serve, serve_with};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Most bytes that the body of a request may have by default, as for a message of gRPC.
+/// The default limit on the bytes of a request's body, the same as for a gRPC message.
 pub const BODY_SIZE_MAX: usize = 4 << 20;
 
-/// What can be set.
+/// The configuration of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Names besides IP addresses and `localhost` by which browsers and clients may call the server; `*` stands for any
@@ -46,11 +46,11 @@ pub struct Config {
     pub allowed_hosts: Vec<String>,
     /// How long open requests may take after the stop signal.
     pub shutdown_timeout: Duration,
-    /// Connections that are open at a time. If there are more, those on which nothing happens make room.
+    /// The most connections that are open at a time. At the limit, an idle one is closed for a new one.
     pub connections_max: usize,
-    /// Where the web interface has payloads decoded; empty for nowhere.
+    /// The URL of the codec server that the web interface uses to decode payloads; empty for none.
     pub codec_endpoint: String,
-    /// The files of a web interface, served where no route is.
+    /// A directory with the files of a web interface, which are served at the paths that have no route.
     pub ui_assets: Option<PathBuf>,
 }
 

@@ -16,18 +16,20 @@ const DEPTH_MAX: usize = 3;
 const JSON: &str = "application/json";
 const STATUS: &str = "google.rpc.Status";
 
-/// The document.
+/// Builds the document.
 pub(crate) fn document(api: &Api) -> Value {
     let mut schemas = Schemas::default();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
-    let mut names = BTreeSet::new();
+    let mut operation_ids = BTreeSet::new();
+
     for route in api.routes.all() {
-        let operation = operation(route, &mut names, &mut schemas);
+        let operation = operation(route, &mut operation_ids, &mut schemas);
         paths
             .entry(route.path)
             .or_default()
             .insert(route.verb.as_str().to_ascii_lowercase(), operation);
     }
+
     if let Some(event) = api.pool.get_message_by_name(history::EVENT) {
         let text = json!({"type": "string"});
         let parameters: Vec<Value> = ["namespace", "workflow", "run"]
@@ -40,13 +42,15 @@ pub(crate) fn document(api: &Api) -> Value {
                 "tags": ["Downloads"],
                 "operationId": "DownloadHistory",
                 "parameters": parameters,
-                "responses": {"200": answer("All events of a run.", &events)},
+                "responses": {"200": response("All events of a run.", &events)},
             }),
         );
     }
+
     if let Some(status) = api.pool.get_message_by_name(STATUS) {
         schemas.reference(&status);
     }
+
     json!({
         "openapi": "3.0.3",
         "info": {
@@ -61,27 +65,18 @@ pub(crate) fn document(api: &Api) -> Value {
             "schemas": schemas.finish(),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "An API key, or a JWT of an identity provider."}},
         },
-        // Some servers ask for none.
+        // The empty alternative is for servers that require no authentication.
         "security": [{"token": []}, {}],
     })
 }
 
-fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas) -> Value {
+/// Describes one route.
+fn operation(route: &Route, operation_ids: &mut BTreeSet<String>, schemas: &mut Schemas) -> Value {
     let rpc = &route.rpc;
-    let own = (1..).map(|number| {
-        if number == 1 {
-            rpc.name().to_owned()
-        } else {
-            format!("{}{number}", rpc.name())
-        }
-    });
-    let name = own
-        .into_iter()
-        .find(|name| !names.contains(name))
-        .unwrap_or_default();
-    names.insert(name.clone());
+    let name = unique_operation_id(rpc.name(), operation_ids);
+
     let mut parameters: Vec<Value> = Vec::new();
-    let mut taken = Vec::new();
+    let mut bound_fields = Vec::new();
     for fields in route.fields() {
         let name: Vec<&str> = fields.iter().map(FieldDescriptor::name).collect();
         let schema = fields
@@ -89,16 +84,18 @@ fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas)
             .map(|field| schemas.field(field))
             .unwrap_or_default();
         parameters.push(path_parameter(&name.join("."), &schema));
-        taken.push(fields.to_vec());
+        bound_fields.push(fields.to_vec());
     }
+
     let mut operation = json!({
         "tags": [rpc.parent_service().name()],
         "operationId": name,
         "responses": {
-            "200": answer("OK", &schemas.reference(&rpc.output())),
-            "default": answer("The error.", &json!({"$ref": "#/components/schemas/Status"})),
+            "200": response("OK", &schemas.reference(&rpc.output())),
+            "default": response("The error.", &json!({"$ref": "#/components/schemas/Status"})),
         },
     });
+
     match &route.body {
         Body::Whole => {
             operation["requestBody"] = json!({"required": route.verb == Method::POST,
@@ -106,105 +103,124 @@ fn operation(route: &Route, names: &mut BTreeSet<String>, schemas: &mut Schemas)
         }
         Body::Field(field) => {
             operation["requestBody"] = json!({"content": {JSON: {"schema": schemas.field(field)}}});
-            taken.push(vec![field.clone()]);
+            bound_fields.push(vec![field.clone()]);
         }
         Body::None => {}
     }
+
     if route.body != Body::Whole {
         query_parameters(
             &rpc.input(),
             &mut Vec::new(),
-            &taken,
+            &bound_fields,
             schemas,
             &mut parameters,
         );
     }
+
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
     operation
 }
 
+/// The RPC's name, with a number from 2 on for each of its further routes. It is added to `used`.
+fn unique_operation_id(rpc: &str, used: &mut BTreeSet<String>) -> String {
+    let mut id = rpc.to_owned();
+    let mut number = 1;
+    while !used.insert(id.clone()) {
+        number += 1;
+        id = format!("{rpc}{number}");
+    }
+    id
+}
+
 fn path_parameter(name: &str, schema: &Value) -> Value {
     json!({"name": name, "in": "path", "required": true, "schema": schema})
 }
 
-fn answer(description: &str, schema: &Value) -> Value {
+fn response(description: &str, schema: &Value) -> Value {
     json!({"description": description, "content": {JSON: {"schema": schema}}})
 }
 
-/// The fields that a query can set: scalars, times and lists of such, in this message and those within.
+/// Adds the fields that a query can set: scalars, times and lists of such, in this message and those within.
+/// `path` leads from the request to `message`. `bound_fields` are set by the URL's path or the body instead.
 fn query_parameters(
     message: &MessageDescriptor,
-    way: &mut Vec<FieldDescriptor>,
-    taken: &[Vec<FieldDescriptor>],
+    path: &mut Vec<FieldDescriptor>,
+    bound_fields: &[Vec<FieldDescriptor>],
     schemas: &mut Schemas,
     parameters: &mut Vec<Value>,
 ) {
     for field in message.fields() {
-        way.push(field.clone());
+        path.push(field.clone());
         match field.kind() {
-            _ if field.is_map() || taken.contains(way) => {}
-            Kind::Message(within) if well_known(&within).is_none() => {
-                if !field.is_list() && way.len() < DEPTH_MAX {
-                    query_parameters(&within, way, taken, schemas, parameters);
+            _ if field.is_map() || bound_fields.contains(path) => {}
+            Kind::Message(nested) if well_known(&nested).is_none() => {
+                if !field.is_list() && path.len() < DEPTH_MAX {
+                    query_parameters(&nested, path, bound_fields, schemas, parameters);
                 }
             }
             _ => {
-                let name: Vec<&str> = way.iter().map(FieldDescriptor::json_name).collect();
+                let name: Vec<&str> = path.iter().map(FieldDescriptor::json_name).collect();
                 parameters.push(
                     json!({"name": name.join("."), "in": "query", "schema": schemas.field(&field)}),
                 );
             }
         }
-        way.pop();
+        path.pop();
     }
 }
 
 /// The schemas that the document refers to.
 #[derive(Default)]
 struct Schemas {
-    /// By the full name of the type, the name in the document.
+    /// The name in the document of each type, by its full name.
     names: BTreeMap<String, String>,
-    /// By the name in the document.
-    done: BTreeMap<String, Value>,
+    /// The schemas, by their names in the document. One that is being built is null, so that a type can contain itself.
+    definitions: BTreeMap<String, Value>,
 }
 
 impl Schemas {
     fn finish(self) -> BTreeMap<String, Value> {
-        self.done
+        self.definitions
     }
 
-    /// A name that is not taken: the type's own, or else with its package.
+    /// The type's name in the document, and whether this call assigned it. It has the package only if the short name is taken.
     fn name(&mut self, full_name: &str, package: &str) -> (String, bool) {
         if let Some(name) = self.names.get(full_name) {
             return (name.clone(), false);
         }
+
         let short = full_name
             .strip_prefix(package)
             .unwrap_or(full_name)
             .trim_start_matches('.');
-        let name = if self.done.contains_key(short) {
+        let name = if self.definitions.contains_key(short) {
             full_name
         } else {
             short
         };
+
         self.names.insert(full_name.to_owned(), name.to_owned());
-        self.done.insert(name.to_owned(), Value::Null);
+        self.definitions.insert(name.to_owned(), Value::Null);
         (name.to_owned(), true)
     }
 
+    /// A reference to the schema of a message, which is added at its first use.
     fn reference(&mut self, message: &MessageDescriptor) -> Value {
         if let Some(schema) = well_known(message) {
             return schema;
         }
-        let (name, new) = self.name(message.full_name(), message.package_name());
-        if new {
+
+        let (name, is_new) = self.name(message.full_name(), message.package_name());
+        if is_new {
             let properties: Map<String, Value> = message
                 .fields()
                 .map(|field| (field.json_name().to_owned(), self.field(&field)))
                 .collect();
             let mut schema = json!({"type": "object", "properties": properties});
+            // Payloads may also be written as shorthand.
             match message.full_name() {
                 "temporal.api.common.v1.Payload" => {
                     schema = json!({"description": "The JSON that it holds, or an object of metadata and data.",
@@ -216,31 +232,39 @@ impl Schemas {
                 }
                 _ => {}
             }
-            self.done.insert(name.clone(), schema);
+            self.definitions.insert(name.clone(), schema);
         }
+
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
 
-    fn enumeration(&mut self, of: &EnumDescriptor) -> Value {
-        let (name, new) = self.name(of.full_name(), of.package_name());
-        if new {
-            let values: Vec<String> = of.values().map(|value| value.name().to_owned()).collect();
-            self.done
+    /// A reference to the schema of an enum, which is added at its first use.
+    fn enumeration(&mut self, enumeration: &EnumDescriptor) -> Value {
+        let (name, is_new) = self.name(enumeration.full_name(), enumeration.package_name());
+        if is_new {
+            let values: Vec<String> = enumeration
+                .values()
+                .map(|value| value.name().to_owned())
+                .collect();
+            self.definitions
                 .insert(name.clone(), json!({"type": "string", "enum": values}));
         }
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
 
     fn field(&mut self, field: &FieldDescriptor) -> Value {
-        if let (Kind::Message(entry), true) = (field.kind(), field.is_map()) {
+        if let Kind::Message(entry) = field.kind()
+            && field.is_map()
+        {
             let values = self.kind(&entry.map_entry_value_field().kind());
             return json!({"type": "object", "additionalProperties": values});
         }
-        let one = self.kind(&field.kind());
+
+        let element = self.kind(&field.kind());
         if field.is_list() {
-            json!({"type": "array", "items": one})
+            json!({"type": "array", "items": element})
         } else {
-            one
+            element
         }
     }
 
@@ -259,7 +283,7 @@ impl Schemas {
             Kind::Double => json!({"type": "number", "format": "double"}),
             Kind::String => json!({"type": "string"}),
             Kind::Bytes => json!({"type": "string", "format": "byte"}),
-            Kind::Enum(of) => self.enumeration(of),
+            Kind::Enum(enumeration) => self.enumeration(enumeration),
             Kind::Message(message) => self.reference(message),
         }
     }

@@ -16,11 +16,11 @@ const RPC_STATUS: &str = "google.rpc.Status";
 /// The status for a client that went away, as nginx and grpc-gateway have it.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// A refusal.
+/// An error response.
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     status: RpcStatus,
-    /// Set if it differs from the status that belongs to the code.
+    /// The HTTP status, if it differs from the one that belongs to the gRPC code.
     http: Option<StatusCode>,
     /// The methods that the path allows.
     allow: Option<HeaderValue>,
@@ -48,7 +48,7 @@ impl Problem {
         Self::new(Code::NotFound, "Not Found")
     }
 
-    /// With the methods that the path has.
+    /// `allowed` lists the methods that the path has, for the `Allow` header.
     pub(crate) fn method_not_allowed(allowed: &str) -> Self {
         Self {
             allow: HeaderValue::from_str(allowed).ok(),
@@ -57,7 +57,7 @@ impl Problem {
         }
     }
 
-    /// With another HTTP status than the code stands for.
+    /// Overrides the HTTP status.
     pub(crate) fn with(self, http: StatusCode) -> Self {
         Self {
             http: Some(http),
@@ -73,6 +73,7 @@ impl Problem {
         Code::from(self.status.code)
     }
 
+    /// The HTTP response, with the status as JSON.
     pub(crate) fn response(&self, pool: &DescriptorPool, dialect: Dialect) -> Response<Bytes> {
         let text = pool
             .get_message_by_name(RPC_STATUS)
@@ -83,11 +84,13 @@ impl Problem {
                 || br#"{"code":13,"message":"failed to marshal error message"}"#.to_vec(),
                 |status| json::write(&status, dialect),
             );
+
         let mut response = Response::new(Bytes::from(text));
         *response.status_mut() = self.http.unwrap_or_else(|| http_status(self.code()));
         response
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
         if response.status() == StatusCode::UNAUTHORIZED {
             response
                 .headers_mut()
@@ -96,6 +99,7 @@ impl Problem {
         if let Some(methods) = self.allow.clone() {
             response.headers_mut().insert(ALLOW, methods);
         }
+
         response
     }
 }
@@ -106,8 +110,9 @@ impl From<Status> for Problem {
             .map(|status| status.details)
             .unwrap_or_default();
         let message = status.message().to_owned();
-        // The same code stands for callers that are not known and for those that may not do something.
-        let is_unknown = status.code() == Code::PermissionDenied && message == UNAUTHORIZED;
+        // The frontend uses the same code for callers that are not authenticated (401) and not authorized (403).
+        let is_unauthenticated = status.code() == Code::PermissionDenied && message == UNAUTHORIZED;
+
         let status = RpcStatus {
             code: status.code() as i32,
             message,
@@ -115,13 +120,13 @@ impl From<Status> for Problem {
         };
         Self {
             status,
-            http: is_unknown.then_some(StatusCode::UNAUTHORIZED),
+            http: is_unauthenticated.then_some(StatusCode::UNAUTHORIZED),
             allow: None,
         }
     }
 }
 
-/// As grpc-gateway maps them.
+/// The HTTP status of a gRPC code, as grpc-gateway maps them.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

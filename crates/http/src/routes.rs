@@ -1,4 +1,4 @@
-//! Which RPC a method and a path mean.
+//! Maps an HTTP method and a path to an RPC.
 //!
 //! The table is `routes.txt`, one binding a line. It is made from the `google.api.http` annotations of Temporal's proto files, which
 //! the descriptors that this workspace builds with do not carry; a test compares the two.
@@ -16,25 +16,25 @@ use crate::query::resolve;
 pub(crate) const TABLE: &str = include_str!("routes.txt");
 
 /// Bindings of calls that Temporal does not have.
-const OWN: [&str; 3] = [
+const MAINSTAY_BINDINGS: [&str; 3] = [
     "GET /api/v1/namespaces/{namespace}/task-queue-limits AdminService.ListTaskQueueLimits",
     "GET /api/v1/namespaces/{namespace}/task-queues/{task_queue}/limits AdminService.GetTaskQueueLimits",
     "POST /api/v1/namespaces/{namespace}/task-queues/{task_queue}/limits AdminService.SetTaskQueueLimits *",
 ];
 
-/// The lines of the table, and our own.
+/// The lines of the table, followed by Mainstay's own bindings.
 pub(crate) fn bindings() -> impl Iterator<Item = &'static str> {
     TABLE
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .chain(OWN)
+        .chain(MAINSTAY_BINDINGS)
 }
 
 /// All routes of a server.
 #[derive(Debug)]
 pub(crate) struct Routes {
     routes: Vec<Route>,
-    /// By number of segments, those with literals first.
+    /// Indices into `routes`, by number of path segments. Each list is in the order in which its routes are tried.
     by_length: BTreeMap<usize, Vec<usize>>,
 }
 
@@ -42,24 +42,25 @@ pub(crate) struct Routes {
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) verb: Method,
-    /// As the table has it.
+    /// The path template, as the table has it.
     pub(crate) path: &'static str,
     segments: Vec<Segment>,
     pub(crate) rpc: MethodDescriptor,
     pub(crate) body: Body,
 }
 
-/// What the body of a request is.
+/// Which part of the RPC's request the HTTP body holds.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// Not read; the query says what the path does not.
+    /// None: the body is ignored, and the query sets the fields that the path does not.
     None,
-    /// The whole request but for what the path says.
+    /// The whole request, except the fields that the path sets.
     Whole,
-    /// One field; the query says the rest.
+    /// One field; the query sets the others.
     Field(FieldDescriptor),
 }
 
+/// One segment of a path template.
 #[derive(Debug, PartialEq, Eq)]
 enum Segment {
     Literal(&'static str),
@@ -83,19 +84,26 @@ impl Routes {
         let routes: Vec<Route> = bindings()
             .map(|line| Route::new(pool, line).ok_or_else(|| format!("routes.txt: {line}")))
             .collect::<Result<_, _>>()?;
+
         let mut by_length: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for (at, route) in routes.iter().enumerate() {
-            by_length.entry(route.segments.len()).or_default().push(at);
+        for (index, route) in routes.iter().enumerate() {
+            by_length
+                .entry(route.segments.len())
+                .or_default()
+                .push(index);
         }
+
+        // A literal segment takes precedence over a field at the same position.
         for list in by_length.values_mut() {
-            list.sort_by_key(|at| {
-                routes[*at]
+            list.sort_by_key(|index| {
+                routes[*index]
                     .segments
                     .iter()
-                    .map(|s| matches!(s, Segment::Field(_)))
+                    .map(|segment| matches!(segment, Segment::Field(_)))
                     .collect::<Vec<_>>()
             });
         }
+
         Ok(Self { routes, by_length })
     }
 
@@ -106,7 +114,7 @@ impl Routes {
     /// The route of a request; none if no route has the path.
     ///
     /// # Errors
-    /// If routes have the path for other methods only, or a segment is no text.
+    /// If routes have the path for other methods only, or a segment is not UTF-8.
     pub(crate) fn find(
         &self,
         verb: &Method,
@@ -118,28 +126,34 @@ impl Routes {
             .get(&segments.len())
             .into_iter()
             .flatten()
-            .map(|at| &self.routes[*at]);
-        let mut others = Vec::new();
-        for route in candidates.filter(|route| route.has(&segments)) {
+            .map(|index| &self.routes[*index]);
+
+        let mut other_verbs = Vec::new();
+        for route in candidates.filter(|route| route.matches(&segments)) {
             if route.verb == *verb {
                 return route.bind(&segments).map(Some);
             }
-            others.push(route.verb.as_str());
+            other_verbs.push(route.verb.as_str());
         }
-        if others.is_empty() {
+
+        if other_verbs.is_empty() {
             return Ok(None);
         }
-        others.sort_unstable();
-        others.dedup();
-        Err(Problem::method_not_allowed(&others.join(", ")))
+        other_verbs.sort_unstable();
+        other_verbs.dedup();
+        Err(Problem::method_not_allowed(&other_verbs.join(", ")))
     }
 }
 
 impl Route {
-    /// A line is a method, a path, an RPC, and the body if there is one.
+    /// Parses a line of the table: a method, a path, an RPC, and the body if there is one.
     fn new(pool: &DescriptorPool, line: &'static str) -> Option<Self> {
         let mut words = line.split_whitespace();
-        let (verb, path, rpc, body) = (words.next()?, words.next()?, words.next()?, words.next());
+        let verb = words.next()?;
+        let path = words.next()?;
+        let rpc = words.next()?;
+        let body = words.next();
+
         let (service, method) = rpc.split_once('.')?;
         let package = match service {
             "AdminService" => format!("mainstay.admin.v1.{service}"),
@@ -149,6 +163,7 @@ impl Route {
         let rpc = service
             .methods()
             .find(|candidate| candidate.name() == method)?;
+
         let request = rpc.input();
         let segment = |text: &'static str| match text
             .strip_prefix('{')
@@ -162,11 +177,13 @@ impl Route {
             .split('/')
             .map(segment)
             .collect::<Option<_>>()?;
+
         let body = match body {
             None => Body::None,
             Some("*") => Body::Whole,
             Some(name) => Body::Field(request.get_field_by_name(name)?),
         };
+
         Some(Self {
             verb: verb.parse().ok()?,
             path,
@@ -184,19 +201,21 @@ impl Route {
         })
     }
 
-    fn has(&self, segments: &[&str]) -> bool {
-        let fits = |(own, given): (&Segment, &&str)| match own {
-            Segment::Literal(text) => text == given,
+    /// Whether the literals of the template equal those of a path with as many segments.
+    fn matches(&self, segments: &[&str]) -> bool {
+        let fits = |(template, segment): (&Segment, &&str)| match template {
+            Segment::Literal(text) => text == segment,
             Segment::Field(_) => true,
         };
         self.segments.iter().zip(segments).all(fits)
     }
 
+    /// Pairs each field of the template with its segment of a matching path.
     fn bind(&self, segments: &[&str]) -> Result<RouteMatch<'_>, Problem> {
         let mut fields = Vec::new();
-        for (own, given) in self.segments.iter().zip(segments) {
-            if let Segment::Field(field) = own {
-                fields.push((field.as_slice(), unescape(given)?));
+        for (template, segment) in self.segments.iter().zip(segments) {
+            if let Segment::Field(field) = template {
+                fields.push((field.as_slice(), unescape(segment)?));
             }
         }
         Ok(RouteMatch {
@@ -206,7 +225,7 @@ impl Route {
     }
 }
 
-/// One segment of a path as the text that it stands for. An escaped slash is part of the text.
+/// Percent-decodes one segment of a path. An escaped slash is part of the text.
 pub(crate) fn unescape(segment: &str) -> Result<String, Problem> {
     let text = percent_decode_str(segment).decode_utf8();
     Ok(text

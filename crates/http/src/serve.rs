@@ -2,7 +2,7 @@
 //!
 //! A connection is *idle* while it has no request in progress: before the first, between two, and while a request's head is incomplete. When
 //! the limit is reached, the longest idle connection is closed for a new one. So clients that open connections and send nothing keep
-//! nobody out, and idle connections can stay open for long.
+//! no other client out, and idle connections can stay open for long.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -34,13 +34,14 @@ use crate::handler::Handler;
 
 /// A connection that was idle for so long is closed. It is longer than any proxy keeps one (60 s are common, some have 600 s): the proxy must be the
 /// first to close, else it sends a request into a connection that is gone, and its client sees an error.
-const REST_MAX: Duration = Duration::from_secs(620);
-/// How long a connection may take to close in order.
-const PARTING: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
+/// How long a connection may take to close gracefully.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait after a failed accept, as with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// While the limit is reached, how often an idle connection is looked for.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
+/// While the limit is reached, how often the server tries to close an idle connection.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
+/// The most concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 /// How many requests of one connection may be cancelled before the server has seen them. After a pause in reading they come all at
 /// once, and beyond the limit the whole connection is closed. The library's default, 20, is soon reached.
@@ -50,13 +51,13 @@ const HEADER_LIST_SIZE_MAX: u32 = 64 << 10;
 /// The limits of a port.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Connections that are open at a time.
+    /// The most connections that are open at a time.
     pub connections: usize,
     /// How long open requests may take after the stop signal.
     pub shutdown_timeout: Duration,
 }
 
-/// A socket that listens, and what it expects of its clients.
+/// A listening socket, with its TLS configuration.
 pub struct Socket {
     listener: TcpListener,
     port: Port,
@@ -72,7 +73,7 @@ impl From<TcpListener> for Socket {
 }
 
 impl Socket {
-    /// Listens.
+    /// Binds `address` and listens on it.
     ///
     /// # Errors
     /// If the address cannot be used.
@@ -83,16 +84,16 @@ impl Socket {
         })
     }
 
-    /// Where it listens.
+    /// The bound address, with the port that the system chose.
     ///
     /// # Errors
-    /// If the system does not answer.
+    /// If the system call fails.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 }
 
-/// Serves the API until `stop` is ready; then what is open may end within `Config::shutdown_timeout`.
+/// Serves the API until `stop` resolves. Open requests then have `Config::shutdown_timeout` to end.
 pub async fn serve<B: Backend>(
     socket: impl Into<Socket>,
     backend: B,
@@ -108,11 +109,13 @@ pub async fn serve<B: Backend>(
         let handler = handler.clone();
         async move { handler.handle(request).await }
     };
+
     serve_with(socket, answer, bounds, stop).await;
 }
 
-/// Serves whatever `answer` answers, until `stop` is ready. If a client showed a certificate, its requests have it, an `Arc<Certificate>`, among
-/// their extensions; all have the client's `SocketAddr`.
+/// Serves each request with `answer`, until `stop` resolves. Open requests then have `Bounds::shutdown_timeout` to end.
+///
+/// A request's extensions hold the client's `SocketAddr`, and an `Arc<Certificate>` if the client presented one.
 pub async fn serve_with<F, A, T>(
     socket: impl Into<Socket>,
     answer: F,
@@ -126,57 +129,71 @@ pub async fn serve_with<F, A, T>(
 {
     let Socket { listener, port } = socket.into();
     let (stopping, stopped) = watch::channel(false);
+    // Each connection holds a clone of `open`, so `all_closed` resolves when the last one has ended.
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
-    let room = Arc::new(Semaphore::new(
+    let permits = Arc::new(Semaphore::new(
         bounds.connections.clamp(1, Semaphore::MAX_PERMITS),
     ));
-    let resting = Arc::<IdleConnections>::default();
+    let idle = Arc::<IdleConnections>::default();
+
     let accept = async {
         loop {
-            let Ok((stream, from)) = listener.accept().await else {
+            let Ok((stream, client)) = listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let place = place(&room, &resting).await;
-            let (answer, stopped, open) = (answer.clone(), stopped.clone(), open.clone());
-            let presence = Presence::new(resting.clone());
-            // Answers are small and wanted at once.
+            let permit = acquire_permit(&permits, &idle).await;
+
+            let answer = answer.clone();
+            let stopped = stopped.clone();
+            let open = open.clone();
+            let activity = Activity::new(idle.clone());
+            // Answers are small, and Nagle's algorithm would delay them.
             let _ = stream.set_nodelay(true);
-            let stream = port.accept(stream, from);
+            let stream = port.accept(stream, client);
+
             tokio::spawn(async move {
-                converse(stream, from, answer, presence, stopped).await;
-                drop((place, open));
+                serve_connection(stream, client, answer, activity, stopped).await;
+                drop((permit, open));
             });
         }
     };
+
     tokio::select! {
         biased;
         () = stop => {}
         () = accept => {}
     }
+
+    // Refuse new connections, and let the open ones finish their requests.
     drop((listener, open));
     let _ = stopping.send(true);
     let _ = timeout(bounds.shutdown_timeout, all_closed.recv()).await;
 }
 
 /// Waits until there is room for another connection. At the limit, an idle one is closed; if none is idle, the first that ends makes room.
-async fn place(room: &Arc<Semaphore>, resting: &IdleConnections) -> Option<OwnedSemaphorePermit> {
+async fn acquire_permit(
+    permits: &Arc<Semaphore>,
+    idle: &IdleConnections,
+) -> Option<OwnedSemaphorePermit> {
     loop {
-        if let Ok(place) = room.clone().try_acquire_owned() {
-            return Some(place);
+        if let Ok(permit) = permits.clone().try_acquire_owned() {
+            return Some(permit);
         }
-        resting.send_off();
-        if let Ok(place) = timeout(ROOM_PAUSE, room.clone().acquire_owned()).await {
-            return place.ok();
+
+        idle.evict_oldest();
+        if let Ok(permit) = timeout(EVICTION_INTERVAL, permits.clone().acquire_owned()).await {
+            return permit.ok();
         }
     }
 }
 
-async fn converse<F, A, T>(
+/// Serves one connection until it ends, times out while idle, is evicted, or the server stops.
+async fn serve_connection<F, A, T>(
     mut stream: Stream<TcpStream>,
     client: SocketAddr,
     answer: F,
-    presence: Arc<Presence>,
+    activity: Arc<Activity>,
     mut stopped: watch::Receiver<bool>,
 ) where
     F: Fn(Request<Incoming>) -> A + Clone + Send + 'static,
@@ -184,16 +201,18 @@ async fn converse<F, A, T>(
     T: Body<Data = Bytes> + Send + Unpin + 'static,
     T::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    // With TLS, the client is known after the handshake.
+    // The client's certificate is known only after the TLS handshake.
     tokio::select! {
         biased;
-        () = asked(&mut stopped) => return,
-        () = presence.over(REST_MAX) => return,
-        shaken = stream.handshake() => if shaken.is_err() { return },
+        () = stop_requested(&mut stopped) => return,
+        () = activity.idle_or_evicted(IDLE_TIMEOUT) => return,
+        handshake = stream.handshake() => if handshake.is_err() { return },
     }
+
     let certificate = stream.certificate();
+
     let mut builder = Builder::new(TokioExecutor::new());
-    // `presence` measures idle time, since the library's timeouts begin only with the first bytes.
+    // `activity` measures idle time, since the library's timeouts begin only with the first bytes.
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -204,123 +223,131 @@ async fn converse<F, A, T>(
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .max_header_list_size(HEADER_LIST_SIZE_MAX);
-    let busy = presence.clone();
+
+    let connection_activity = activity.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(client);
         if let Some(certificate) = &certificate {
             request.extensions_mut().insert(certificate.clone());
         }
-        let (busy, answered) = (busy.begin(), answer(request));
-        async move { Ok::<_, Infallible>(answered.await.map(|body| CountedBody { body, _busy: busy })) }
+
+        let busy = connection_activity.begin();
+        let response = answer(request);
+        async move { Ok::<_, Infallible>(response.await.map(|body| CountedBody { body, _busy: busy })) }
     });
+
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     // A broken connection is the client's problem, and not logged.
     tokio::select! {
         biased;
-        () = asked(&mut stopped) => {
+        () = stop_requested(&mut stopped) => {
             connection.as_mut().graceful_shutdown();
             let _ = connection.await;
         }
-        () = presence.over(REST_MAX) => {
+        () = activity.idle_or_evicted(IDLE_TIMEOUT) => {
             connection.as_mut().graceful_shutdown();
             // A request may have come at this very moment; it is answered.
-            while timeout(PARTING, connection.as_mut()).await.is_err() && presence.is_busy() {}
+            while timeout(CLOSE_TIMEOUT, connection.as_mut()).await.is_err() && activity.is_busy() {}
         }
         _ = connection.as_mut() => {}
     }
 }
 
-async fn asked(stopped: &mut watch::Receiver<bool>) {
+async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
     // An error means that the sender is gone, and with it the server.
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
 /// The idle connections, the longest idle first.
 #[derive(Default)]
-struct IdleConnections(Mutex<Rests>);
+struct IdleConnections(Mutex<IdleQueue>);
 
 #[derive(Default)]
-struct Rests {
-    last: u64,
+struct IdleQueue {
+    last_ticket: u64,
+    /// The signal that evicts each idle connection, by its ticket. Tickets increase, so the first is the longest idle.
     by_age: BTreeMap<u64, Arc<Notify>>,
 }
 
 impl IdleConnections {
-    fn add(&self, leave: &Arc<Notify>) -> u64 {
-        let mut rests = lock(&self.0);
-        rests.last += 1;
-        let rest = rests.last;
-        rests.by_age.insert(rest, leave.clone());
-        rest
+    /// Adds a connection that has become idle, and returns the ticket with which it is removed.
+    fn add(&self, eviction: &Arc<Notify>) -> u64 {
+        let mut queue = lock(&self.0);
+        queue.last_ticket += 1;
+        let ticket = queue.last_ticket;
+        queue.by_age.insert(ticket, eviction.clone());
+        ticket
     }
 
-    fn remove(&self, rest: u64) {
-        lock(&self.0).by_age.remove(&rest);
+    fn remove(&self, ticket: u64) {
+        lock(&self.0).by_age.remove(&ticket);
     }
 
     /// Tells the longest idle connection to close, if there is one.
-    fn send_off(&self) {
-        if let Some((_, leave)) = lock(&self.0).by_age.pop_first() {
-            leave.notify_one();
+    fn evict_oldest(&self) {
+        if let Some((_, eviction)) = lock(&self.0).by_age.pop_first() {
+            eviction.notify_one();
         }
     }
 }
 
 /// Whether one connection is idle, and since when.
-struct Presence {
-    resting: Arc<IdleConnections>,
-    leave: Arc<Notify>,
-    now: Mutex<Now>,
+struct Activity {
+    idle: Arc<IdleConnections>,
+    /// Notified when the connection must close to make room for a new one.
+    eviction: Arc<Notify>,
+    state: Mutex<ActivityState>,
 }
 
-struct Now {
+struct ActivityState {
     /// Requests in progress.
     requests: usize,
-    /// Its number among the idle ones, if it is idle.
-    rest: Option<u64>,
-    /// When it last changed.
+    /// Its ticket among the idle connections, if it is idle.
+    ticket: Option<u64>,
+    /// When it last became idle.
     since: Instant,
 }
 
-impl Presence {
-    fn new(resting: Arc<IdleConnections>) -> Arc<Self> {
-        let leave = Arc::<Notify>::default();
-        let rest = Some(resting.add(&leave));
+impl Activity {
+    /// Registers a new connection, which is idle until its first request.
+    fn new(idle: Arc<IdleConnections>) -> Arc<Self> {
+        let eviction = Arc::<Notify>::default();
+        let ticket = Some(idle.add(&eviction));
         Arc::new(Self {
-            resting,
-            leave,
-            now: Mutex::new(Now {
+            idle,
+            eviction,
+            state: Mutex::new(ActivityState {
                 requests: 0,
-                rest,
+                ticket,
                 since: Instant::now(),
             }),
         })
     }
 
-    /// A request begins; it ends when what is returned is dropped.
+    /// Counts a request as in progress until the returned guard is dropped.
     fn begin(self: &Arc<Self>) -> Busy {
-        let mut now = lock(&self.now);
-        now.requests += 1;
-        if let Some(rest) = now.rest.take() {
-            self.resting.remove(rest);
+        let mut state = lock(&self.state);
+        state.requests += 1;
+        if let Some(ticket) = state.ticket.take() {
+            self.idle.remove(ticket);
         }
         Busy(self.clone())
     }
 
     fn is_busy(&self) -> bool {
-        lock(&self.now).requests > 0
+        lock(&self.state).requests > 0
     }
 
-    /// Resolves when the connection was idle for longer than this, or must make room.
-    async fn over(&self, rest_max: Duration) {
-        let rested = async {
+    /// Resolves when the connection has been idle for `idle_timeout`, or is evicted.
+    async fn idle_or_evicted(&self, idle_timeout: Duration) {
+        let timed_out = async {
             loop {
                 let until = {
-                    let now = lock(&self.now);
-                    if now.requests == 0 {
-                        now.since + rest_max
+                    let state = lock(&self.state);
+                    if state.requests == 0 {
+                        state.since + idle_timeout
                     } else {
-                        Instant::now() + rest_max
+                        Instant::now() + idle_timeout
                     }
                 };
                 if until <= Instant::now() {
@@ -329,32 +356,33 @@ impl Presence {
                 sleep_until(until).await;
             }
         };
+
         tokio::select! {
             biased;
-            () = self.leave.notified() => {}
-            () = rested => {}
+            () = self.eviction.notified() => {}
+            () = timed_out => {}
         }
     }
 }
 
-impl Drop for Presence {
+impl Drop for Activity {
     fn drop(&mut self) {
-        if let Some(rest) = lock(&self.now).rest {
-            self.resting.remove(rest);
+        if let Some(ticket) = lock(&self.state).ticket {
+            self.idle.remove(ticket);
         }
     }
 }
 
 /// A request in progress.
-struct Busy(Arc<Presence>);
+struct Busy(Arc<Activity>);
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut now = lock(&self.0.now);
-        now.requests -= 1;
-        if now.requests == 0 {
-            now.rest = Some(self.0.resting.add(&self.0.leave));
-            now.since = Instant::now();
+        let mut state = lock(&self.0.state);
+        state.requests -= 1;
+        if state.requests == 0 {
+            state.ticket = Some(self.0.idle.add(&self.0.eviction));
+            state.since = Instant::now();
         }
     }
 }
@@ -465,21 +493,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_rests_for_longer_than_proxies_keep_it_and_not_for_ever() {
-        assert!(REST_MAX > Duration::from_secs(600));
-        let rest_max = Duration::from_millis(100);
-        let (presence, begun) = (Presence::new(Arc::default()), Instant::now());
-        presence.over(rest_max).await;
-        assert!(begun.elapsed() >= rest_max);
-        let busy = presence.begin();
+        assert!(IDLE_TIMEOUT > Duration::from_secs(600));
+        let idle_timeout = Duration::from_millis(100);
+        let (activity, begun) = (Activity::new(Arc::default()), Instant::now());
+        activity.idle_or_evicted(idle_timeout).await;
+        assert!(begun.elapsed() >= idle_timeout);
+        let busy = activity.begin();
         assert!(
-            timeout(3 * rest_max, presence.over(rest_max))
+            timeout(3 * idle_timeout, activity.idle_or_evicted(idle_timeout))
                 .await
                 .is_err(),
             "a request is under way"
         );
         drop(busy);
-        timeout(Duration::from_secs(5), presence.over(rest_max))
-            .await
-            .expect("it rests again");
+        timeout(
+            Duration::from_secs(5),
+            activity.idle_or_evicted(idle_timeout),
+        )
+        .await
+        .expect("it rests again");
     }
 }

@@ -1,11 +1,11 @@
-//! What Temporal's web interface asks first: which server this is, and what it may show.
+//! The settings that Temporal's web interface requests first: the server's version, and which features to show.
 
 use serde_json::{Value, json};
 
 /// The version of the interface that this server answers as. From 2.23.0 on it escapes paths once.
 const UI_VERSION: &str = "2.45.0";
 
-/// `GET /api/v1/settings`.
+/// The answer to `GET /api/v1/settings`.
 pub(crate) fn settings(codec_endpoint: &str) -> Value {
     json!({
         "Auth": {"Enabled": false, "Options": null, "RedirectToProvider": false},

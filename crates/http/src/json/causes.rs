@@ -6,26 +6,26 @@ use std::ops::Range;
 
 use mainstay_api::wire::{OUTERMOST_KEPT, omission};
 
-/// A chain up to this depth is parsed as it is. The services shorten it then, and know omissions that it has already.
+/// A chain up to this depth is parsed as it is. The services then shorten it, and take its earlier omissions into account.
 const PARSED_MAX: usize = 80;
 
-/// `failure` is valid JSON.
+/// Replaces the middle of a long chain by one failure that says how many were omitted. `failure` must be valid JSON.
 pub(super) fn shortened(failure: &str) -> Cow<'_, str> {
     let chain = chain(failure.as_bytes());
-    let (Some(cut), Some(root), true) = (
-        chain.get(OUTERMOST_KEPT),
-        chain.last(),
-        chain.len() > PARSED_MAX,
-    ) else {
+    if chain.len() <= PARSED_MAX {
+        return failure.into();
+    }
+    let (Some(cut), Some(root)) = (chain.get(OUTERMOST_KEPT), chain.last()) else {
         return failure.into();
     };
+
     let omission = omission((chain.len() - OUTERMOST_KEPT - 1) as u64);
-    let (message, source) = (omission.message, omission.source);
-    let (before, root, after) = (
-        &failure[..cut.start],
-        &failure[root.clone()],
-        &failure[cut.end..],
-    );
+    let message = omission.message;
+    let source = omission.source;
+
+    let before = &failure[..cut.start];
+    let root = &failure[root.clone()];
+    let after = &failure[cut.end..];
     format!(r#"{before}{{"message":"{message}","source":"{source}","serverFailureInfo":{{}},"cause":{root}}}{after}"#)
         .into()
 }
@@ -33,8 +33,13 @@ pub(super) fn shortened(failure: &str) -> Cow<'_, str> {
 /// Where the failure and each of its causes is in the text, outermost first.
 fn chain(text: &[u8]) -> Vec<Range<usize>> {
     let mut chain: Vec<Range<usize>> = Vec::new();
-    // `open`: how many failures of the chain have not ended.
-    let (mut depth, mut open, mut is_cause, mut at) = (0, 0, true, 0);
+    // How many objects and arrays are open, and how many of them are failures of the chain.
+    let mut depth = 0;
+    let mut open = 0;
+    // Whether the next value follows the key `cause`. The outermost failure counts as if it did.
+    let mut is_cause = true;
+    let mut at = 0;
+
     while let Some(byte) = text.get(at) {
         match byte {
             b'"' => {
@@ -45,11 +50,17 @@ fn chain(text: &[u8]) -> Vec<Range<usize>> {
                 }
                 is_cause = text.get(start..=at) == Some(b"\"cause\"");
             }
+            // Only a direct member of the innermost failure continues the chain.
             b'{' if is_cause && depth == chain.len() && open == depth => {
                 chain.push(at..at);
-                (depth, open, is_cause) = (depth + 1, open + 1, false);
+                depth += 1;
+                open += 1;
+                is_cause = false;
             }
-            b'{' | b'[' => (depth, is_cause) = (depth + 1, false),
+            b'{' | b'[' => {
+                depth += 1;
+                is_cause = false;
+            }
             b'}' | b']' => {
                 if depth == open && depth > 0 {
                     open -= 1;
@@ -61,6 +72,7 @@ fn chain(text: &[u8]) -> Vec<Range<usize>> {
         }
         at += 1;
     }
+
     chain
 }
 

@@ -18,8 +18,10 @@ pub(super) fn compact(text: &str, without: Option<&str>) -> serde_json::Result<V
     Ok(out)
 }
 
+/// Writes one value while the parser visits it.
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
+    /// A key to leave out of this value, but not out of those nested in it.
     without: Option<&'a str>,
 }
 
@@ -85,11 +87,13 @@ impl<'de> Visitor<'de> for Writer<'_> {
         {
             self.out.push(b',');
         }
+
         self.close(b']');
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        // Keys can be sorted only when all are known, so each value is written to a buffer of its own first.
         let mut sorted = BTreeMap::new();
         while let Some(key) = entries.next_key::<String>()? {
             let mut value = Vec::new();
@@ -99,6 +103,7 @@ impl<'de> Visitor<'de> for Writer<'_> {
             })?;
             sorted.insert(key, value);
         }
+
         self.out.push(b'{');
         for (key, value) in sorted
             .into_iter()
@@ -113,6 +118,7 @@ impl<'de> Visitor<'de> for Writer<'_> {
             self.out.extend(value);
             self.out.push(b',');
         }
+
         self.close(b'}');
         Ok(())
     }

@@ -14,7 +14,7 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const BASE64_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// A message of a type, from its JSON. `eager`: see [`crate::Dialect::reads_shorthand`].
+/// Parses the JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
 ///
 /// # Errors
 /// What is wrong with the text, as a sentence for its author.
@@ -27,10 +27,10 @@ pub(crate) fn read(
     DynamicMessage::deserialize(message, value).map_err(|error| format!("invalid request: {error}"))
 }
 
-/// Bytes from base64 of either alphabet, with padding or without; none if it is not base64.
+/// Decodes base64 of either alphabet, with or without padding. `None` if it is not base64.
 pub(crate) fn from_base64(text: &str) -> Option<Bytes> {
-    let url = text.contains(['-', '_']);
-    let decoded = if url {
+    let is_url_safe = text.contains(['-', '_']);
+    let decoded = if is_url_safe {
         BASE64_URL.decode(text)
     } else {
         BASE64.decode(text)

@@ -11,7 +11,8 @@ use super::{shorthand, tree};
 /// How many unknown names are kept, and how many characters of each.
 const NAMES_MAX: usize = 20;
 const NAME_LENGTH_MAX: usize = 100;
-/// An event of an unknown type cannot be left out: the events after it count on it. One that workers may ignore stays, empty.
+/// The one field whose unknown values are errors: later events depend on such an event. Only an event that workers may
+/// ignore is accepted, and it loses its type.
 const EVENT_TYPE: &str = "temporal.api.history.v1.HistoryEvent.event_type";
 
 /// The fields and enum values that were left out, as `Message.field` and `Message.field = Value`.
@@ -34,7 +35,7 @@ impl UnknownNames {
     }
 }
 
-/// A message of a type, from its JSON. What it leaves out is added to `unknown`.
+/// Parses the JSON of a recorded message. The names of what it leaves out are added to `unknown`.
 ///
 /// # Errors
 /// What is wrong with the text.
@@ -48,7 +49,8 @@ pub(crate) fn read_recorded(
     DynamicMessage::deserialize(message, value).map_err(|error| error.to_string())
 }
 
-/// Values of the wrong shape stay as they are, for the deserializer to refuse.
+/// Removes unknown fields and respells enum values, recursively. Values of the wrong shape stay as they are, for the
+/// deserializer to refuse.
 fn normalise_message(
     message: &MessageDescriptor,
     value: &mut Value,
@@ -59,15 +61,18 @@ fn normalise_message(
             "its payloads are decoded for reading; export the history with encoded payloads".into(),
         );
     }
+
     let Value::Object(object) = value else {
         return Ok(());
     };
     if message.full_name().starts_with("google.protobuf.") {
         return Ok(());
     }
+
     let may_ignore = ["workerMayIgnore", "worker_may_ignore"]
         .iter()
         .any(|key| object.get(*key) == Some(&Value::Bool(true)));
+
     for (key, mut value) in std::mem::take(object) {
         let Some(field) = message
             .get_field_by_json_name(&key)
@@ -76,15 +81,18 @@ fn normalise_message(
             unknown.add(&format!("{}.{key}", message.name()));
             continue;
         };
+
         match (field.kind(), &mut value) {
             (Kind::Message(entry), Value::Object(map)) if field.is_map() => {
                 let field = entry.map_entry_value_field();
-                map.values_mut()
-                    .try_for_each(|value| normalise_value(&field, value, unknown))?;
+                for value in map.values_mut() {
+                    normalise_value(&field, value, unknown)?;
+                }
             }
             (_, Value::Array(list)) if field.is_list() => {
-                list.iter_mut()
-                    .try_for_each(|value| normalise_value(&field, value, unknown))?;
+                for value in list {
+                    normalise_value(&field, value, unknown)?;
+                }
             }
             (_, value) if may_ignore && field.full_name() == EVENT_TYPE => {
                 if normalise_value(&field, value, unknown).is_err() {
@@ -99,9 +107,11 @@ fn normalise_message(
         }
         object.insert(key, value);
     }
+
     Ok(())
 }
 
+/// Normalises one value of a field. An unknown enum value becomes the default.
 fn normalise_value(
     field: &FieldDescriptor,
     value: &mut Value,
@@ -130,13 +140,14 @@ fn normalise_value(
     Ok(())
 }
 
-/// `TIMEOUT_TYPE_START_TO_CLOSE` for `StartToClose`.
+/// Finds the enum value for an old spelling, such as `TIMEOUT_TYPE_START_TO_CLOSE` for `StartToClose`.
 fn full_name(values: &EnumDescriptor, short: &str) -> Option<String> {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes()
             .filter(|byte| *byte != b'_')
             .map(|byte| byte.to_ascii_uppercase())
     }
+
     let default = values.default_value();
     let prefix = default
         .name()
@@ -144,14 +155,15 @@ fn full_name(values: &EnumDescriptor, short: &str) -> Option<String> {
         .unwrap_or_default();
     let is_meant =
         |name: &str| letters(name.strip_prefix(prefix).unwrap_or(name)).eq(letters(short));
+
     values
         .values()
         .find(|value| is_meant(value.name()))
         .map(|value| value.name().to_owned())
 }
 
-/// Temporal's Web UI can download payloads as text. The name of an encoding happens to be valid base64, so they would
-/// be read as other bytes.
+/// Whether a payload has been decoded to text, as Temporal's Web UI can download them. The name of an encoding happens
+/// to be valid base64, so such a payload would be read as other bytes.
 fn is_decoded(payload: &Value) -> bool {
     let encoding = payload["metadata"]["encoding"].as_str();
     encoding.is_some_and(|name| name.starts_with("json/") || name.starts_with("binary/"))

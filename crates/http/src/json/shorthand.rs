@@ -45,7 +45,7 @@ impl Kind {
 pub(super) enum InlinePayload<'a> {
     /// The payload's data as it is.
     Text(&'a str),
-    /// With the type of its message added.
+    /// The members of a protobuf message, and the message's type, which is written as one more member.
     Object(Members<'a>, &'a str),
 }
 
@@ -53,13 +53,14 @@ impl InlinePayload<'_> {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
-            Self::Object(object, kind) => {
+            Self::Object(object, message_type) => {
                 // Writing into memory does not fail.
-                let Ok(kind) = serde_json::value::to_raw_value(kind) else {
+                let Ok(message_type) = serde_json::value::to_raw_value(message_type) else {
                     return;
                 };
+
                 let mut object: Members<'_> = object.clone();
-                object.insert(MESSAGE_TYPE_KEY.into(), &kind);
+                object.insert(MESSAGE_TYPE_KEY.into(), &message_type);
                 let text = serde_json::to_string(&object).unwrap_or_default();
                 out.extend(compact(&text, None).unwrap_or_else(|_| text.into_bytes()));
             }
@@ -67,9 +68,10 @@ impl InlinePayload<'_> {
     }
 }
 
-/// What a message of [`Kind::Payload`] holds; none if the shorthand would lose something.
+/// The shorthand of a [`Kind::Payload`]; `None` if it would lose something.
 pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
-    let (mut metadata, mut data): (Option<&Field>, &[u8]) = (None, &[]);
+    let mut metadata: Option<&Field> = None;
+    let mut data: &[u8] = &[];
     for (field, value) in payload.fields() {
         match (field.name(), value) {
             ("metadata", value) => metadata = Some(value),
@@ -77,24 +79,26 @@ pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
             _ => return None,
         }
     }
+
     let metadata = metadata?.as_map()?;
     let value = |key: &str| {
         metadata
             .get(&MapKey::String(key.into()))
             .and_then(Field::as_bytes)
     };
+
     match (value(ENCODING)?.as_ref(), metadata.len()) {
         (NULL, 1) if data.is_empty() => Some(InlinePayload::Text("null")),
         (PLAIN, 1) => Some(InlinePayload::Text(
             serde_json::from_slice::<&RawValue>(data).ok()?.get(),
         )),
         (PROTOBUF, 2) => {
-            let kind = std::str::from_utf8(value(MESSAGE_TYPE)?)
+            let message_type = std::str::from_utf8(value(MESSAGE_TYPE)?)
                 .ok()
-                .filter(|kind| !kind.is_empty())?;
+                .filter(|message_type| !message_type.is_empty())?;
             Some(InlinePayload::Object(
                 serde_json::from_slice(data).ok()?,
-                kind,
+                message_type,
             ))
         }
         _ => None,
@@ -104,48 +108,55 @@ pub(super) fn inline(payload: &DynamicMessage) -> Option<InlinePayload<'_>> {
 /// The members of an object, unparsed.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// The canonical JSON of a [`Kind::Payload`] that is given as shorthand; none if it is given as what it is. `eager` takes every value for
-/// what the payload shall hold that does not look exactly like a payload; otherwise every object is a payload that has no other fields than
-/// one.
+/// Expands the shorthand of a [`Kind::Payload`] to its canonical JSON. `None` if `value` is a payload already.
+///
+/// With `eager`, only an object that looks exactly like a payload is taken for one. Without it, every object is that has
+/// no other fields than a payload's.
 pub(super) fn expanded(value: &RawValue, eager: bool) -> serde_json::Result<Option<Value>> {
     let text = value.get();
     if text == "null" {
         return Ok(Some(json!({"metadata": {ENCODING: STANDARD.encode(NULL)}})));
     }
-    let mut kind = None;
+
+    let mut message_type = None;
     if text.starts_with('{') {
         let object: Members<'_> = serde_json::from_str(text)?;
-        if if eager {
+        let is_payload = if eager {
             looks_like_payload(&object)
         } else {
             may_be_payload(&object)
-        } {
+        };
+        if is_payload {
             return Ok(None);
         }
-        kind = object
+
+        message_type = object
             .get(MESSAGE_TYPE_KEY)
-            .and_then(|kind| string(kind))
-            .filter(|kind| !kind.is_empty());
+            .and_then(|message_type| string(message_type))
+            .filter(|message_type| !message_type.is_empty());
     }
-    let data = compact(text, kind.as_ref().map(|_| MESSAGE_TYPE_KEY))?;
-    let metadata = match kind {
-        Some(kind) => {
-            json!({ENCODING: STANDARD.encode(PROTOBUF), MESSAGE_TYPE: STANDARD.encode(kind)})
+
+    let data = compact(text, message_type.as_ref().map(|_| MESSAGE_TYPE_KEY))?;
+    let metadata = match message_type {
+        Some(message_type) => {
+            json!({ENCODING: STANDARD.encode(PROTOBUF), MESSAGE_TYPE: STANDARD.encode(message_type)})
         }
         None => json!({ENCODING: STANDARD.encode(PLAIN)}),
     };
+
     Ok(Some(
         json!({"metadata": metadata, "data": STANDARD.encode(data)}),
     ))
 }
 
-/// An object whose metadata name an encoding, whatever else it has.
+/// Whether the value is an object whose metadata name an encoding, whatever else it has.
 pub(super) fn has_encoding(value: &RawValue) -> bool {
     fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
         serde_json::from_str::<Members<'a>>(object.get())
             .ok()?
             .remove(name)
     }
+
     member(value, "metadata")
         .and_then(|metadata| member(metadata, ENCODING))
         .is_some()
@@ -155,14 +166,14 @@ fn string(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }
 
-/// An object of nothing but fields of a payload.
+/// Whether the object has nothing but fields of a payload.
 fn may_be_payload(object: &Members<'_>) -> bool {
     object.keys().all(|name| {
         ["metadata", "data", "externalPayloads", "external_payloads"].contains(&name.as_str())
     })
 }
 
-/// An object of nothing but metadata with an encoding, and data unless the encoding needs none.
+/// Whether the object has exactly metadata with an encoding, and data unless the encoding needs none, all in base64.
 fn looks_like_payload(object: &Members<'_>) -> bool {
     let metadata = object
         .get("metadata")
@@ -173,10 +184,11 @@ fn looks_like_payload(object: &Members<'_>) -> bool {
     let Some(encoding) = metadata.get(ENCODING) else {
         return false;
     };
+
     let is_bytes = |value: &&RawValue| string(value).is_some_and(|text| is_base64(&text));
-    metadata.values().all(is_bytes)
-        && match object.get("data") {
-            Some(data) => object.len() == 2 && is_bytes(data),
-            None => object.len() == 1 && string(encoding) == Some(STANDARD.encode(NULL)),
-        }
+    let has_valid_data = match object.get("data") {
+        Some(data) => object.len() == 2 && is_bytes(data),
+        None => object.len() == 1 && string(encoding) == Some(STANDARD.encode(NULL)),
+    };
+    metadata.values().all(is_bytes) && has_valid_data
 }

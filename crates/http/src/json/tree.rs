@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::{causes, shorthand};
 
 const FAILURE: &str = "temporal.api.failure.v1.Failure";
-/// A payload is two objects and an entry.
+/// How many elements of the tree an expanded payload counts as: two objects and an entry.
 const ELEMENTS_OF_PAYLOAD: usize = 3;
 
 /// The canonical JSON of a message. `eager`: see [`crate::Dialect::reads_shorthand`].
@@ -22,37 +22,38 @@ pub(super) fn read(message: &MessageDescriptor, text: &[u8], eager: bool) -> Res
     parse(
         message,
         text,
-        &Reading {
+        &ParseState {
             eager,
-            ..Reading::default()
+            ..ParseState::default()
         },
     )
 }
 
-/// The same for a message from a file, whose payloads may have fields that this release does not know.
+/// Like [`read`], for a message from a file, whose payloads may have fields that this release does not know.
 pub(super) fn read_recorded(message: &MessageDescriptor, text: &[u8]) -> Result<Value, String> {
     parse(
         message,
         text,
-        &Reading {
+        &ParseState {
             is_recorded: true,
-            ..Reading::default()
+            ..ParseState::default()
         },
     )
 }
 
-fn parse(message: &MessageDescriptor, text: &[u8], reading: &Reading) -> Result<Value, String> {
+fn parse(message: &MessageDescriptor, text: &[u8], state: &ParseState) -> Result<Value, String> {
     let mut parser = serde_json::Deserializer::from_slice(text);
     let root = Node {
-        reading,
+        state,
         shape: Shape::Message(message.clone()),
         field: "the request",
     };
-    let read = root
+
+    let parsed = root
         .deserialize(&mut parser)
         .and_then(|value| parser.end().map(|()| value));
-    read.map_err(|error| {
-        reading
+    parsed.map_err(|error| {
+        state
             .exceeded
             .take()
             .unwrap_or_else(|| format!("invalid JSON: {error}"))
@@ -72,11 +73,14 @@ pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
         fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
             let mut first = Vec::new();
             while let Some(element) = elements.next_element()? {
-                first.extend((first.len() <= self.0).then_some::<&RawValue>(element));
+                if first.len() <= self.0 {
+                    first.push(element);
+                }
             }
             Ok(first)
         }
     }
+
     serde_json::Deserializer::from_str(array.get())
         .deserialize_seq(First(max))
         .ok()
@@ -84,21 +88,24 @@ pub(crate) fn elements(array: &RawValue, max: usize) -> Option<Vec<&RawValue>> {
 
 /// What all nodes of one tree share.
 #[derive(Default)]
-struct Reading {
+struct ParseState {
+    /// See [`crate::Dialect::reads_shorthand`].
     eager: bool,
+    /// Whether the text is from a file, and not from a request.
     is_recorded: bool,
+    /// How many elements the tree has so far.
     elements: Cell<usize>,
     /// The limit that ended the parse. It is kept here, since the parser would add a position to it.
     exceeded: RefCell<Option<String>>,
 }
 
-/// What a value stands for.
+/// What the descriptor says about a value, as far as the parse depends on it.
 #[derive(Clone)]
 enum Shape {
-    /// Nothing that has a shorthand in it.
+    /// A value that cannot contain a shorthand.
     Plain,
     Message(MessageDescriptor),
-    /// A message whose own shorthand, or chain of causes, has been seen to.
+    /// A failure whose chain of causes has been shortened already.
     Fields(MessageDescriptor),
     List(Box<Shape>),
     Map(Box<Shape>),
@@ -120,6 +127,7 @@ impl Shape {
                 Self::Map(Self::of_kind(entry.map_entry_value_field().kind()).into())
             }
             kind if field.is_list() => Self::List(Self::of_kind(kind).into()),
+            // The chain was shortened as a whole at the outermost failure.
             Kind::Message(cause)
                 if cause.full_name() == FAILURE && cause == *field.parent_message() =>
             {
@@ -133,9 +141,9 @@ impl Shape {
 /// One value that is about to be parsed.
 #[derive(Clone)]
 struct Node<'a> {
-    reading: &'a Reading,
+    state: &'a ParseState,
     shape: Shape,
-    /// The field that it is, or is in.
+    /// The name of the field that the value is, or is inside of, for limits and errors.
     field: &'a str,
 }
 
@@ -144,17 +152,18 @@ impl Node<'_> {
         Self { shape, ..*self }
     }
 
+    /// Records that the value exceeds a limit, and returns the error that ends the parse.
     fn exceeds<E: Error>(&self, problem: &str) -> E {
-        self.reading
+        self.state
             .exceeded
             .replace(Some(format!("{} {problem}", self.field)));
         E::custom(problem)
     }
 
-    /// Counts elements of the tree.
+    /// Counts `more` elements against the limit of the whole tree.
     fn count<E: Error>(&self, more: usize) -> Result<(), E> {
-        self.reading.elements.update(|elements| elements + more);
-        if self.reading.elements.get() > JSON_ELEMENTS_MAX {
+        self.state.elements.update(|elements| elements + more);
+        if self.state.elements.get() > JSON_ELEMENTS_MAX {
             return Err(self.exceeds(&format!(
                 "exceeds the limit of {JSON_ELEMENTS_MAX} elements in the JSON of a request"
             )));
@@ -162,7 +171,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// Counts the element that makes an array or map this long. Objects have counted themselves.
+    /// Counts the element with which an array or map reaches `length`. An object has counted itself in `visit_map`.
     fn count_element<E: Error>(&self, length: usize, element: &Value) -> Result<(), E> {
         let max = repeated_max(self.field);
         if length > max {
@@ -171,6 +180,7 @@ impl Node<'_> {
         self.count(usize::from(!element.is_object()))
     }
 
+    /// Parses this node from a text of its own.
     fn parse<E: Error>(self, text: &str) -> Result<Value, E> {
         self.deserialize(&mut serde_json::Deserializer::from_str(text))
             .map_err(E::custom)
@@ -186,10 +196,10 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
                 if shorthand::Kind::of(message) == Some(shorthand::Kind::Payload) =>
             {
                 let raw = <&RawValue>::deserialize(parser)?;
-                if self.reading.is_recorded && shorthand::has_encoding(raw) {
+                if self.state.is_recorded && shorthand::has_encoding(raw) {
                     return self.with(Shape::Plain).parse(raw.get());
                 }
-                match shorthand::expanded(raw, self.reading.eager).map_err(D::Error::custom)? {
+                match shorthand::expanded(raw, self.state.eager).map_err(D::Error::custom)? {
                     Some(payload) => self.count(ELEMENTS_OF_PAYLOAD).map(|()| payload),
                     None => self.with(Shape::Plain).parse(raw.get()),
                 }
@@ -204,7 +214,7 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
     }
 }
 
-/// The value of a field. A null there means that it is not set, while an element cannot be missing: a null is a payload there.
+/// The value of a field, where null means that the field is not set. In a list or map, null is a payload instead.
 struct Nullable<'a>(Node<'a>);
 
 impl<'de> DeserializeSeed<'de> for Nullable<'_> {
@@ -265,6 +275,7 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let shape = match &self.shape {
             Shape::List(shape) => Shape::clone(shape),
+            // An array in the place of `Payloads` is shorthand for its one field.
             Shape::Message(message)
                 if shorthand::Kind::of(message) == Some(shorthand::Kind::Payloads) =>
             {
@@ -277,6 +288,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             }
             _ => Shape::Plain,
         };
+
         let mut list = Vec::new();
         while let Some(element) = elements.next_element_seed(self.with(shape.clone()))? {
             self.count_element(list.len() + 1, &element)?;
@@ -287,6 +299,7 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         self.count(1)?;
+
         let mut object = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
             let field = match &self.shape {
@@ -295,10 +308,11 @@ impl<'de> Visitor<'de> for Node<'_> {
                     .or_else(|| message.get_field_by_name(&key)),
                 _ => None,
             };
+
             let value = match (&field, &self.shape) {
                 (Some(field), _) => {
                     let node = Node {
-                        reading: self.reading,
+                        state: self.state,
                         shape: Shape::of_field(field),
                         field: field.name(),
                     };
@@ -309,6 +323,8 @@ impl<'de> Visitor<'de> for Node<'_> {
                 }
                 (None, _) => entries.next_value_seed(self.with(Shape::Plain))?,
             };
+
+            // Known fields are bounded by the descriptor; entries of maps and unknown keys are not.
             if field.is_none() {
                 self.count_element(object.len() + 1, &value)?;
             }

@@ -18,7 +18,7 @@ const DEPTH_MAX: usize = 200;
 /// The range of RFC 3339: the years 1 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
-/// A message in a dialect.
+/// Writes a message as JSON in a dialect.
 pub(crate) fn write(message: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
     let mut writer = Writer {
         out: Vec::new(),
@@ -26,6 +26,7 @@ pub(crate) fn write(message: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
         depth: 0,
     };
     writer.message(message);
+
     if dialect.pretty {
         indented(&writer.out)
     } else {
@@ -35,6 +36,7 @@ pub(crate) fn write(message: &DynamicMessage, dialect: Dialect) -> Vec<u8> {
 
 struct Writer {
     out: Vec<u8>,
+    /// Whether payloads are written as the JSON that they hold.
     shorthand: bool,
     depth: usize,
 }
@@ -44,24 +46,26 @@ impl Writer {
         if self.depth >= DEPTH_MAX {
             return self.raw("{}");
         }
+
         self.depth += 1;
         let descriptor = message.descriptor();
         match descriptor.full_name().strip_prefix("google.protobuf.") {
             Some(name) => self.well_known(name, message),
-            None if self.shorthand && self.shortly(message) => {}
+            None if self.shorthand && self.try_shorthand(message) => {}
             None => self.object(message, None),
         }
         self.depth -= 1;
     }
 
-    /// `first` is what comes before the fields.
-    fn object(&mut self, message: &DynamicMessage, first: Option<&str>) {
+    /// Writes the fields of a message. One that was packed in an `Any` begins with its `type_url`.
+    fn object(&mut self, message: &DynamicMessage, type_url: Option<&str>) {
         let mut separator = '{';
-        if let Some(url) = first {
+        if let Some(url) = type_url {
             self.raw("{\"@type\":");
             self.string(url);
             separator = ',';
         }
+
         for (field, value) in message.fields() {
             self.out.push(separator as u8);
             separator = ',';
@@ -76,8 +80,8 @@ impl Writer {
         match value {
             Value::List(elements) => {
                 self.out.push(b'[');
-                for (at, element) in elements.iter().enumerate() {
-                    self.comma(at);
+                for (index, element) in elements.iter().enumerate() {
+                    self.comma(index);
                     self.value(&field.kind(), element);
                 }
                 self.out.push(b']');
@@ -89,12 +93,13 @@ impl Writer {
                 let kind = entry.map_entry_value_field().kind();
                 let mut sorted: Vec<(String, &Value)> = entries
                     .iter()
-                    .map(|(key, value)| (name(key), value))
+                    .map(|(key, value)| (key_text(key), value))
                     .collect();
                 sorted.sort_by(|(one, _), (other, _)| one.cmp(other));
+
                 self.out.push(b'{');
-                for (at, (key, value)) in sorted.into_iter().enumerate() {
-                    self.comma(at);
+                for (index, (key, value)) in sorted.into_iter().enumerate() {
+                    self.comma(index);
                     self.string(&key);
                     self.out.push(b':');
                     self.value(&kind, value);
@@ -137,6 +142,7 @@ impl Writer {
         }
     }
 
+    /// Writes a message of the package `google.protobuf`, whose types have their own forms in JSON.
     fn well_known(&mut self, name: &str, message: &DynamicMessage) {
         match name {
             "Timestamp" => {
@@ -169,17 +175,21 @@ impl Writer {
         }
     }
 
+    /// Writes the fields of the packed message, or its bytes if its type is unknown or well-known, or if it cannot be decoded.
     fn any(&mut self, any: &DynamicMessage) {
-        let (url, value) = (any.get_field_by_number(1), any.get_field_by_number(2));
+        let url = any.get_field_by_number(1);
+        let value = any.get_field_by_number(2);
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
         let value = value
             .as_deref()
             .and_then(Value::as_bytes)
             .cloned()
             .unwrap_or_default();
+
         if url.is_empty() && value.is_empty() {
             return self.raw("{}");
         }
+
         let name = url.rsplit('/').next().unwrap_or_default();
         let packed = any.descriptor().parent_pool().get_message_by_name(name);
         match packed.and_then(|message| DynamicMessage::decode(message, value.clone()).ok()) {
@@ -202,14 +212,14 @@ impl Writer {
         }
     }
 
-    /// Whether the message was written as shorthand.
-    fn shortly(&mut self, message: &DynamicMessage) -> bool {
+    /// Writes a payload or a list of payloads as shorthand. Returns false, and writes nothing, if the message has none.
+    fn try_shorthand(&mut self, message: &DynamicMessage) -> bool {
         match shorthand::Kind::of(&message.descriptor()) {
             Some(shorthand::Kind::Payload) => {
-                let Some(held) = inline(message) else {
+                let Some(content) = inline(message) else {
                     return false;
                 };
-                held.write(&mut self.out);
+                content.write(&mut self.out);
             }
             Some(shorthand::Kind::Payloads) => {
                 let payloads = message.get_field_by_number(1);
@@ -217,15 +227,16 @@ impl Writer {
                     .as_deref()
                     .and_then(Value::as_list)
                     .unwrap_or_default();
-                let held: Option<Vec<_>> = payloads
+                let content: Option<Vec<_>> = payloads
                     .iter()
                     .map(|payload| inline(payload.as_message()?))
                     .collect();
-                let Some(held) = held else { return false };
+                let Some(content) = content else { return false };
+
                 self.out.push(b'[');
-                for (at, held) in held.iter().enumerate() {
-                    self.comma(at);
-                    held.write(&mut self.out);
+                for (index, content) in content.iter().enumerate() {
+                    self.comma(index);
+                    content.write(&mut self.out);
                 }
                 self.out.push(b']');
             }
@@ -234,8 +245,9 @@ impl Writer {
         true
     }
 
-    fn comma(&mut self, at: usize) {
-        if at > 0 {
+    /// Writes the comma that precedes every element but the first.
+    fn comma(&mut self, index: usize) {
+        if index > 0 {
             self.out.push(b',');
         }
     }
@@ -249,7 +261,7 @@ impl Writer {
         let _ = write!(self.out, "{value}");
     }
 
-    /// `shown` is the value with the digits of its own width.
+    /// Writes a float. `shown` is the same value in its own width, so that an `f32` is not printed with the digits of an `f64`.
     fn float(&mut self, value: f64, shown: impl std::fmt::Debug) {
         match value {
             value if value.is_nan() => self.raw("\"NaN\""),
@@ -266,7 +278,7 @@ impl Writer {
     }
 }
 
-fn name(key: &MapKey) -> String {
+fn key_text(key: &MapKey) -> String {
     match key {
         MapKey::Bool(key) => key.to_string(),
         MapKey::I32(key) => key.to_string(),
@@ -277,6 +289,7 @@ fn name(key: &MapKey) -> String {
     }
 }
 
+/// The seconds and nanoseconds of a `Timestamp` or a `Duration`.
 fn time_of(message: &DynamicMessage) -> (i64, i32) {
     let field = |number| message.get_field_by_number(number);
     let seconds = field(1)
