@@ -123,12 +123,12 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
     match cli.command {
         Command::Server {
             command: ServerCommand::StartTest(flags),
-        } => serve::test_server::run(&cli.global, &flags),
+        } => serve::test_server::run(&cli.global, &flags).map_err(|error| error.to_string()),
         Command::Server { command } => {
             let settings = Settings::of(&cli.global, command)
-                .map_err(|wrong| sources.located(ConfigError::serve(wrong)))?;
+                .map_err(|wrong| sources.located(ConfigError::from(wrong)))?;
             settings.reload.settings_from(sources);
-            serve::run(settings)
+            serve::run(settings).map_err(|error| error.to_string())
         }
         Command::Cluster { command } => {
             cluster::run(&cli.global, command).map_err(|error| error.to_string())
@@ -195,7 +195,7 @@ pub fn check<T: Into<OsString> + Clone>(
         } => Ok(()),
         Command::Server { command } => Settings::of(&cli.global, command)
             .map(drop)
-            .map_err(|wrong| sources.located(ConfigError::serve(wrong)).to_string()),
+            .map_err(|wrong| sources.located(ConfigError::from(wrong)).to_string()),
         _ => Ok(()),
     }
 }

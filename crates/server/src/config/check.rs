@@ -21,7 +21,7 @@ use crate::serve::dynamic_config::file::DynamicFile;
 /// Of `variables` only the names are checked, since the server may get other values.
 pub fn run(cli: &Command, path: &Path, variables: &Variables) -> Result<String, ConfigError> {
     let name = path.display();
-    let content = file::read(path).map_err(ConfigError::serve)?;
+    let content = file::read(path)?;
     let findings = |mistakes, insecure| ConfigError::Findings {
         path: path.into(),
         mistakes,
@@ -130,7 +130,7 @@ fn check_as_whole(cli: &Command, path: &Path, layers: &Layers) -> Result<String,
         .flat_map(|given| &given.values);
     let peers = join_lists.flat_map(|list| list.split(','));
     if let Some(error) = addresses::unreachable_of(peers).into_iter().next() {
-        return Err(completed.located(ConfigError::serve(error)));
+        return Err(completed.located(ConfigError::MalformedJoinAddress { reason: error }));
     }
 
     report += &named_files::check(&completed).map_err(|error| completed.located(error))?;

@@ -81,7 +81,7 @@ pub fn complete(
     // The file is read only once, since it may be a pipe.
     config.file = config_file(flags, variables);
     if let Some(path) = &config.file {
-        config.content = file::read(path).map_err(ConfigError::serve)?;
+        config.content = file::read(path)?;
     }
 
     let file = config.file.as_deref();
@@ -240,7 +240,7 @@ pub fn settings(matches: &ArgMatches) -> Option<Result<Settings, ConfigError>> {
     let build = || {
         let command = ServerCommand::from_arg_matches(server_matches)?;
         let global = Global::from_arg_matches(matches)?;
-        Settings::of(&global, command).map_err(ConfigError::serve)
+        Settings::of(&global, command).map_err(ConfigError::from)
     };
     Some(build())
 }

@@ -283,7 +283,7 @@ impl Layers {
 
         let pair = format!("{key}={value}");
         match DynamicConfig::parse(std::slice::from_ref(&pair)) {
-            Err(what) => self.wrong.push(remark(what)),
+            Err(error) => self.wrong.push(remark(error.to_string())),
             Ok(config) if !config.ignored.is_empty() => {
                 let suggestion =
                     nearest_dynamic_key(key).map(|known| format!("{DYNAMIC_TABLE}.{known}"));

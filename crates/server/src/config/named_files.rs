@@ -43,7 +43,7 @@ pub fn check(completed: &EffectiveConfig) -> Result<String, ConfigError> {
             continue;
         }
 
-        let file = DynamicFile::read(path).map_err(ConfigError::serve)?;
+        let file = DynamicFile::read(path)?;
         report += &format!(
             "\n{name} is a valid dynamic configuration file{}",
             file.report(&dynamic_pairs).text()
@@ -73,9 +73,9 @@ fn check_security(completed: &EffectiveConfig) -> Result<(), ConfigError> {
         return Ok(());
     };
 
-    Ports::open(&tls).map_err(ConfigError::serve)?;
+    Ports::open(&tls)?;
     if let Ok(nexus) = NexusFlags::from_arg_matches(flags) {
-        nexus.client().map_err(ConfigError::serve)?;
+        nexus.client()?;
     }
     check_callers(callers)
 }
@@ -96,7 +96,7 @@ pub fn check_callers(callers: AuthFlags) -> Result<(), ConfigError> {
     };
     auth::open(&flags, "", &Reload::default())
         .map(drop)
-        .map_err(ConfigError::serve)
+        .map_err(ConfigError::from)
 }
 
 /// Says for each file of a security setting that this process cannot read why it cannot.

@@ -16,9 +16,9 @@ use rustix::fs::{Access, access};
 use super::{ConfigError, look, named_files, of_process};
 use crate::data_dir::{self, Identity};
 use crate::serve::dynamic_config::file::DynamicFile;
+use crate::serve::not_bound;
 use crate::serve::settings::Settings;
 use crate::serve::tls::Ports;
-use crate::serve::{addresses, not_bound};
 
 /// Ports below this one may need a privilege.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
@@ -28,15 +28,15 @@ pub fn run(cli: &Command, flags: &[OsString]) -> Result<(), ConfigError> {
     let start = ["mainstay", "server", "start"].map(OsString::from);
     let settings = match look(cli, &[&start[..], flags].concat(), &of_process())?.settings {
         // A name that does not resolve now may resolve at the next attempt.
-        Err(failure) if addresses::is_unresolved(&failure.to_string()) => return Ok(()),
+        Err(failure) if failure.is_unresolved() => return Ok(()),
         settings => settings?,
     };
 
     // The files that the settings name must be valid.
     if let Some(path) = &settings.dynamic_file {
-        DynamicFile::read(path).map_err(ConfigError::serve)?;
+        DynamicFile::read(path)?;
     }
-    Ports::load(&settings.tls).map_err(ConfigError::serve)?;
+    Ports::load(&settings.tls)?;
     named_files::check_callers(settings.callers.clone())?;
 
     // A relative path is left to the start, whose working directory may be another.
@@ -80,7 +80,7 @@ fn check_ports(settings: &Settings) -> Result<(), ConfigError> {
         if let Err(error) = TcpListener::bind(address)
             && error.kind() == ErrorKind::PermissionDenied
         {
-            return Err(ConfigError::serve(not_bound(address, &error)));
+            return Err(not_bound(address, error).into());
         }
     }
     Ok(())

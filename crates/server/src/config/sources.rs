@@ -18,6 +18,7 @@ use crate::output::tell;
 use crate::processes::Variables;
 use crate::serve::reload::SettingsSource;
 use crate::serve::settings::Settings;
+use crate::serve::settings_file::SettingsFileError;
 
 /// The settings that a reload applies without a restart.
 const LIVE: [&str; 5] = [
@@ -35,7 +36,7 @@ pub struct Sources {
     variables: Variables,
     completed: EffectiveConfig,
     /// The file's content when it was last read, or why that failed. A reload does nothing while this stays the same.
-    last_read: Result<Vec<u8>, String>,
+    last_read: Result<Vec<u8>, SettingsFileError>,
     /// The settings in effect: the [`LIVE`] ones of the latest reload, and the others of the start.
     in_use: Vec<Effective>,
 }
@@ -114,7 +115,7 @@ impl SettingsSource for Sources {
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
     }
 
-    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, String> {
+    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, ConfigError> {
         let Some(path) = &self.completed.file else {
             return Ok(false);
         };
@@ -136,11 +137,11 @@ impl SettingsSource for Sources {
             self.typed.clone(),
             self.variables.clone(),
         );
-        let (matches, new) = reloaded.map_err(|error| ConfigError::from(error).to_string())?;
+        let (matches, new) = reloaded.map_err(ConfigError::from)?;
         let Some(settings) = settings(&matches) else {
             return Ok(false);
         };
-        let settings = settings.map_err(|error| new.located(error).to_string())?;
+        let settings = settings.map_err(|error| new.located(error))?;
 
         take_over(&settings);
         new.log();
@@ -283,7 +284,11 @@ mod tests {
         let (_, mut sources) = Sources::read(&Cli::command(), typed, Variables::new())
             .ok()
             .expect("is fine");
-        let again = |sources: &mut Sources, asked| sources.again(asked, &|_| {});
+        let again = |sources: &mut Sources, asked| {
+            sources
+                .again(asked, &|_| {})
+                .map_err(|error| error.to_string())
+        };
         assert_eq!(
             (again(&mut sources, false), again(&mut sources, true)),
             (Ok(false), Ok(false))

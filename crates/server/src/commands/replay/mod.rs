@@ -62,7 +62,8 @@ pub fn run(flags: &ReplayFlags) -> ExitCode {
             1,
             [stand_in.clone() as _],
         )
-        .await?;
+        .await
+        .map_err(|error| error.to_string())?;
         let mut command = child::command(&flags.command, server.address);
         command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
         let mut worker =
