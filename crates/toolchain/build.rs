@@ -1,16 +1,17 @@
-//! Looks for what RocksDB is compiled with.
+//! Checks that the tools and flags are there which RocksDB needs to be compiled.
 
 use std::env;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+
     let tools = [
         ("a C++ compiler", has_compiler()),
         ("libclang", clang_sys::load().is_ok()),
     ];
     let missing: Vec<&str> = tools
         .iter()
-        .filter(|(_, is_there)| !is_there)
+        .filter(|(_, is_installed)| !is_installed)
         .map(|(tool, _)| *tool)
         .collect();
     if !missing.is_empty() {
@@ -20,14 +21,17 @@ fn main() {
             missing.join(" and ")
         );
     }
-    if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "macos") && !has_full_sync() {
+
+    let is_macos = env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "macos");
+    if is_macos && !has_full_sync() {
         println!(
             "cargo::error=CXXFLAGS must have -DHAVE_FULLFSYNC on macOS, or RocksDB loses acknowledged writes in a power failure"
         );
     }
 }
 
-/// `.cargo/config.toml` sets the flag, but cargo reads that file only in a checkout.
+/// Whether RocksDB will be compiled with `F_FULLFSYNC`, or is compiled already. `.cargo/config.toml` sets the flag,
+/// but cargo reads that file only in a checkout.
 fn has_full_sync() -> bool {
     let has_flag = |compiler: cc::Tool| {
         compiler
@@ -38,6 +42,7 @@ fn has_full_sync() -> bool {
     env::var_os("ROCKSDB_LIB_DIR").is_some() || compiler().is_some_and(has_flag)
 }
 
+/// Returns the C++ compiler that RocksDB's build script would choose. It may not be installed.
 fn compiler() -> Option<cc::Tool> {
     cc::Build::new()
         .cpp(true)

@@ -1,8 +1,8 @@
 //! The node and its gRPC service on tokio, compiled once.
 //!
 //! `node`, `consensus`, `frontend` and the archiver are generic over their runtime, so the compiler makes their code
-//! where a runtime is chosen: minutes of work. Here it is chosen by functions without type parameters, and whoever
-//! depends on this crate (the server, the fuzzer, the node's tests) links to what was made for it.
+//! where a runtime is chosen: minutes of work. Here it is chosen by functions without type parameters, and the crates
+//! that depend on this one (the server, the fuzzer, the node's tests) only link to the result.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,16 +21,16 @@ pub type Node = mainstay_node::Node<TokioRuntime>;
 pub type Router = frontend::Router<TokioRuntime, Node>;
 pub type Listener = <TokioRuntime as Runtime>::Listener;
 
-/// A type of its own, since an `async fn`'s body would be compiled where it is awaited.
+/// The functions return boxed futures, since an `async fn`'s body would be compiled where it is awaited.
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// [`mainstay_node::Node::start`]: a node that is alone.
+/// Starts a single node. See [`mainstay_node::Node::start`].
 #[must_use]
 pub fn start(config: Config, stores: Stores) -> BoxFuture<Result<Node, StartError>> {
     Box::pin(Node::start(config, stores))
 }
 
-/// [`JoinConfig::join`]: until the node is part of a cluster.
+/// Waits until the node is part of a cluster. See [`JoinConfig::join`].
 #[must_use]
 pub fn join(
     joining: JoinConfig,
@@ -40,7 +40,7 @@ pub fn join(
     Box::pin(joining.join::<TokioRuntime>(listener, config))
 }
 
-/// [`mainstay_node::Node::start_in`]: a node of a cluster.
+/// Starts a node of a cluster. See [`mainstay_node::Node::start_in`].
 #[must_use]
 pub fn start_in(
     config: Config,
@@ -50,23 +50,26 @@ pub fn start_in(
     Box::pin(Node::start_in(config, stores, clustering))
 }
 
-/// [`mainstay_frontend::serve_router`]: until `stop` is ready.
+/// Serves gRPC until `stop` is ready. See [`mainstay_frontend::serve_router`].
 #[must_use]
 pub fn serve(listener: Listener, router: Router, stop: BoxFuture<()>) -> BoxFuture<()> {
     Box::pin(frontend::serve_router(listener, router, stop))
 }
 
-/// [`Service::back_up`]: everything that the cluster holds.
+/// Backs up everything that the cluster holds. See [`Service::back_up`].
 #[must_use]
 pub fn back_up(node: Node) -> BoxFuture<Result<BackupParts, Error>> {
-    // Of any service: what is known of this one hides from the compiler that its future may be spawned.
-    fn of<S: Service>(node: S) -> BoxFuture<Result<BackupParts, Error>> {
+    // With the concrete type the compiler cannot prove that the future is `Send`. The trait's bound says so.
+    fn back_up_service<S: Service>(node: S) -> BoxFuture<Result<BackupParts, Error>> {
         Box::pin(async move { node.back_up().await })
     }
-    of(node)
+
+    back_up_service(node)
 }
 
-/// After [`Archiver::check_at_start`]: the node's archival, and the future that runs it and the archiver until it is dropped.
+/// Prepares the continuous backup (the archiver) and Temporal's archival.
+///
+/// After [`Archiver::check_at_start`] it returns the node's archival, and a future that runs both until it is dropped.
 #[must_use]
 pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<(Arc<Archival>, BoxFuture<()>)> {
     let node = Arc::new(node);
@@ -76,13 +79,14 @@ pub fn archive(node: Node, open_store: OpenStore) -> BoxFuture<(Arc<Archival>, B
         open_store,
         schedule: Schedule::default(),
     };
+
     Box::pin(async move {
         archiver.check_at_start::<TokioRuntime>().await;
+
         let uploading: BoxFuture<()> = Box::pin(Arc::clone(&archival).run::<TokioRuntime>());
         let archiving: BoxFuture<()> = Box::pin(archiver.run::<TokioRuntime>());
-        (
-            archival,
-            Box::pin(async { _ = select2(archiving, uploading).await }) as _,
-        )
+        let running: BoxFuture<()> = Box::pin(async { _ = select2(archiving, uploading).await });
+
+        (archival, running)
     })
 }

@@ -1,6 +1,7 @@
 //! Runs a brief disk operation on the calling worker thread, which saves two thread wake-ups.
 //!
-//! The other workers may all be asleep, and then nobody polls sockets and timers. So a monitor wakes one if the operation lasts.
+//! The other workers may all be asleep, and then no thread polls sockets and timers. So a monitor thread wakes one of
+//! them if the operation lasts.
 
 use std::sync::{Condvar, LazyLock, Mutex, PoisonError};
 use std::thread;
@@ -9,41 +10,48 @@ use std::time::Duration;
 use mainstay_base::sync::lock;
 use tokio::runtime::Handle;
 
-/// A disk that stalls holds other tasks up for so long.
-const CHECK_EVERY: Duration = Duration::from_millis(25);
+/// How often the monitor looks for a blocked worker. A disk that stalls delays other tasks by about this long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 static STATE: Mutex<State> = Mutex::new(State {
     blocked: None,
     is_monitored: false,
     was_used: false,
 });
-static BEGUN: Condvar = Condvar::new();
+/// Wakes the monitor, which is parked while no inline operations run.
+static MONITOR_WAKE_UP: Condvar = Condvar::new();
+/// Starts the monitor thread on first use, and holds whether that succeeded.
 static HAS_MONITOR: LazyLock<bool> =
     LazyLock::new(|| crate::spawn_supervised_thread("inline-io", monitor).is_ok());
 
+/// What the permit's holder and the monitor share.
 struct State {
-    /// The runtime whose worker is in an operation.
+    /// The runtime whose worker is in an operation now.
     blocked: Option<Handle>,
+    /// Whether the monitor is checking, and not parked.
     is_monitored: bool,
-    /// Since the monitor's last check.
+    /// Whether an operation has begun since the monitor last found no worker blocked.
     was_used: bool,
 }
 
-/// Its holder may block its worker. A process has one at a time.
+/// The right to block the current worker thread. A process has at most one at a time.
 pub(crate) struct Permit(());
 
 impl Permit {
-    /// None if no worker can be spared.
+    /// Returns `None` if no worker can be spared: the runtime has only one, another is already blocked, or the monitor
+    /// could not be started.
     pub(crate) fn try_acquire() -> Option<Self> {
         let runtime = Handle::try_current()
             .ok()
             .filter(|runtime| runtime.metrics().num_workers() > 1 && *HAS_MONITOR)?;
+
         let mut state = lock(&STATE);
         if state.blocked.is_some() {
             return None;
         }
+
         if !state.is_monitored {
-            BEGUN.notify_one();
+            MONITOR_WAKE_UP.notify_one();
         }
         *state = State {
             blocked: Some(runtime),
@@ -60,16 +68,19 @@ impl Drop for Permit {
     }
 }
 
+/// The monitor thread: wakes another worker while one is blocked, and parks after an interval without operations.
 fn monitor() {
     loop {
         drop(
-            BEGUN
+            MONITOR_WAKE_UP
                 .wait_while(lock(&STATE), |state| !state.is_monitored)
                 .unwrap_or_else(PoisonError::into_inner),
         );
-        thread::sleep(CHECK_EVERY);
+        thread::sleep(CHECK_INTERVAL);
+
         let mut state = lock(&STATE);
         match &state.blocked {
+            // An empty task wakes a sleeping worker, which then polls sockets and timers.
             Some(runtime) => drop(runtime.spawn(async {})),
             None => state.is_monitored = std::mem::take(&mut state.was_used),
         }

@@ -29,10 +29,11 @@ pub use net::{BoundSocket, Listener, Stream};
 pub use peers::{PeerIdentity, set_peer_identity};
 pub use sleeps::enable_sleeps_from_environment;
 
-/// Random numbers that one system call fetches. A workflow needs about twenty.
-const RANDOM_AT_ONCE: usize = 32;
+/// How many random numbers one system call fetches. A workflow needs about twenty.
+const RANDOM_BATCH_SIZE: usize = 32;
 
 thread_local! {
+    /// The rest of this thread's last batch of random numbers.
     static UNUSED_RANDOM: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -165,7 +166,8 @@ impl Runtime for TokioRuntime {
                 if let Some(bytes) = unused.pop() {
                     return u128::from_ne_bytes(bytes);
                 }
-                unused.resize(RANDOM_AT_ONCE, [0; 16]);
+
+                unused.resize(RANDOM_BATCH_SIZE, [0; 16]);
                 if let Err(error) = getrandom::fill(unused.as_flattened_mut()) {
                     Self::fatal(&format!("the system gives no random bytes: {error}"));
                 }
@@ -179,7 +181,7 @@ impl Runtime for TokioRuntime {
         T: Send + 'static,
     {
         match blocking(operation).await {
-            Ok(done) => done,
+            Ok(result) => result,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
                 // The runtime stops, and this task with it.
@@ -233,6 +235,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
+/// The part of [`blocking`] that has no type parameters.
 fn spawn_boxed(
     operation: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
 ) -> JoinHandle<Box<dyn Any + Send>> {

@@ -1,6 +1,6 @@
 //! TCP sockets for a server: without Nagle's delay, and with a port that is free again at once after a restart.
 //! `accept` waits when the process has no file descriptors left, and the number of connections can be limited. A listener may speak TLS;
-//! then the stream shakes hands when it is first read.
+//! then the handshake takes place when the stream is first read.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,24 +15,32 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// How many connections the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
 /// The wait after an accept that failed because file descriptors or memory were short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const REFUSED: &str =
+const REFUSED_MESSAGE: &str =
     "a connection is refused, since the limit of open files is reached; raise it with ulimit -n";
 
 /// A listening socket.
 pub struct Listener {
     socket: TcpListener,
+    /// Whether clients must speak TLS.
     port: Port,
-    /// Places for connections, if they are bounded, and how many there are.
-    room: Option<(Arc<Semaphore>, usize)>,
+    limit: Option<ConnectionLimit>,
 }
 
-/// A connection. It gives its place back when it is dropped.
+/// Bounds the open connections of a listener.
+struct ConnectionLimit {
+    /// One permit for each connection that may still be opened.
+    permits: Arc<Semaphore>,
+    max_connections: usize,
+}
+
+/// A connection. If its listener is bounded, it counts towards the limit until it is dropped.
 pub struct Stream {
     stream: mainstay_tls::Stream<TcpStream>,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// An address that is bound and does not listen yet. Clients are refused, and so try another server.
@@ -49,12 +57,13 @@ impl BoundSocket {
         } else {
             TcpSocket::new_v6()
         }?;
+
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         Ok(Self(socket))
     }
 
-    /// Where it is bound.
+    /// Returns the bound address, with the port that the system chose for port 0.
     ///
     /// # Errors
     /// If the system does not answer.
@@ -70,7 +79,7 @@ impl BoundSocket {
         Ok(Listener {
             socket: self.0.listen(BACKLOG)?,
             port: Port::Plain,
-            room: None,
+            limit: None,
         })
     }
 }
@@ -84,24 +93,29 @@ impl Listener {
         BoundSocket::bind(address)?.listen()
     }
 
-    /// From now on at most so many connections are open at a time. Further ones are closed at once, so that their
-    /// clients try again or elsewhere.
+    /// Limits how many connections are open at a time. Further ones are closed at once, so that their clients retry,
+    /// here or at another server.
     #[must_use]
     pub fn bounded(self, connections: usize) -> Self {
-        let connections = connections.min(Semaphore::MAX_PERMITS);
+        let max_connections = connections.min(Semaphore::MAX_PERMITS);
+        let limit = ConnectionLimit {
+            permits: Arc::new(Semaphore::new(max_connections)),
+            max_connections,
+        };
+
         Self {
-            room: Some((Arc::new(Semaphore::new(connections)), connections)),
+            limit: Some(limit),
             ..self
         }
     }
 
-    /// From now on it expects this of its clients.
+    /// Sets whether, and how, future connections must speak TLS.
     #[must_use]
     pub fn expecting(self, port: Port) -> Self {
         Self { port, ..self }
     }
 
-    /// Where it listens.
+    /// Returns the address that it listens at.
     ///
     /// # Errors
     /// If the system does not answer.
@@ -109,37 +123,41 @@ impl Listener {
         self.socket.local_addr()
     }
 
+    /// Waits for the next connection that is within the limit. It retries after every error.
     pub(crate) async fn accept(&mut self) -> (Stream, SocketAddr) {
         loop {
-            match self.socket.accept().await {
-                Ok((socket, peer)) => {
-                    let place = match &self.room {
-                        None => None,
-                        Some((room, connections)) => match room.clone().try_acquire_owned() {
-                            Ok(place) => Some(place),
-                            Err(_) => {
-                                tracing::warn!(component = "network", connections, "{REFUSED}");
-                                continue;
-                            }
-                        },
-                    };
-                    // It fails on sockets that are already reset; the first read will say so.
-                    let _ = socket.set_nodelay(true);
-                    return (
-                        Stream {
-                            stream: self.port.accept(socket, peer),
-                            _place: place,
-                        },
-                        peer,
-                    );
+            let (socket, peer) = match self.socket.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) if concerns_one_peer(&error) => continue,
+                Err(_) => {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
                 }
-                Err(error) if concerns_one_peer(&error) => {}
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            };
+
+            let mut permit = None;
+            if let Some(limit) = &self.limit {
+                permit = limit.permits.clone().try_acquire_owned().ok();
+                if permit.is_none() {
+                    let connections = limit.max_connections;
+                    tracing::warn!(component = "network", connections, "{REFUSED_MESSAGE}");
+                    continue;
+                }
             }
+
+            // This fails on a socket that is already reset; the first read will report that.
+            let _ = socket.set_nodelay(true);
+
+            let stream = Stream {
+                stream: self.port.accept(socket, peer),
+                _permit: permit,
+            };
+            return (stream, peer);
         }
     }
 }
 
+/// Whether an error of `accept` says nothing about the listener, so that it can be retried at once.
 fn concerns_one_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(
@@ -149,20 +167,20 @@ fn concerns_one_peer(error: &io::Error) -> bool {
 }
 
 impl Stream {
-    /// Without a place of its own.
+    /// Wraps an outgoing connection, which counts towards no limit.
     pub(crate) fn new(stream: mainstay_tls::Stream<TcpStream>) -> Self {
         Self {
             stream,
-            _place: None,
+            _permit: None,
         }
     }
 
-    /// Who is at the other end, if it showed a certificate.
+    /// Returns the peer's certificate, if it has presented one.
     pub(crate) fn certificate(&self) -> Option<Arc<Certificate>> {
         self.stream.certificate()
     }
 
-    /// The socket, unless hands are being shaken.
+    /// Returns the underlying socket, or `None` during the TLS handshake.
     #[must_use]
     pub fn socket(&self) -> Option<&TcpStream> {
         self.stream.get_ref()

@@ -27,6 +27,7 @@ pub fn set_peer_identity(identity: PeerIdentity) {
     *IDENTITY.write().unwrap_or_else(PoisonError::into_inner) = Some(identity);
 }
 
+/// Connects to another node: with mTLS if the process has a [`PeerIdentity`], and otherwise in plaintext.
 pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
     let identity = IDENTITY
         .read()
@@ -35,9 +36,11 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
     let Some(identity) = identity else {
         return Ok(Stream::new(dial(address).await?.into()));
     };
+
     let host = address.ip().to_string();
     match identity.client.connect(&host, dial(address).await?).await {
         Ok(stream) => Ok(Stream::new(stream)),
+        // The failed handshake has used up the first connection.
         Err(error) if identity.allows_plaintext && mainstay_tls::is_without_tls(&error) => {
             Ok(Stream::new(dial(address).await?.into()))
         }
@@ -45,6 +48,7 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<Stream> {
     }
 }
 
+/// Opens a TCP connection without Nagle's delay.
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;

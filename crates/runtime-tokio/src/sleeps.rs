@@ -65,6 +65,7 @@ pub(crate) fn preemptible<T: 'static>(
     }))
 }
 
+/// Runs at every preemption point, and sleeps at one in N.
 fn sleep_sometimes() {
     let Some(one_in) = ONE_IN.get() else {
         return;
@@ -77,7 +78,8 @@ fn sleep_sometimes() {
     }
 }
 
-/// The durations are log-uniform, because the window of a race may have any order of magnitude.
+/// Decides whether this point sleeps, and for how long. The durations are log-uniform, because the window of a race
+/// may have any order of magnitude.
 fn draw_sleep(prng: &mut Prng, one_in: NonZeroU64) -> Option<Duration> {
     if prng.below(one_in.get()) != 0 {
         return None;
