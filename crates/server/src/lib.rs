@@ -154,18 +154,26 @@ fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
         Command::Config { command } => {
             config::run(&Cli::command(), &command, typed).map_err(|error| error.to_string())
         }
-        Command::Health(flags) => health::run(&flags),
-        Command::Namespace { command } => namespace::run(&command),
-        Command::Migrate(flags) => commands::migrate::run(&cli.global, &flags),
-        Command::Nexus { command } => commands::nexus::run(&command),
-        Command::TaskQueue { command } => commands::task_queue::run(&cli.global, &command),
-        Command::Workflow { command } => workflow::run(&command),
-        Command::Bench(arguments) => bench::run(arguments),
+        Command::Health(flags) => health::run(&flags).map_err(|error| error.to_string()),
+        Command::Namespace { command } => {
+            namespace::run(&command).map_err(|error| error.to_string())
+        }
+        Command::Migrate(flags) => {
+            commands::migrate::run(&cli.global, &flags).map_err(|error| error.to_string())
+        }
+        Command::Nexus { command } => {
+            commands::nexus::run(&command).map_err(|error| error.to_string())
+        }
+        Command::TaskQueue { command } => {
+            commands::task_queue::run(&cli.global, &command).map_err(|error| error.to_string())
+        }
+        Command::Workflow { command } => workflow::run(&command).map_err(|error| error.to_string()),
+        Command::Bench(arguments) => bench::run(arguments).map_err(|error| error.to_string()),
         Command::Completion(flags) => {
             shell::completion(Cli::command(), &flags);
             Ok(())
         }
-        Command::View(flags) => commands::view::run(&flags),
+        Command::View(flags) => commands::view::run(&flags).map_err(|error| error.to_string()),
         Command::Man(flags) => {
             shell::man(examples::documented_cli(), &flags).map_err(|error| error.to_string())
         }

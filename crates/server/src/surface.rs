@@ -22,8 +22,9 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use crate::cli::Cli;
+use crate::client::Diagnosis;
 use crate::client::profile;
-use crate::commands::query::{self, Export, Trouble, rows};
+use crate::commands::query::{Export, QueryError, rows};
 use crate::commands::{auth, backup, cluster, data, doctor};
 use crate::config::definitions::{Definitions, Which};
 use crate::config::variables;
@@ -325,22 +326,35 @@ fn exit_codes_stay() {
         format!("any command: {FAILED} for what a line on stderr explains"),
     ]);
     lines.extend(data::exit_codes().map(|(code, what)| format!("data check: {code} for {what}")));
-    let mut add = |what: String, trouble| {
-        lines.insert(format!("query: {} for {what}", query::explained(trouble).0));
+    let mut add = |what: String, error: QueryError| {
+        lines.insert(format!("query: {} for {what}", error.exit_code()));
     };
-    add("a wrong flag".into(), Trouble::Wrong(String::new()));
+    add(
+        "a wrong flag".into(),
+        QueryError::UnknownFormat {
+            format: String::new(),
+        },
+    );
     add(
         "no server at the address".into(),
-        Trouble::Unreachable(String::new()),
+        QueryError::Unreachable(
+            Diagnosis::NotListening {
+                address: String::new(),
+            }
+            .into(),
+        ),
     );
     add(
         "output that cannot be written".into(),
-        Trouble::Output(std::io::ErrorKind::StorageFull.into()),
+        QueryError::Output(std::io::ErrorKind::StorageFull.into()),
     );
     for code in (1..=16).map(Code::from_i32) {
         add(
             format!("the answer {code:?}"),
-            Trouble::Refused(Status::new(code, ""), String::new()),
+            QueryError::Refused {
+                status: Status::new(code, ""),
+                query: String::new(),
+            },
         );
     }
     compare("exit_codes.txt", &lines);

@@ -29,6 +29,8 @@ use mainstay_api::admin::admin_service_client::AdminServiceClient;
 use mainstay_load_generator::Connection;
 
 pub use error::ClientError;
+#[cfg(test)]
+pub use error::Diagnosis;
 pub use flags::{ClientFlags, ConnectFlags, FlagValue};
 pub use target::Target;
 

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 
-use crate::Failure;
-use crate::client::{ClientFlags, FlagValue, LOCAL_NAMESPACE, Target};
+use crate::client::{ClientError, ClientFlags, FlagValue, LOCAL_NAMESPACE, Target};
 use crate::output::print;
 
 /// Workflows in a closed loop, or something else.
@@ -47,31 +46,51 @@ pub enum BenchCommand {
     Schedules(Box<BenchSchedules>),
 }
 
+/// Why a benchmark has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BenchError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The load generator could not run.
+    #[error("{reason}")]
+    Generator { reason: String },
+    #[error("the run is not clean, see above")]
+    NotClean,
+}
+
 /// Runs the load and prints the report. Fails if the run was not clean.
-pub fn run(arguments: BenchArguments) -> Result<(), Failure> {
-    let is_good = match arguments.what {
+pub fn run(arguments: BenchArguments) -> Result<(), BenchError> {
+    let is_clean = match arguments.what {
         Some(BenchCommand::Schedules(flags)) => {
-            let (mut options, way) = (flags.options, place(&flags.place)?);
-            options.namespace = way.namespace().to_owned();
-            let measured = mainstay_load_generator::schedules::run(options, &(Arc::new(way) as _))?;
-            print(&measured);
-            measured.is_good()
+            let target = flags.place.target()?;
+            let mut options = flags.options;
+            options.namespace = target.namespace().to_owned();
+
+            let report = mainstay_load_generator::schedules::run(options, &(Arc::new(target) as _))
+                .map_err(|reason| BenchError::Generator { reason })?;
+            print(&report);
+            report.is_good()
         }
         None => {
-            let (mut options, way) = (arguments.options, place(&arguments.place)?);
-            options.namespace = way.namespace().to_owned();
-            let report = mainstay_load_generator::run(options, &(Arc::new(way) as _))?;
+            let target = arguments.place.target()?;
+            let mut options = arguments.options;
+            options.namespace = target.namespace().to_owned();
+
+            let report = mainstay_load_generator::run(options, &(Arc::new(target) as _))
+                .map_err(|reason| BenchError::Generator { reason })?;
             print(format_args!("{report}{}\n", report.json()));
             report.is_good()
         }
     };
-    if is_good {
-        Ok(())
-    } else {
-        Err("the run is not clean, see above".into())
+
+    if !is_clean {
+        return Err(BenchError::NotClean);
     }
+    Ok(())
 }
 
-fn place(flags: &BenchPlace) -> Result<Target, Failure> {
-    Target::new(&flags.client.connect, flags.namespace.typed()).map_err(|error| error.to_string())
+impl BenchPlace {
+    fn target(&self) -> Result<Target, ClientError> {
+        Target::new(&self.client.connect, self.namespace.typed())
+    }
 }

@@ -1,4 +1,4 @@
-//! `mainstay health`: whether a server serves, as an exit code, for whatever keeps it running.
+//! `mainstay health`: says by its exit code whether a server serves, for service managers and container probes.
 
 use clap::Args;
 use mainstay_api::pb::grpc::health::v1::HealthCheckRequest;
@@ -9,12 +9,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::Code;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::output::say;
 
-/// For the connection and for the answer. Whoever asks does so again soon.
-const WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
+/// For the connection and for the answer. It is short, since a probe is soon repeated.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Flags of `mainstay health`.
 #[derive(Debug, Args)]
@@ -26,15 +25,28 @@ pub struct HealthFlags {
     pub client: ClientFlags,
 }
 
+/// Why a server is not known to be healthy.
+#[derive(Debug, thiserror::Error)]
+pub enum HealthError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{server} runs, but is not ready; `mainstay cluster check` says what is wrong")]
+    NotReady { server: String },
+    #[error(
+        "{server} runs, but does not serve all shards; `mainstay cluster check` says what is wrong"
+    )]
+    ShardsUnavailable { server: String },
+}
+
 /// Fails if the server does not serve.
-pub fn run(flags: &HealthFlags) -> Result<(), Failure> {
+pub fn run(flags: &HealthFlags) -> Result<(), HealthError> {
     let mut runtime = TokioRuntime::new(1);
     runtime.block_on(check(flags))
 }
 
-async fn check(flags: &HealthFlags) -> Result<(), Failure> {
+async fn check(flags: &HealthFlags) -> Result<(), HealthError> {
     let target = Target::new(&flags.client.connect, None)?;
-    let mut client = HealthClient::new(target.connect(Some(WITHIN)).await?);
+    let mut client = HealthClient::new(target.connect(Some(TIMEOUT)).await?);
 
     let mut request = HealthCheckRequest::default();
     if flags.all_shards {
@@ -47,18 +59,17 @@ async fn check(flags: &HealthFlags) -> Result<(), Failure> {
         }
         answer => answer,
     };
-    let answer = answer.map_err(|refusal| target.explain(&refusal))?;
+    let answer = answer.map_err(|refusal| target.call_error(&refusal))?;
 
     if answer.into_inner().status() != ServingStatus::Serving {
-        let problem = if flags.all_shards {
-            "does not serve all shards"
+        let server = target.to_string();
+        return Err(if flags.all_shards {
+            HealthError::ShardsUnavailable { server }
         } else {
-            "is not ready"
-        };
-        return Err(format!(
-            "{target} runs, but {problem}; `mainstay cluster check` says what is wrong"
-        ));
+            HealthError::NotReady { server }
+        });
     }
+
     say(format_args!("{target} serves"));
     Ok(())
 }

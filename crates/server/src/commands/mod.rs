@@ -1,5 +1,5 @@
-//! One module for each top-level command, with its flags. `server` and `config` stand below, since `doctor` and
-//! `cluster dev` use them.
+//! One module for each top-level command, with its flags. `server` and `config` are in `crate::serve` and
+//! `crate::config` instead, since `doctor` and `cluster dev` use them.
 
 pub mod archival;
 pub mod auth;
@@ -7,6 +7,7 @@ pub mod backup;
 pub mod bench;
 pub mod certs;
 pub mod cluster;
+mod confirmation;
 pub mod data;
 pub mod doctor;
 pub mod health;

@@ -1,12 +1,11 @@
-//! `mainstay nexus …`: what `temporal operator nexus endpoint` has no word for.
+//! `mainstay nexus …`: settings of Nexus endpoints that `temporal operator nexus endpoint` does not have.
 
 use clap::{Args, Subcommand};
 use mainstay_api::admin::{GetNexusCallersRequest, SetNexusCallersRequest};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::output::{printable, say};
 
 #[derive(Debug, Subcommand)]
@@ -39,37 +38,49 @@ pub struct CallersFlags {
     pub client: ClientFlags,
 }
 
-/// Does what one of the commands says.
-pub fn run(NexusCommand::Callers(flags): &NexusCommand) -> Result<(), Failure> {
+/// Why a `nexus` command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum NexusError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{}", printable(&.0.to_string()))]
+    Refused(#[source] ClientError),
+}
+
+/// Sets the allowed callers of an endpoint if the flags name any, and prints them.
+pub fn run(NexusCommand::Callers(flags): &NexusCommand) -> Result<(), NexusError> {
     let target = Target::new(&flags.client.connect, None)?;
-    let explain = |refusal| printable(&target.explain(&refusal)).into_owned();
-    let callers = TokioRuntime::new(1).block_on(async {
-        let (mut admin, endpoint) = (target.admin().await?, flags.endpoint.clone());
-        if flags.all || flags.none || !flags.only.is_empty() {
+    let refused = |status| NexusError::Refused(target.call_error(&status));
+
+    let response = TokioRuntime::new(1).block_on(async {
+        let mut admin = target.admin().await?;
+
+        let is_change = flags.all || flags.none || !flags.only.is_empty();
+        if is_change {
             let request = SetNexusCallersRequest {
-                endpoint: endpoint.clone(),
+                endpoint: flags.endpoint.clone(),
                 all: flags.all,
                 namespaces: flags.only.clone(),
             };
-            admin.set_nexus_callers(request).await.map_err(explain)?;
+            admin.set_nexus_callers(request).await.map_err(refused)?;
         }
-        Ok::<_, Failure>(
-            admin
-                .get_nexus_callers(GetNexusCallersRequest { endpoint })
-                .await
-                .map_err(explain)?
-                .into_inner(),
-        )
+
+        let request = GetNexusCallersRequest {
+            endpoint: flags.endpoint.clone(),
+        };
+        admin.get_nexus_callers(request).await.map_err(refused)
     })?;
-    let who = match callers.namespaces.as_slice() {
+
+    let callers = response.into_inner();
+    let allowed = match callers.namespaces.as_slice() {
         _ if callers.all => "all namespaces".into(),
         [] => "no namespace".into(),
-        some => format!("only: {}", some.join(", ")),
+        names => format!("only: {}", names.join(", ")),
     };
     say(format_args!(
         "endpoint {} may be called by {}",
         flags.endpoint,
-        printable(&who)
+        printable(&allowed)
     ));
     Ok(())
 }

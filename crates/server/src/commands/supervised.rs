@@ -1,4 +1,4 @@
-//! How the commands end that run a user's command: `test` and `replay`.
+//! What the commands share that run a user's command, `test` and `replay`: signals, exit codes and wording.
 
 use std::process::ExitCode;
 
@@ -8,61 +8,59 @@ use mainstay_runtime_tokio::TokioRuntime;
 use crate::output::tell;
 use crate::serve::settings::default_worker_threads;
 use crate::serve::signals::{stop_requested, stop_signal};
-use crate::{FAILED, Failure, USAGE};
+use crate::{FAILED, USAGE};
 
-/// As the simulator has it.
+/// The exit code after a timeout, which is also the simulator's.
 const TOO_SLOW: u8 = 4;
-/// As shells report SIGINT.
+/// The exit code after a signal, as shells report SIGINT.
 const INTERRUPTED: u8 = 130;
 
-/// Why there is no verdict.
-#[derive(Debug)]
-pub enum Stop {
-    /// Nothing could be tested.
-    Usage(Failure),
-    TooSlow(Failure),
+/// An error that leaves a command without a verdict on the user's code.
+pub trait NoVerdict: std::error::Error {
+    /// Whether the user's command was too slow. Every other error is reported as wrong usage.
+    fn is_timeout(&self) -> bool;
 }
 
-impl From<Failure> for Stop {
-    fn from(sentence: Failure) -> Self {
-        Self::Usage(sentence)
-    }
-}
-
-/// Runs work that answers whether all is well. A signal drops it, and with it the processes that it has started.
-pub fn run(work: impl Future<Output = Result<bool, Stop>>) -> ExitCode {
-    let ended = TokioRuntime::new(default_worker_threads()).block_on(async {
-        let stop =
-            stop_signal(false).map_err(|error| format!("signals cannot be handled: {error}"))?;
+/// Runs `work`, which returns whether the user's code has passed, and turns its end into an exit code.
+///
+/// A signal drops `work`, and with it the processes that it has started.
+pub fn run(work: impl Future<Output = Result<bool, impl NoVerdict>>) -> ExitCode {
+    let ending = TokioRuntime::new(default_worker_threads()).block_on(async {
+        let stop = stop_signal(false)?;
         tokio::select! {
-            verdict = work => verdict.map(Some),
+            verdict = work => Ok::<_, std::io::Error>(Some(verdict)),
             () = stop_requested(stop) => Ok(None),
         }
     });
-    let (code, sentence) = match ended {
-        Ok(Some(is_well)) => return ExitCode::from(if is_well { 0 } else { FAILED }),
+
+    let (code, message) = match ending {
+        Ok(Some(Ok(true))) => return ExitCode::SUCCESS,
+        Ok(Some(Ok(false))) => return ExitCode::from(FAILED),
+        Ok(Some(Err(error))) if error.is_timeout() => (TOO_SLOW, error.to_string()),
+        Ok(Some(Err(error))) => (USAGE, error.to_string()),
         Ok(None) => (INTERRUPTED, "interrupted; the command was stopped".into()),
-        Err(Stop::Usage(sentence)) => (USAGE, sentence),
-        Err(Stop::TooSlow(sentence)) => (TOO_SLOW, sentence),
+        Err(error) => (USAGE, format!("signals cannot be handled: {error}")),
     };
-    tell(format_args!("mainstay: {sentence}"));
+    tell(format_args!("mainstay: {message}"));
     ExitCode::from(code)
 }
 
-/// `3 runs`, `1 run`.
+/// Formats a count with its noun: `3 runs`, `1 run`.
 pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// The first line of what an SDK says, short enough for a report.
+/// Returns the first line of an SDK's message that is not empty, cut to a length that fits a report.
 pub fn first_line(message: &str) -> String {
     const CHARS_MAX: usize = 400;
     let line = message
         .lines()
         .find(|line| !line.trim().is_empty())
         .unwrap_or("the worker gave no reason");
-    line.chars()
-        .take(CHARS_MAX)
-        .chain((line.chars().count() > CHARS_MAX).then_some('…'))
-        .collect()
+
+    let mut shortened: String = line.chars().take(CHARS_MAX).collect();
+    if shortened.len() < line.len() {
+        shortened.push('…');
+    }
+    shortened
 }

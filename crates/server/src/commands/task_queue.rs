@@ -1,4 +1,4 @@
-//! `mainstay task-queue …`: concurrency limits and pauses, which `temporal task-queue` has no word for.
+//! `mainstay task-queue …`: concurrency limits and pauses, which `temporal task-queue` does not have.
 
 use clap::{Args, Subcommand};
 use mainstay_api::admin::{
@@ -11,11 +11,11 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use serde::Serialize;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::{printable, say, to_json, wants_json};
+use crate::output::{UnknownFormat, printable, say, to_json, wants_json};
 
+/// The identity that a queue records as the author of a change.
 const IDENTITY: &str = "mainstay-cli";
 
 #[derive(Debug, Subcommand)]
@@ -74,9 +74,24 @@ pub struct ChangeFlags {
     pub place: NamespaceFlags,
 }
 
-/// Does what one of the commands says.
-pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
+/// Why a `task-queue` command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TaskQueueError {
+    #[error(transparent)]
+    OutputFormat(#[from] UnknownFormat),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{}", printable(&.0.to_string()))]
+    ReadRefused(#[source] ClientError),
+    /// The server's advice names a field of the request, for which this command has a flag.
+    #[error("{}", printable(&.0.to_string()).replace("pass allow_unknown", "pass --allow-unknown"))]
+    ChangeRefused(#[source] ClientError),
+}
+
+/// Runs a `task-queue` command, and prints the queues that it has changed or read.
+pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), TaskQueueError> {
     let is_json = wants_json(global)?;
+
     let paused = |paused| SetTaskQueueLimitsRequest {
         paused: Some(paused),
         ..Default::default()
@@ -100,7 +115,8 @@ pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
         TaskQueueCommand::Resume(change) => set(change, paused(false)),
         TaskQueueCommand::Describe { task_queue, place } => describe(place, task_queue.clone()),
     }?;
-    let shown: Vec<QueueSummary> = queues.into_iter().map(QueueSummary::of).collect();
+
+    let summaries: Vec<QueueSummary> = queues.into_iter().map(QueueSummary::of).collect();
     let is_list = matches!(
         command,
         TaskQueueCommand::Describe {
@@ -108,7 +124,7 @@ pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
             ..
         }
     );
-    match shown.as_slice() {
+    match summaries.as_slice() {
         [one] if is_json && !is_list => say(to_json(one)),
         all if is_json => say(to_json(&all)),
         [] => say("no task queue is limited or paused"),
@@ -121,10 +137,11 @@ pub fn run(global: &Global, command: &TaskQueueCommand) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Completes `change` by the flags that all changes share, sends it, and returns the queue's new state.
 fn set(
     flags: &ChangeFlags,
     change: SetTaskQueueLimitsRequest,
-) -> Result<Vec<TaskQueueLimits>, Failure> {
+) -> Result<Vec<TaskQueueLimits>, TaskQueueError> {
     let target = Target::new(
         &flags.place.client.connect,
         flags.place.namespace.as_deref(),
@@ -137,54 +154,53 @@ fn set(
         allow_unknown: flags.allow_unknown,
         ..change
     };
+
     TokioRuntime::new(1).block_on(async {
-        let answer = target.admin().await?.set_task_queue_limits(request).await;
-        let explain = |refusal| {
-            printable(&target.explain(&refusal))
-                .replace("pass allow_unknown", "pass --allow-unknown")
-        };
-        Ok(vec![answer.map_err(explain)?.into_inner()])
+        let response = target.admin().await?.set_task_queue_limits(request).await;
+        let response =
+            response.map_err(|status| TaskQueueError::ChangeRefused(target.call_error(&status)))?;
+        Ok(vec![response.into_inner()])
     })
 }
 
+/// Returns the state of one task queue or, without a name, of all that are limited or paused.
 fn describe(
     place: &NamespaceFlags,
     task_queue: Option<String>,
-) -> Result<Vec<TaskQueueLimits>, Failure> {
+) -> Result<Vec<TaskQueueLimits>, TaskQueueError> {
     let target = Target::new(&place.client.connect, place.namespace.as_deref())?;
-    let explain = |refusal| printable(&target.explain(&refusal)).into_owned();
+    let refused = |status| TaskQueueError::ReadRefused(target.call_error(&status));
+
     TokioRuntime::new(1).block_on(async {
-        let (mut admin, namespace) = (target.admin().await?, target.namespace().to_owned());
+        let mut admin = target.admin().await?;
+        let namespace = target.namespace().to_owned();
+
         let names = match task_queue {
             Some(name) => vec![name],
             None => {
-                let listed = admin
-                    .list_task_queue_limits(ListTaskQueueLimitsRequest {
-                        namespace: namespace.clone(),
-                    })
-                    .await;
-                listed
-                    .map_err(explain)?
-                    .into_inner()
-                    .task_queues
-                    .into_iter()
-                    .map(|queue| queue.task_queue)
-                    .collect()
+                let request = ListTaskQueueLimitsRequest {
+                    namespace: namespace.clone(),
+                };
+                let response = admin
+                    .list_task_queue_limits(request)
+                    .await
+                    .map_err(refused)?;
+                let queues = response.into_inner().task_queues;
+                queues.into_iter().map(|queue| queue.task_queue).collect()
             }
         };
+
         let mut queues = Vec::new();
         for task_queue in names {
             let request = GetTaskQueueLimitsRequest {
                 namespace: namespace.clone(),
                 task_queue,
             };
-            queues.push(
-                admin
-                    .get_task_queue_limits(request)
-                    .await
-                    .map_err(explain)?
-                    .into_inner(),
-            );
+            let response = admin
+                .get_task_queue_limits(request)
+                .await
+                .map_err(refused)?;
+            queues.push(response.into_inner());
         }
         Ok(queues)
     })
@@ -236,9 +252,11 @@ impl QueueSummary {
         }
     }
 
+    /// Renders the queue for a terminal, without the lines that do not apply to it.
     fn text(&self) -> String {
-        let limit = |most: Option<i32>| most.map_or("no limit".into(), |most| most.to_string());
+        let limit = |max: Option<i32>| max.map_or("no limit".into(), |max| max.to_string());
         let is_limited = self.max_running.or(self.max_running_per_key).is_some();
+
         let lines = [
             ("task queue", Some(self.task_queue.clone())),
             (
@@ -270,6 +288,7 @@ impl QueueSummary {
                 Some(self.reason.clone()).filter(|reason| !reason.is_empty()),
             ),
         ];
+
         let lines = lines
             .into_iter()
             .filter_map(|(name, value)| Some(format!("{name:21}{}", printable(&value?))));

@@ -1,10 +1,10 @@
-//! What a check has found: what was read, and what is wrong, each with what to do next.
+//! The result of `data check`: what was read, and what is wrong, each with what to do next.
 
 use serde_json::{Value, json};
 
 use crate::output::{is_unprintable, printable};
 
-/// How bad something is.
+/// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Nothing is lost, or nothing that a repair could bring back.
@@ -13,24 +13,27 @@ pub enum Severity {
     Damage,
 }
 
-/// Something that is wrong.
+/// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub severity: Severity,
     pub text: String,
+    /// What the operator should do about it.
     pub next: String,
 }
 
-/// What was found in a directory.
+/// The report on one data directory.
 #[derive(Debug, Default)]
 pub struct Findings {
+    /// The node and its cluster, or the path if those are unknown.
     pub title: String,
-    /// A word and a line for each part that was read.
+    /// A label and a summary for each part that was read.
     pub facts: Vec<(&'static str, String)>,
     pub wrong: Vec<Finding>,
 }
 
 impl Findings {
+    /// Adds a finding, with what to do `next`.
     pub fn add(&mut self, severity: Severity, text: impl Into<String>, next: impl Into<String>) {
         self.wrong.push(Finding {
             severity,
@@ -48,12 +51,13 @@ impl Findings {
         }
     }
 
-    /// For people. What several findings have in common is said once.
+    /// Renders the report for a terminal. Advice that several findings share is given once.
     pub fn text(&self) -> String {
         let mut text = format!("{}\n", self.title);
-        self.facts
-            .iter()
-            .for_each(|(about, fact)| text += &format!("  {about:<6} {}\n", printable(fact)));
+        for (about, fact) in &self.facts {
+            text += &format!("  {about:<6} {}\n", printable(fact));
+        }
+
         let mut next: Vec<&str> = Vec::new();
         for finding in &self.wrong {
             let word = if finding.severity == Severity::Damage {
@@ -66,24 +70,26 @@ impl Findings {
                 next.push(&finding.next);
             }
         }
+
         text += if next.is_empty() {
             "nothing is wrong\n"
         } else {
             "what to do:\n"
         };
-        next.into_iter()
-            .for_each(|next| text += &format!("- {}\n", printable(next)));
+        for step in next {
+            text += &format!("- {}\n", printable(step));
+        }
         text
     }
 
-    /// For programs.
+    /// Renders the report for `-o json`.
     pub fn json(&self) -> String {
         let facts: Vec<Value> = self
             .facts
             .iter()
             .map(|(about, text)| json!({ "about": about, "text": text }))
             .collect();
-        let of = |severity| {
+        let with_severity = |severity| {
             let wrong = self
                 .wrong
                 .iter()
@@ -92,17 +98,18 @@ impl Findings {
                 .map(|finding| json!({ "text": finding.text, "next": finding.next }))
                 .collect::<Vec<Value>>()
         };
+
         json!({
             "title": self.title,
             "facts": facts,
-            "remarks": of(Severity::Remark),
-            "damage": of(Severity::Damage),
+            "remarks": with_severity(Severity::Remark),
+            "damage": with_severity(Severity::Damage),
         })
         .to_string()
     }
 }
 
-/// A number with its thousands apart.
+/// Formats a number with commas between its thousands.
 pub fn number(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -115,21 +122,22 @@ pub fn number(number: u64) -> String {
     text
 }
 
-/// A word as a shell reads it.
+/// Quotes a word so that it can be pasted into a shell.
 pub fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:@".contains(letter);
+
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
     } else if word.contains(is_unprintable) {
-        // Printed escaped between plain quotes, it would name another workflow.
-        let byte = |byte: u8| {
+        // Output escapes such characters. Between plain quotes the escapes would name another workflow.
+        let escape = |byte: u8| {
             if is_plain(byte.into()) {
                 char::from(byte).to_string()
             } else {
                 format!("\\x{byte:02x}")
             }
         };
-        format!("$'{}'", word.bytes().map(byte).collect::<String>())
+        format!("$'{}'", word.bytes().map(escape).collect::<String>())
     } else {
         format!("'{}'", word.replace('\'', "'\\''"))
     }

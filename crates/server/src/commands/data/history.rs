@@ -10,103 +10,162 @@ use mainstay_storage::LogStore;
 use prost::Message;
 
 use super::HistoryFlags;
-use crate::Failure;
+use super::error::HistoryError;
 use crate::client::LOCAL_NAMESPACE;
 use crate::client::profile::NAMESPACE;
-use crate::data_dir::offline::OfflineDirectory;
-use crate::output::{print, printable, printable_json, tell};
+use crate::data_dir::offline::{OfflineDirectory, Rows};
+use crate::output::{print, printable_json, tell};
 
-pub fn run(flags: &HistoryFlags) -> Result<(), Failure> {
-    let held = OfflineDirectory::take(&flags.data.directory, false)?;
-    let unreadable = |error| held.unreadable(error);
-    let log = held.log().map_err(unreadable)?;
-    let rows = held.rows(Some(&log as &dyn LogStore)).map_err(unreadable)?;
-    let workflow_id = printable(&flags.workflow_id);
-    let find = |namespace: &str| {
-        let entity = EntityKey {
-            namespace_id: rows.namespace(namespace)?.id,
-            workflow_id: flags.workflow_id.clone(),
-        };
-        let group = rows
-            .placement
-            .group_of(Slot::of(&entity.namespace_id, &entity.workflow_id).get());
-        let execution = rows.shard(group).execution(&entity).map_err(unreadable)?;
-        let missing = || {
-            format!(
-                "namespace {} has no workflow {workflow_id} in this directory",
-                printable(namespace)
-            )
-        };
-        let run_id = flags
-            .run_id
-            .clone()
-            .or(execution.map(|found| found.current_run_id))
-            .ok_or_else(missing)?;
-        Ok::<_, Failure>((namespace.to_owned(), entity, group, run_id))
-    };
-    let typed = flags.namespace.typed();
-    let (namespace, entity, group, run_id) = match (typed, std::env::var(NAMESPACE)) {
-        // Earlier releases did not read the variable, and scripts set it for the import that follows.
-        (None, Ok(name)) if !name.is_empty() => find(&name).or_else(|missing| {
-            let found = find(LOCAL_NAMESPACE).map_err(|_| missing.clone())?;
-            tell(format_args!(
-                "warning: {missing}; this history is from namespace {LOCAL_NAMESPACE}"
-            ));
-            Ok::<_, Failure>(found)
-        })?,
-        (typed, _) => find(typed.unwrap_or(LOCAL_NAMESPACE))?,
-    };
+/// The run that the flags ask for, and where it is stored.
+struct RunLocation {
+    namespace: String,
+    entity: EntityKey,
+    group: u32,
+    /// The flag's value, which is not checked yet, or else the id of the current run.
+    run_id: String,
+}
+
+/// Prints the history of one run.
+pub fn run(flags: &HistoryFlags) -> Result<(), HistoryError> {
+    let directory = OfflineDirectory::take(&flags.data.directory, false)?;
+    let unreadable = |error| directory.unreadable(error);
+    let log = directory.log().map_err(unreadable)?;
+    let rows = directory
+        .rows(Some(&log as &dyn LogStore))
+        .map_err(unreadable)?;
+
+    let RunLocation {
+        namespace,
+        entity,
+        group,
+        run_id,
+    } = locate(flags, &directory, &rows)?;
     let shard = rows.shard(group);
-    let run: RunId = run_id
-        .parse()
-        .map_err(|_| format!("--run-id {run_id} is not a run id"))?;
+    let Ok(run) = run_id.parse::<RunId>() else {
+        return Err(HistoryError::InvalidRunId { run_id });
+    };
     if shard.run(&entity, run).map_err(unreadable)?.is_none() {
-        return Err(format!(
-            "workflow {workflow_id} has no run {run_id} in this directory"
-        ));
+        return Err(HistoryError::NoRun {
+            workflow_id: flags.workflow_id.clone(),
+            run_id,
+        });
     }
-    let events = Events::new()?;
-    let (mut separator, mut failed) = ("{\"events\":[\n", None);
+
+    // Events are printed as they are read. After an error the JSON is still closed, so that what was read can be used.
+    let events = Events::new().map_err(|reason| HistoryError::Json { reason })?;
+    let mut separator = "{\"events\":[\n";
+    let mut event_error = None;
     let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
         for event in batch.events {
             match events.json(event) {
-                Ok(json) => print(format_args!(
-                    "{separator}{}",
-                    printable_json(&String::from_utf8_lossy(&json))
-                )),
-                Err(error) => failed = Some(error),
+                Ok(json) => print_event(separator, &json),
+                Err(reason) => event_error = Some(reason),
             }
             separator = ",\n";
         }
-        failed.is_none()
+        event_error.is_none()
     });
-    // What had arrived while a worker had a workflow task comes into history behind its answer.
-    let waiting =
+
+    // Events that arrived while a worker had a workflow task are buffered, and enter the history after its answer.
+    let buffered =
         read.and_then(|()| shard.records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run)));
     separator = "\n],\"waiting\":[\n";
-    for (_, event) in waiting.iter().flatten() {
-        let json = events.json(event.encode_to_vec().into())?;
-        print(format_args!(
-            "{separator}{}",
-            printable_json(&String::from_utf8_lossy(&json))
-        ));
+    for (_, event) in buffered.iter().flatten() {
+        let json = events
+            .json(event.encode_to_vec().into())
+            .map_err(|reason| HistoryError::Json { reason })?;
+        print_event(separator, &json);
         separator = ",\n";
     }
+
     print(format_args!(
         "\n],\"namespace\":{}}}\n",
         serde_json::Value::from(namespace)
     ));
-    waiting.map_err(unreadable)?;
-    let stand = offline::stand(&log, group).map_err(unreadable)?;
-    if !held.is_single() && stand.committed < stand.last {
+    buffered.map_err(unreadable)?;
+
+    let log_state = offline::stand(&log, group).map_err(unreadable)?;
+    if !directory.is_single() && log_state.committed < log_state.last {
         tell(
             "the end of this shard's log may not have been committed when the node stopped: \
              if other nodes are there, ask them for the newest events",
         );
     }
-    failed.map_or(Ok(()), |error| {
-        Err(format!(
-            "the history ends early, since an event cannot be read: {error}"
-        ))
+
+    match event_error {
+        Some(reason) => Err(HistoryError::UnreadableEvent { reason }),
+        None => Ok(()),
+    }
+}
+
+fn print_event(separator: &str, json: &[u8]) {
+    print(format_args!(
+        "{separator}{}",
+        printable_json(&String::from_utf8_lossy(json))
+    ));
+}
+
+/// Finds the workflow in the namespace of the flag, or else of the environment, or else in the default one.
+fn locate(
+    flags: &HistoryFlags,
+    directory: &OfflineDirectory,
+    rows: &Rows,
+) -> Result<RunLocation, HistoryError> {
+    let find = |namespace: &str| locate_in(namespace, flags, directory, rows);
+
+    if let Some(namespace) = flags.namespace.typed() {
+        return find(namespace);
+    }
+    let Some(namespace) = std::env::var(NAMESPACE)
+        .ok()
+        .filter(|name| !name.is_empty())
+    else {
+        return find(LOCAL_NAMESPACE);
+    };
+
+    // Earlier releases did not read the variable, and scripts set it for the import that follows. So the default
+    // namespace is tried too.
+    find(&namespace).or_else(|missing| {
+        let Ok(location) = find(LOCAL_NAMESPACE) else {
+            return Err(missing);
+        };
+        tell(format_args!(
+            "warning: {missing}; this history is from namespace {LOCAL_NAMESPACE}"
+        ));
+        Ok(location)
+    })
+}
+
+/// Finds the workflow in one namespace.
+fn locate_in(
+    namespace: &str,
+    flags: &HistoryFlags,
+    directory: &OfflineDirectory,
+    rows: &Rows,
+) -> Result<RunLocation, HistoryError> {
+    let entity = EntityKey {
+        namespace_id: rows.namespace(namespace)?.id,
+        workflow_id: flags.workflow_id.clone(),
+    };
+    let slot = Slot::of(&entity.namespace_id, &entity.workflow_id);
+    let group = rows.placement.group_of(slot.get());
+
+    let execution = rows
+        .shard(group)
+        .execution(&entity)
+        .map_err(|error| directory.unreadable(error))?;
+    let current_run_id = execution.map(|execution| execution.current_run_id);
+    let Some(run_id) = flags.run_id.clone().or(current_run_id) else {
+        return Err(HistoryError::NoWorkflow {
+            namespace: namespace.to_owned(),
+            workflow_id: entity.workflow_id,
+        });
+    };
+
+    Ok(RunLocation {
+        namespace: namespace.to_owned(),
+        entity,
+        group,
+        run_id,
     })
 }

@@ -7,7 +7,6 @@ use mainstay_shard::{LocalReplicas, LostMessage, Shard, Undecided, find_lost_mes
 
 use super::findings::{Findings, Severity, number, quoted};
 use super::repair_file::{Finding, RepairFileError, Risk, Writer};
-use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::output::Progress;
 
@@ -21,21 +20,18 @@ const TOO_LATE: &str =
 
 /// Searches `shards` for lost messages, and writes them to `file` if one is given.
 pub fn check(
-    held: &OfflineDirectory,
+    directory: &OfflineDirectory,
     rows: &Rows,
     shards: &BTreeMap<u32, Shard>,
     file: Option<&Path>,
-    found: &mut Findings,
-) -> Result<(), Failure> {
-    let writer = file
-        .map(Writer::create)
-        .transpose()
-        .map_err(|error| error.to_string())?;
+    findings: &mut Findings,
+) -> Result<(), RepairFileError> {
+    let writer = file.map(Writer::create).transpose()?;
     let mut report = Report {
-        directory: &held.path,
+        directory: &directory.path,
         file,
         rows,
-        found,
+        findings,
         writer,
         write_error: None,
         count: 0,
@@ -45,7 +41,7 @@ pub fn check(
     let replicas = LocalReplicas {
         shards,
         placement: &rows.placement,
-        are_consistent: held.is_single(),
+        are_consistent: directory.is_single(),
     };
     let mut progress = Progress::new();
     let searched = find_lost_messages(
@@ -56,13 +52,13 @@ pub fn check(
 
     match searched {
         Ok(undecided) => report.summarize(undecided),
-        Err(error) => report.found.add(
+        Err(error) => report.findings.add(
             Severity::Damage,
             format!("the search for lost messages has stopped: {error}"),
             "check the disk, and check again after the other repairs",
         ),
     }
-    report.finish().map_err(|error| error.to_string())
+    report.finish()
 }
 
 /// Passes lost messages on to the findings and to the file.
@@ -70,10 +66,12 @@ struct Report<'a> {
     directory: &'a Path,
     file: Option<&'a Path>,
     rows: &'a Rows,
-    found: &'a mut Findings,
+    findings: &'a mut Findings,
     writer: Option<Writer>,
+    /// The first failure to write the file. The search goes on, and `finish` returns it.
     write_error: Option<RepairFileError>,
     count: u64,
+    /// The worst severity among the messages beyond [`PRINTED_MAX`].
     worst_unprinted: Option<Severity>,
 }
 
@@ -94,12 +92,13 @@ impl Report<'_> {
 
         self.count += 1;
         if self.count <= PRINTED_MAX {
-            self.found.add(severity, finding.describe(), next);
+            self.findings.add(severity, finding.describe(), next);
         } else {
             self.worst_unprinted = self.worst_unprinted.max(Some(severity));
         }
     }
 
+    /// Returns the command that repairs losses of this risk, and what the operator consents to with it.
     fn advice(&self, risk: Risk) -> String {
         let file = self
             .file
@@ -120,6 +119,7 @@ impl Report<'_> {
         )
     }
 
+    /// Returns what must happen before `workflow repair` can run.
     fn first_steps(&self) -> String {
         if self.file.is_some() {
             return "start the server, and then".to_owned();
@@ -130,6 +130,7 @@ impl Report<'_> {
         )
     }
 
+    /// Adds the totals, including the relations that the search could not decide.
     fn summarize(&mut self, undecided: Undecided) {
         if let Some(severity) = self.worst_unprinted {
             let text = format!(
@@ -140,7 +141,7 @@ impl Report<'_> {
                 Severity::Damage => self.advice(Risk::None),
                 Severity::Remark => TOO_LATE.to_owned(),
             };
-            self.found.add(severity, text, next);
+            self.findings.add(severity, text, next);
         }
 
         let lost = match self.count {
@@ -148,7 +149,7 @@ impl Report<'_> {
             1 => "1 message between workflows was lost".to_owned(),
             count => format!("{} messages between workflows were lost", number(count)),
         };
-        self.found.facts.push(("lost", lost));
+        self.findings.facts.push(("lost", lost));
 
         let Undecided {
             elsewhere,
@@ -162,17 +163,18 @@ impl Report<'_> {
                 number(elsewhere),
                 number(lagging)
             );
-            self.found.facts.push(("lost", text));
+            self.findings.facts.push(("lost", text));
         }
         if oversized > 0 {
             let text = format!(
                 "{} signals and cancel requests went to workflows with too many runs and signals to compare",
                 number(oversized)
             );
-            self.found.facts.push(("lost", text));
+            self.findings.facts.push(("lost", text));
         }
     }
 
+    /// Completes the file, or returns the error that interrupted it.
     fn finish(self) -> Result<(), RepairFileError> {
         if let Some(error) = self.write_error {
             return Err(error);

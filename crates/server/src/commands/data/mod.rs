@@ -1,10 +1,11 @@
 //! `mainstay data …`: offline inspection and repair of a stopped node's data directory.
 //!
-//! Looking changes nothing: the stores are opened for reading, and what the state has not applied of the log is applied
-//! in memory.
+//! Only `repair` changes anything. The other commands open the stores for reading, and apply in memory the log entries
+//! that the state does not have yet.
 
 mod check;
 mod copy;
+mod error;
 mod findings;
 mod history;
 mod lost_messages;
@@ -21,8 +22,7 @@ use crate::FAILED;
 use crate::client::FlagValue;
 use crate::global_flags::Global;
 use crate::output::tell;
-
-pub(super) use repair::agrees;
+use error::DataError;
 
 #[cfg(test)]
 pub use check::{exit_codes, json_example as check_example};
@@ -112,16 +112,20 @@ pub struct Repairs {
     pub drop_workflow: Vec<String>,
 }
 
-/// Does what one of the commands says.
+/// Runs a `data` command, prints its error if it has one, and returns the exit code.
 pub fn run(global: &Global, command: &DataCommand) -> ExitCode {
-    let done = match command {
-        DataCommand::Check(flags) => check::run(global, flags),
-        DataCommand::Show(flags) => show::run(global, &flags.directory).map(|()| ExitCode::SUCCESS),
-        DataCommand::History(flags) => history::run(flags).map(|()| ExitCode::SUCCESS),
-        DataCommand::Repair(flags) => repair::run(flags).map(|()| ExitCode::SUCCESS),
-    };
-    done.unwrap_or_else(|sentence| {
-        tell(format_args!("mainstay: {sentence}"));
+    dispatch(global, command).unwrap_or_else(|error| {
+        tell(format_args!("mainstay: {error}"));
         ExitCode::from(FAILED)
     })
+}
+
+fn dispatch(global: &Global, command: &DataCommand) -> Result<ExitCode, DataError> {
+    match command {
+        DataCommand::Check(flags) => return check::run(global, flags),
+        DataCommand::Show(flags) => show::run(global, &flags.directory)?,
+        DataCommand::History(flags) => history::run(flags)?,
+        DataCommand::Repair(flags) => repair::run(flags)?,
+    }
+    Ok(ExitCode::SUCCESS)
 }

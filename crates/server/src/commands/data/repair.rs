@@ -1,7 +1,8 @@
 //! `mainstay data repair`: runs one repair, after saying what it loses and copying the stores.
 
 use std::fs;
-use std::io::{self, BufRead, IsTerminal};
+use std::io;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,64 +14,59 @@ use mainstay_shard::{About, METADATA_GROUP, Shard};
 use mainstay_storage::{LogStore, StateStore, StorageError};
 use mainstay_storage_rocksdb::{Place, RocksLog, RocksState};
 
+use super::error::{RepairError, SalvageError};
 use super::findings::number;
 use super::{RepairFlags, Repairs, copy};
-use crate::Failure;
+use crate::commands::confirmation::confirm;
 use crate::data_dir::offline::{OfflineDirectory, Rows, catch_up};
 use crate::data_dir::stores;
-use crate::output::{printable, say, tell};
+use crate::output::{printable, say};
 
-/// What is to be done, and what it costs.
+/// A repair that is prepared, and has changed nothing yet.
 struct Plan {
-    /// A sentence.
-    loses: String,
-    act: Act,
+    /// Tells the operator what the repair does, and what is lost by it.
+    description: String,
+    action: Action,
 }
 
-/// Does it, and says what was done.
-type Act = Box<dyn FnOnce(&OfflineDirectory) -> Result<String, Failure>>;
+/// Carries out a repair, and returns a sentence on what was done.
+type Action = Box<dyn FnOnce(&OfflineDirectory) -> Result<String, RepairError>>;
 
-pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
-    let held = OfflineDirectory::take(&flags.data.directory, true)?;
-    let plan = plan(&held, flags)?;
-    say(held.title());
-    say(printable(&plan.loses));
+/// A workflow that `--drop-workflow` removes.
+struct DroppedWorkflow {
+    group: u32,
+    entity: EntityKey,
+}
+
+/// Plans the repair that the flags choose, has it confirmed, copies the stores, and carries it out.
+pub fn run(flags: &RepairFlags) -> Result<(), RepairError> {
+    let directory = OfflineDirectory::take(&flags.data.directory, true)?;
+    let plan = plan(&directory, flags)?;
+    say(directory.title());
+    say(printable(&plan.description));
+
     if flags.dry_run {
         say("nothing was changed (--dry-run)");
         return Ok(());
     }
-    if !flags.yes && !agrees()? {
-        return Err("nothing was changed".into());
+    if !flags.yes {
+        confirm()?;
     }
-    let kept = copy::make(&held.path)?;
+
+    let copy = copy::make(&directory.path)?;
     say(format_args!(
         "the data as they were are in {}",
-        kept.display()
+        copy.display()
     ));
-    let done = (plan.act)(&held)?;
+
+    let done = (plan.action)(&directory)?;
     say(format_args!(
         "{done}. If all is well, delete the copy. To undo it, put its parts back in the place of log, state and stores"
     ));
     Ok(())
 }
 
-/// Asks the operator to confirm.
-pub fn agrees() -> Result<bool, Failure> {
-    if !io::stdin().is_terminal() {
-        return Err(
-            "there is no terminal to confirm on; add --yes if this is what you want".into(),
-        );
-    }
-    tell("Go on? Type yes:");
-    let mut answer = String::new();
-    io::stdin()
-        .lock()
-        .read_line(&mut answer)
-        .map_err(|error| error.to_string())?;
-    Ok(answer.trim() == "yes")
-}
-
-fn plan(held: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, Failure> {
+fn plan(directory: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, RepairError> {
     let Repairs {
         accept_loss,
         rebuild_lists,
@@ -78,106 +74,107 @@ fn plan(held: &OfflineDirectory, flags: &RepairFlags) -> Result<Plan, Failure> {
         drop_workflow,
     } = &flags.what;
     if let Some(group) = rebuild_shard {
-        return rebuild(held, *group);
+        return plan_rebuild_shard(directory, *group);
     }
-    if !held.is_single() {
-        let name = &held.identity.name;
-        return Err(format!(
-            "this is the data of {name}, a node of a cluster, whose other nodes have them too, and would differ from it for ever: \
-             use --rebuild-shard, or let another node take its place: mainstay cluster replace {name} --by NEW"
-        ));
+
+    // The other repairs change rows outside the log, so replicas would diverge.
+    if !directory.is_single() {
+        return Err(RepairError::NeedsSingleNode {
+            name: directory.identity.name.clone(),
+        });
     }
-    match drop_workflow.as_slice() {
-        _ if *accept_loss => accept(held),
-        _ if *rebuild_lists => lists(held),
-        [] => Err("say what is to be repaired; see --help".into()),
-        workflow_ids => drop_workflows(held, &flags.namespace, workflow_ids),
+
+    if *accept_loss {
+        plan_accept_loss(directory)
+    } else if *rebuild_lists {
+        plan_rebuild_lists(directory)
+    } else if !drop_workflow.is_empty() {
+        plan_drop_workflows(directory, &flags.namespace, drop_workflow)
+    } else {
+        Err(RepairError::NoRepairChosen)
     }
 }
 
-fn failed(error: StorageError) -> Failure {
-    format!("this repair is not possible: {error}")
-}
+/// Plans `--accept-loss`: the node gives up the lost end of its log, and goes on from its state.
+fn plan_accept_loss(directory: &OfflineDirectory) -> Result<Plan, RepairError> {
+    let place = stores::place(&directory.path);
+    let lost = describe_loss(directory, &place)?;
+    check_state_reaches_log(directory, &place)?;
 
-/// The end of the log is lost.
-fn accept(held: &OfflineDirectory) -> Result<Plan, Failure> {
-    let place = stores::place(&held.path);
-    let lost = match place.check() {
-        Err(error) => error.to_string(),
-        Ok(()) => {
-            let log = held.log().map_err(failed)?;
-            let rows = held.rows(None).map_err(failed)?;
-            let is_short = |group: u32| {
-                let applied = offline::applied(rows.shard(group).applied()?)?.index;
-                Ok(applied > offline::stand(&log, group)?.last)
-            };
-            let short: Result<Vec<u32>, StorageError> = rows
-                .groups()
-                .filter_map(|group| {
-                    is_short(group)
-                        .map(|short| short.then_some(group))
-                        .transpose()
-                })
-                .collect();
-            let short = short.map_err(failed)?;
-            if short.is_empty() {
-                return Err("the log lacks nothing that is known to have been in it; there is nothing to accept".into());
-            }
-            format!("the logs of {} groups end before their rows", short.len())
-        }
-    };
-    // This repair needs a readable state.
-    let rows = held.rows(None).map_err(failed)?;
-    let log = match RocksLog::open_up_to_damage(&place.log, true) {
-        Err(StorageError::Lost(_)) => None,
-        log => Some(log.map_err(failed)?),
-    };
-    for group in rows.groups().filter(|_| log.is_some()) {
-        let applied = offline::applied(rows.shard(group).applied().map_err(failed)?)
-            .map_err(failed)?
-            .index;
-        let purged = log
-            .as_ref()
-            .map(|log| offline::stand(log, group))
-            .transpose()
-            .map_err(failed)?;
-        if applied < purged.unwrap_or_default().purged {
-            return Err(format!(
-                "the rows of group {group} are older than the beginning of its log, so what is between them is nowhere: \
-                 put the right directory `state` back, or restore a backup (`mainstay backup restore`) or a copy of the whole directory"
-            ));
-        }
-    }
-    drop(log);
-    let when = held
+    let when = directory
         .last_synced()
         .map(|at| format!(" Its last change was at {at}."))
         .unwrap_or_default();
     Ok(Plan {
-        loses: format!(
+        description: format!(
             "{lost}.{when}\nWhat these changes were is gone: workflows go back to what they were before, and what clients and workers were told \
              since then did not happen. Activities may run again."
         ),
-        act: Box::new(go_on),
+        action: Box::new(accept_loss),
     })
 }
 
-fn go_on(held: &OfflineDirectory) -> Result<String, Failure> {
-    let place = stores::place(&held.path);
-    fs::create_dir_all(&place.log).map_err(|error| error.to_string())?;
-    let log = RocksLog::open_up_to_damage(&place.log, false).map_err(failed)?;
-    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
-    let rows = held.rows(None).map_err(failed)?;
-    for group in rows.groups() {
-        let position = Shard::new(group, Arc::clone(&state))
-            .applied()
-            .map_err(failed)?;
-        offline::go_on_from_state(&log, group, held.identity.node_id, position).map_err(failed)?;
+/// Says what the log lacks. Fails if it lacks nothing.
+fn describe_loss(directory: &OfflineDirectory, place: &Place) -> Result<String, RepairError> {
+    if let Err(error) = place.check() {
+        return Ok(error.to_string());
     }
-    forget_pair(&place).map_err(|error| error.to_string())?;
+
+    let log = directory.log()?;
+    let rows = directory.rows(None)?;
+    let mut short_logs = 0;
+    for group in rows.groups() {
+        let applied = offline::applied(rows.shard(group).applied()?)?.index;
+        if applied > offline::stand(&log, group)?.last {
+            short_logs += 1;
+        }
+    }
+
+    if short_logs == 0 {
+        return Err(RepairError::NothingLost);
+    }
+    Ok(format!(
+        "the logs of {short_logs} groups end before their rows"
+    ))
+}
+
+/// Checks that the state can be read, and that no group's log has purged entries which the state has not applied.
+fn check_state_reaches_log(directory: &OfflineDirectory, place: &Place) -> Result<(), RepairError> {
+    let rows = directory.rows(None)?;
+    let log = match RocksLog::open_up_to_damage(&place.log, true) {
+        Ok(log) => log,
+        // If the whole log is lost, the node goes on from its state alone.
+        Err(StorageError::Lost(_)) => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
+
+    for group in rows.groups() {
+        let applied = offline::applied(rows.shard(group).applied()?)?.index;
+        if applied < offline::stand(&log, group)?.purged {
+            return Err(RepairError::StateOlderThanLog { group });
+        }
+    }
+    Ok(())
+}
+
+/// Makes each group's log fit its state again, so that the node starts.
+fn accept_loss(directory: &OfflineDirectory) -> Result<String, RepairError> {
+    let place = stores::place(&directory.path);
+    fs::create_dir_all(&place.log)?;
+    let log = RocksLog::open_up_to_damage(&place.log, false)?;
+    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state)?);
+
+    let rows = directory.rows(None)?;
+    for group in rows.groups() {
+        let position = Shard::new(group, Arc::clone(&state)).applied()?;
+        offline::go_on_from_state(&log, group, directory.identity.node_id, position)?;
+    }
+
+    forget_pair(&place)?;
     Ok("the node starts again with what is left".into())
 }
 
+/// Returns a sentence on the settings that a rewrite of the state would lose, if there are any.
 fn lost_settings(rows: &Rows) -> Option<String> {
     Some(format!(
         " Some {} are lost: set them again.",
@@ -185,62 +182,70 @@ fn lost_settings(rows: &Rows) -> Option<String> {
     ))
 }
 
-fn lists(held: &OfflineDirectory) -> Result<Plan, Failure> {
-    let log = held.log().map_err(failed)?;
-    let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
+/// Plans `--rebuild-lists`: in place if all rows can be read, and otherwise by writing a new state.
+fn plan_rebuild_lists(directory: &OfflineDirectory) -> Result<Plan, RepairError> {
+    let log = directory.log()?;
+    let rows = directory.rows(Some(&log as &dyn LogStore))?;
     let groups = rows.groups();
     let is_damaged =
         !rows.behind.is_empty() || groups.clone().any(|group| !rows.shard(group).is_whole());
+
     Ok(Plan {
-        loses: format!(
+        description: format!(
             "Lists, counts and filters are made again from the workflows.{}",
             lost_settings(&rows).unwrap_or(" Nothing is lost.".into())
         ),
-        act: Box::new(move |held| {
+        action: Box::new(move |directory| {
             if is_damaged {
-                return rewrite(held, &DroppedWorkflows::new());
+                rewrite(directory, &[])
+            } else {
+                rebuild_lists(directory, groups)
             }
-            let state = caught_up(held)?;
-            let mut count = 0;
-            for group in groups {
-                count += Shard::new(group, Arc::clone(&state))
-                    .rebuild_lists()
-                    .map_err(failed)?;
-            }
-            Ok(format!("{} rows of lists were made", number(count)))
         }),
     })
 }
 
-/// Opens the state for changes. It must have all of its log: what is applied later would meet rows that it did not
-/// expect.
-fn caught_up(held: &OfflineDirectory) -> Result<Arc<dyn StateStore>, Failure> {
-    let place = stores::place(&held.path);
-    let log = held.log().map_err(failed)?;
-    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state).map_err(failed)?);
-    let behind = catch_up(&state, &log, held.identity.shards)
-        .map_err(failed)?
-        .1;
+fn rebuild_lists(
+    directory: &OfflineDirectory,
+    groups: RangeInclusive<u32>,
+) -> Result<String, RepairError> {
+    let state = open_caught_up_state(directory)?;
+
+    let mut row_count = 0;
+    for group in groups {
+        row_count += Shard::new(group, Arc::clone(&state)).rebuild_lists()?;
+    }
+    Ok(format!("{} rows of lists were made", number(row_count)))
+}
+
+/// Opens the state for writing, and applies the rest of the log to it. An entry that was applied after the repair
+/// would meet rows that it does not expect.
+fn open_caught_up_state(directory: &OfflineDirectory) -> Result<Arc<dyn StateStore>, RepairError> {
+    let place = stores::place(&directory.path);
+    let log = directory.log()?;
+    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state)?);
+
+    let (_, behind) = catch_up(&state, &log, directory.identity.shards)?;
     match behind.into_iter().next() {
-        Some((_, error)) => Err(failed(error)),
+        Some((_, error)) => Err(error.into()),
         None => Ok(state),
     }
 }
 
-/// Workflows with the groups that have them.
-type DroppedWorkflows = Vec<(u32, EntityKey)>;
-
-fn drop_workflows(
-    held: &OfflineDirectory,
+/// Plans `--drop-workflow`: in place if the workflows' rows can be read, and otherwise by writing a new state.
+fn plan_drop_workflows(
+    directory: &OfflineDirectory,
     namespace: &str,
     workflow_ids: &[String],
-) -> Result<Plan, Failure> {
-    let log = held.log().map_err(failed)?;
-    // What the log says about a damaged workflow cannot be applied.
-    let rows = held.rows(Some(&log as &dyn LogStore)).map_err(failed)?;
+) -> Result<Plan, RepairError> {
+    let log = directory.log()?;
+    let rows = directory.rows(Some(&log as &dyn LogStore))?;
     let namespace_id = rows.namespace(namespace)?.id;
-    let (mut dropped, mut count, mut is_damaged) =
-        (DroppedWorkflows::new(), 0, !rows.behind.is_empty());
+
+    // Log entries about a damaged workflow cannot be applied, which leaves its group behind.
+    let mut is_damaged = !rows.behind.is_empty();
+    let mut dropped = Vec::new();
+    let mut row_count = 0;
     for workflow_id in workflow_ids {
         let entity = EntityKey {
             namespace_id: namespace_id.clone(),
@@ -249,72 +254,82 @@ fn drop_workflows(
         let group = rows
             .placement
             .group_of(Slot::of(&namespace_id, workflow_id).get());
-        let before = count;
-        match rows.shard(group).rows_of(&entity, &mut |_| count += 1) {
-            Ok(()) if count == before => {
-                return Err(format!(
-                    "namespace {namespace} has no workflow {workflow_id} in this directory"
-                ));
+
+        let earlier_rows = row_count;
+        match rows.shard(group).rows_of(&entity, &mut |_| row_count += 1) {
+            Ok(()) if row_count == earlier_rows => {
+                return Err(RepairError::NoWorkflow {
+                    namespace: namespace.to_owned(),
+                    workflow_id: workflow_id.clone(),
+                });
             }
             Ok(()) => {}
             Err(_) => is_damaged = true,
         }
-        dropped.push((group, entity));
+        dropped.push(DroppedWorkflow { group, entity });
     }
+
     let unreadable = if is_damaged {
         ", and what cannot be read"
     } else {
         ""
     };
     Ok(Plan {
-        loses: format!(
+        description: format!(
             "From namespace {namespace} these workflows are removed with all of their runs and histories ({} rows{unreadable}): {}. \
              A parent that waits for one of them will wait for ever.{}",
-            number(count),
+            number(row_count),
             workflow_ids.join(", "),
             lost_settings(&rows)
                 .filter(|_| is_damaged)
                 .unwrap_or_default()
         ),
-        act: Box::new(move |held| {
+        action: Box::new(move |directory| {
             if is_damaged {
-                return rewrite(held, &dropped);
+                return rewrite(directory, &dropped);
             }
-            let state = caught_up(held)?;
-            drop_all(&state, &dropped)?;
+
+            let state = open_caught_up_state(directory)?;
+            drop_workflows(&state, &dropped)?;
             Ok("the workflows were removed".into())
         }),
     })
 }
 
-fn drop_all(state: &Arc<dyn StateStore>, dropped: &DroppedWorkflows) -> Result<(), Failure> {
-    dropped
-        .iter()
-        .try_for_each(|(group, entity)| Shard::new(*group, Arc::clone(state)).drop_entity(entity))
-        .map_err(failed)
+fn drop_workflows(
+    state: &Arc<dyn StateStore>,
+    dropped: &[DroppedWorkflow],
+) -> Result<(), StorageError> {
+    for DroppedWorkflow { group, entity } in dropped {
+        Shard::new(*group, Arc::clone(state)).drop_entity(entity)?;
+    }
+    Ok(())
 }
 
-/// Writes a new state without the dropped workflows. In the old one the damage would stay, and stop the node when
-/// RocksDB comes upon it.
-fn rewrite(held: &OfflineDirectory, dropped: &DroppedWorkflows) -> Result<String, Failure> {
-    let place = stores::place(&held.path);
-    let new = held.path.join("state.new");
-    // Of a repair that was interrupted.
-    let _left = fs::remove_dir_all(&new);
-    let count = match salvage(held, dropped, &new) {
-        Ok(count) => count,
+/// Replaces the state by a new one without the dropped workflows. In the old one the damage would stay, and stop the
+/// node when RocksDB comes upon it.
+fn rewrite(
+    directory: &OfflineDirectory,
+    dropped: &[DroppedWorkflow],
+) -> Result<String, RepairError> {
+    let place = stores::place(&directory.path);
+    let new_state = directory.path.join("state.new");
+
+    // An interrupted repair may have left one.
+    let _removed = fs::remove_dir_all(&new_state);
+    let row_count = match salvage(directory, dropped, &new_state) {
+        Ok(row_count) => row_count,
         Err(error) => {
-            let _removed = fs::remove_dir_all(&new);
-            return Err(format!(
-                "nothing was changed, since more is damaged ({error}). All workflows that `mainstay data check` names must go together; \
-                 if that does not help, only a backup helps (`mainstay backup restore`), or a copy of the directory"
-            ));
+            let _removed = fs::remove_dir_all(&new_state);
+            return Err(error.into());
         }
     };
-    // The copy that was made before has the old one.
-    let swap = fs::remove_dir_all(&place.state).and_then(|()| fs::rename(&new, &place.state));
-    swap.and_then(|()| forget_pair(&place))
-        .map_err(|error| error.to_string())?;
+
+    // The old state is still in the copy that was made before the repair.
+    fs::remove_dir_all(&place.state)?;
+    fs::rename(&new_state, &place.state)?;
+    forget_pair(&place)?;
+
     let dropped = if dropped.is_empty() {
         ""
     } else {
@@ -322,47 +337,47 @@ fn rewrite(held: &OfflineDirectory, dropped: &DroppedWorkflows) -> Result<String
     };
     Ok(format!(
         "{dropped}{} rows were written anew, and the lists made from them",
-        number(count)
+        number(row_count)
     ))
 }
 
-/// Fills a new state with what is left. It is as sound as any other, or this fails.
+/// Copies the readable rows into a new state at `path`, and returns their number. Fails unless the new state can apply
+/// the whole log and then passes an audit.
 fn salvage(
-    held: &OfflineDirectory,
-    dropped: &DroppedWorkflows,
-    new: &Path,
-) -> Result<u64, Failure> {
-    let old = held.rows(None).map_err(|error| error.to_string())?;
-    let state: Arc<dyn StateStore> =
-        Arc::new(RocksState::open(new).map_err(|error| error.to_string())?);
-    let mut count = 0;
+    directory: &OfflineDirectory,
+    dropped: &[DroppedWorkflow],
+    path: &Path,
+) -> Result<u64, SalvageError> {
+    let old = directory.rows(None)?;
+    let state: Arc<dyn StateStore> = Arc::new(RocksState::open(path)?);
+    let mut row_count = 0;
     for group in old.groups() {
-        count += old
-            .shard(group)
-            .salvage(&state)
-            .map_err(|error| error.to_string())?;
+        row_count += old.shard(group).salvage(&state)?;
     }
-    // Before the log is applied, since it may change them, and after it, since it may start them again.
-    drop_all(&state, dropped)?;
-    let log = held.log().map_err(|error| error.to_string())?;
-    let (placement, behind) =
-        catch_up(&state, &log, held.identity.shards).map_err(|error| error.to_string())?;
+
+    // The workflows are dropped twice: before the log is applied, since it may change them, and afterwards, since it
+    // may start them again.
+    drop_workflows(&state, dropped).map_err(SalvageError::Drop)?;
+    let log = directory.log()?;
+    let (placement, behind) = catch_up(&state, &log, directory.identity.shards)?;
     if let Some((_, error)) = behind.into_iter().next() {
-        return Err(error.to_string());
+        return Err(error.into());
     }
-    drop_all(&state, dropped)?;
+    drop_workflows(&state, dropped).map_err(SalvageError::Drop)?;
+
     for group in METADATA_GROUP..=placement.shards() {
-        let mut found = Shard::new(group, Arc::clone(&state)).audit(&mut |_| {});
-        // These are repaired in the running server, so they must not keep it from starting.
-        found.forget(&[About::Messages]);
-        if let Some((_, problem)) = found.problems.into_iter().next() {
-            return Err(problem);
+        let mut audit = Shard::new(group, Arc::clone(&state)).audit(&mut |_| {});
+        // Lost messages are repaired in the running server, so they must not keep it from starting.
+        audit.forget(&[About::Messages]);
+        if let Some((_, reason)) = audit.problems.into_iter().next() {
+            return Err(SalvageError::Audit { reason });
         }
     }
-    Ok(count)
+
+    Ok(row_count)
 }
 
-/// The next start notes anew which stores belong together.
+/// Removes the record of which stores belong together. The next start writes it anew.
 fn forget_pair(place: &Place) -> io::Result<()> {
     match fs::remove_file(&place.pair) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -370,30 +385,29 @@ fn forget_pair(place: &Place) -> io::Result<()> {
     }
 }
 
-fn rebuild(held: &OfflineDirectory, group: u32) -> Result<Plan, Failure> {
-    if held.is_single() {
-        return Err(
-            "this is the data of a single node, and nobody else has its shards: restore a backup (`mainstay backup restore`) or a copy of the directory"
-                .into(),
-        );
+/// Plans `--rebuild-shard`: marks a replica, so that the node fetches it from the other nodes at its next start.
+fn plan_rebuild_shard(directory: &OfflineDirectory, group: u32) -> Result<Plan, RepairError> {
+    if directory.is_single() {
+        return Err(RepairError::NeedsCluster);
     }
-    let groups = held.rows(None).map_err(failed)?.groups();
+    let groups = directory.rows(None)?.groups();
     if !groups.contains(&group) {
-        return Err(format!(
-            "there is no shard {group}; the last one is {}",
-            groups.end()
-        ));
+        return Err(RepairError::NoShard {
+            group,
+            last: *groups.end(),
+        });
     }
+
     Ok(Plan {
-        loses: format!(
+        description: format!(
             "Shard {group} comes from the other nodes when this one runs again. Nothing is lost as long as they have it."
         ),
-        act: Box::new(move |held| {
-            let state: Arc<dyn StateStore> =
-                Arc::new(RocksState::open(&stores::place(&held.path).state).map_err(failed)?);
+        action: Box::new(move |directory| {
+            let place = stores::place(&directory.path);
+            let state: Arc<dyn StateStore> = Arc::new(RocksState::open(&place.state)?);
             let range = range_of(&Shard::new(group, state));
-            offline::request_rebuild(group, &range, "an operator has asked for it")
-                .map_err(failed)?;
+
+            offline::request_rebuild(group, &range, "an operator has asked for it")?;
             Ok(format!("shard {group} is rebuilt at the next start"))
         }),
     })

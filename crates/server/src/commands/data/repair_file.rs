@@ -3,7 +3,6 @@
 //! It has one JSON object in each line, so that neither command holds it in memory, and an operator
 //! can delete the lines of what should not be repaired.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -15,32 +14,21 @@ use mainstay_shard::{Loss, LostMessage};
 use serde::{Deserialize, Serialize};
 
 /// Why the file cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RepairFileError {
-    Write(PathBuf, io::Error),
-    Read(PathBuf, io::Error),
+    #[error("cannot write {}: {}", .0.display(), .1)]
+    Write(PathBuf, #[source] io::Error),
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Read(PathBuf, #[source] io::Error),
+    #[error("line {line} of {} is not one that `mainstay data check --lost-messages` writes: {source}", .path.display())]
     Malformed {
         path: PathBuf,
         line: usize,
-        reason: String,
+        source: serde_json::Error,
     },
 }
 
-impl fmt::Display for RepairFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Write(path, error) => write!(f, "cannot write {}: {error}", path.display()),
-            Self::Read(path, error) => write!(f, "cannot read {}: {error}", path.display()),
-            Self::Malformed { path, line, reason } => write!(
-                f,
-                "line {line} of {} is not one that `mainstay data check --lost-messages` writes: {reason}",
-                path.display()
-            ),
-        }
-    }
-}
-
-/// One line.
+/// One line of the file: a lost message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Finding {
     pub namespace: String,
@@ -74,6 +62,7 @@ pub enum Risk {
 }
 
 impl Risk {
+    /// Returns the risk of making up for `loss` with a repair of this kind.
     fn of(loss: Loss, repair: Kind) -> Self {
         match loss {
             // Retention may erase the child before its parent asks for it.
@@ -117,13 +106,14 @@ impl Finding {
         }
     }
 
-    /// What was lost, for people.
+    /// Says in a line what was lost.
     pub fn describe(&self) -> String {
         format!("namespace {}: {}", self.namespace, self.text)
     }
 }
 
 impl Repair {
+    /// Returns the request with which a server carries out the repair.
     pub fn request(&self, namespace: &str) -> RepairWorkflowRequest {
         RepairWorkflowRequest {
             namespace: namespace.to_owned(),
@@ -177,6 +167,7 @@ impl Writer {
             .map_err(|error| RepairFileError::Write(self.path.clone(), error))
     }
 
+    /// Flushes the file. Without this call, an error in the last writes would go unnoticed.
     pub fn finish(mut self) -> Result<(), RepairFileError> {
         self.file
             .flush()
@@ -198,7 +189,7 @@ pub fn read(
             RepairFileError::Malformed {
                 path: path.into(),
                 line,
-                reason: error.to_string(),
+                source: error,
             }
         })
     }))

@@ -10,19 +10,19 @@ use mainstay_base::RunId;
 use mainstay_consensus::offline::{self, Stand};
 use mainstay_engine::EntityKey;
 use mainstay_node::range_of;
-use mainstay_shard::{ListSpace, METADATA_GROUP};
+use mainstay_shard::{ListSpace, METADATA_GROUP, Shard};
 use mainstay_storage::{LogStore, StorageError};
 use serde_json::{Value, json};
 
+use super::error::DataError;
 use super::findings::number;
-use crate::Failure;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
 use crate::global_flags::Global;
 use crate::output::{print, printable, printable_json, wants_json};
 
-/// How many histories are shown.
-const LARGEST: usize = 10;
+const LARGEST_HISTORIES_SHOWN: usize = 10;
 
+/// Everything that the command prints.
 #[derive(Default)]
 struct DirectorySummary {
     title: String,
@@ -33,18 +33,24 @@ struct DirectorySummary {
     state_bytes: u64,
     groups: Vec<Group>,
     namespaces: Vec<Namespace>,
+    /// The largest histories, in descending order of their bytes.
     largest: Vec<History>,
 }
 
+/// This node's replica of a Raft group.
 #[derive(Default)]
 struct Group {
     number: u32,
+    /// The index of the last applied log entry.
     applied: Option<u64>,
+    /// The range of the log, and the last vote.
     stand: Stand,
     voters: Vec<String>,
-    set_aside: Option<String>,
+    /// Why the node does not use this replica, if it does not.
+    unusable_reason: Option<String>,
 }
 
+/// A namespace with its numbers of runs and schedules.
 #[derive(Default)]
 struct Namespace {
     name: String,
@@ -53,6 +59,7 @@ struct Namespace {
     schedules: u64,
 }
 
+/// A run and the size of its history.
 #[derive(Default)]
 struct History {
     bytes: i64,
@@ -63,19 +70,22 @@ struct History {
     is_open: bool,
 }
 
-pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
+#[derive(Default)]
+struct HistorySize {
+    bytes: i64,
+    events: i64,
+}
+
+/// Prints a summary of a data directory.
+pub fn run(global: &Global, path: &Path) -> Result<(), DataError> {
     let is_json = wants_json(global)?;
-    let held = OfflineDirectory::take(path, false)?;
-    let shown = look(&held).map_err(|error| {
-        format!(
-            "{error}; see what else is wrong: mainstay data check {}",
-            path.display()
-        )
-    })?;
+    let directory = OfflineDirectory::take(path, false)?;
+    let summary = summarize(&directory).map_err(|error| directory.unreadable(error))?;
+
     print(if is_json {
-        printable_json(&shown.json()) + "\n"
+        printable_json(&summary.json()) + "\n"
     } else {
-        shown.text()
+        summary.text()
     });
     Ok(())
 }
@@ -83,65 +93,61 @@ pub fn run(global: &Global, path: &Path) -> Result<(), Failure> {
 /// What `data show -o json` prints.
 #[cfg(test)]
 pub fn json_example() -> String {
-    let shown = DirectorySummary {
+    let summary = DirectorySummary {
         groups: vec![Group::default()],
         namespaces: vec![Namespace::default()],
         largest: vec![History::default()],
         ..DirectorySummary::default()
     };
-    shown.json()
+    summary.json()
 }
 
-fn look(held: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
-    let log = held.log()?;
-    let rows = held.rows(Some(&log as &dyn LogStore))?;
-    let mut shown = DirectorySummary {
-        title: held.title(),
-        cluster: held.identity.cluster_id.clone(),
-        node: held.identity.name.clone(),
-        level: held.identity.level.max(1),
-        log_bytes: size_of(&held.path.join("log")),
-        state_bytes: size_of(&held.path.join("state")),
+/// Reads the groups and the namespaces of a directory.
+fn summarize(directory: &OfflineDirectory) -> Result<DirectorySummary, StorageError> {
+    let log = directory.log()?;
+    let rows = directory.rows(Some(&log as &dyn LogStore))?;
+    let mut summary = DirectorySummary {
+        title: directory.title(),
+        cluster: directory.identity.cluster_id.clone(),
+        node: directory.identity.name.clone(),
+        level: directory.identity.level.max(1),
+        log_bytes: directory_size(&directory.path.join("log")),
+        state_bytes: directory_size(&directory.path.join("state")),
         ..DirectorySummary::default()
     };
+
     let members = rows.shard(METADATA_GROUP).members()?.members;
-    let name = |id: u64| {
-        let member = members.iter().find(|member| member.node_id == id);
-        member.map_or_else(
-            || {
-                if held.is_single() {
-                    "this node".into()
-                } else {
-                    id.to_string()
-                }
-            },
-            |member| member.name.clone(),
-        )
+    let name = |id: u64| match members.iter().find(|member| member.node_id == id) {
+        Some(member) => member.name.clone(),
+        None if directory.is_single() => "this node".into(),
+        None => id.to_string(),
     };
     for number in rows.groups() {
         let shard = rows.shard(number);
         let applied = offline::applied(shard.applied()?)?;
-        shown.groups.push(Group {
+        summary.groups.push(Group {
             number,
             applied: applied.index,
             stand: offline::stand(&log, number)?,
             voters: applied.voters.iter().map(|(id, _)| name(*id)).collect(),
-            set_aside: offline::unusable_reason(number, &range_of(&shard))?,
+            unusable_reason: offline::unusable_reason(number, &range_of(&shard))?,
         });
     }
+
     let mut namespaces: Vec<NamespaceRecord> = Vec::new();
     rows.shard(METADATA_GROUP).namespaces(&mut |record| {
         namespaces.push(record);
         true
     })?;
     for namespace in namespaces {
-        shown.count(&rows, &namespace)?;
+        summary.add_namespace(&rows, &namespace)?;
     }
-    Ok(shown)
+
+    Ok(summary)
 }
 
-/// Bytes of the files in a directory. What cannot be read counts nothing.
-fn size_of(directory: &Path) -> u64 {
+/// Sums the bytes of the files in a directory, without those that cannot be read.
+fn directory_size(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
     files
         .filter_map(|file| Some(file.metadata().ok()?.len()))
@@ -149,28 +155,41 @@ fn size_of(directory: &Path) -> u64 {
 }
 
 impl DirectorySummary {
-    fn count(&mut self, rows: &Rows, namespace: &NamespaceRecord) -> Result<(), StorageError> {
+    /// Counts a namespace's runs and schedules in all shards, and notes its largest histories.
+    fn add_namespace(
+        &mut self,
+        rows: &Rows,
+        namespace: &NamespaceRecord,
+    ) -> Result<(), StorageError> {
         let mut counts: BTreeMap<ListSpace, u64> = BTreeMap::new();
         for group in rows.groups() {
             let shard = rows.shard(group);
             for space in [ListSpace::Open, ListSpace::Closed, ListSpace::Schedules] {
-                let mut failed = None;
+                let mut read_error = None;
                 shard.list(&namespace.id, space, None, &mut |row| {
                     *counts.entry(space).or_default() += 1;
-                    let history = match space {
-                        ListSpace::Open => self.open_history(&shard, &row),
-                        ListSpace::Closed => Ok((row.history_size_bytes, row.history_length)),
+
+                    let size = match space {
+                        ListSpace::Open => Self::open_history_size(&shard, &row),
+                        ListSpace::Closed => Ok(HistorySize {
+                            bytes: row.history_size_bytes,
+                            events: row.history_length,
+                        }),
                         _ => return true,
                     };
-                    match history {
-                        Ok(size) => self.consider(namespace, row, size),
-                        Err(error) => failed = Some(error),
+                    match size {
+                        Ok(size) => self.keep_if_among_largest(namespace, row, size),
+                        Err(error) => read_error = Some(error),
                     }
-                    failed.is_none()
+                    read_error.is_none()
                 })?;
-                failed.map_or(Ok(()), Err)?;
+
+                if let Some(error) = read_error {
+                    return Err(error);
+                }
             }
         }
+
         let count = |space| counts.get(&space).copied().unwrap_or_default();
         self.namespaces.push(Namespace {
             name: namespace.name.clone(),
@@ -181,36 +200,36 @@ impl DirectorySummary {
         Ok(())
     }
 
-    /// Lists do not have the size of an open run's history.
-    fn open_history(
-        &self,
-        shard: &mainstay_shard::Shard,
+    /// Reads the size of an open run's history from its record, since the visibility index does not have it.
+    fn open_history_size(
+        shard: &Shard,
         row: &VisibilityRecord,
-    ) -> Result<(i64, i64), StorageError> {
+    ) -> Result<HistorySize, StorageError> {
         let entity = EntityKey {
             namespace_id: row.namespace_id.clone(),
             workflow_id: row.workflow_id.clone(),
         };
-        let run = row
-            .run_id
-            .parse::<RunId>()
-            .ok()
-            .map(|run| shard.run(&entity, run))
-            .transpose()?
-            .flatten();
-        Ok(run.map_or((0, 0), |run| {
-            (run.history_size_bytes, run.next_event_id - 1)
-        }))
+
+        let run = match row.run_id.parse::<RunId>() {
+            Ok(run_id) => shard.run(&entity, run_id)?,
+            Err(_) => None,
+        };
+
+        let size = run.map(|run| HistorySize {
+            bytes: run.history_size_bytes,
+            events: run.next_event_id - 1,
+        });
+        Ok(size.unwrap_or_default())
     }
 
-    fn consider(
+    fn keep_if_among_largest(
         &mut self,
         namespace: &NamespaceRecord,
         row: VisibilityRecord,
-        (bytes, events): (i64, i64),
+        HistorySize { bytes, events }: HistorySize,
     ) {
-        let at = self.largest.partition_point(|known| known.bytes >= bytes);
-        if at < LARGEST {
+        let at = self.largest.partition_point(|larger| larger.bytes >= bytes);
+        if at < LARGEST_HISTORIES_SHOWN {
             let history = History {
                 bytes,
                 events,
@@ -220,10 +239,11 @@ impl DirectorySummary {
                 is_open: row.close_ns == 0,
             };
             self.largest.insert(at, history);
-            self.largest.truncate(LARGEST);
+            self.largest.truncate(LARGEST_HISTORIES_SHOWN);
         }
     }
 
+    /// Renders the summary for a terminal: tables of the groups, the namespaces and the largest histories.
     fn text(&self) -> String {
         let mut text = format!(
             "{}\nlog {}, state {}\n\n{:<9} {:>12} {:>12} {:>12} {:>6}  voters\n",
@@ -237,30 +257,9 @@ impl DirectorySummary {
             "term"
         );
         for group in &self.groups {
-            let index = |index: Option<u64>| index.map_or_else(|| "-".into(), number);
-            let name = if group.number == METADATA_GROUP {
-                "metadata".into()
-            } else {
-                format!("shard {}", group.number)
-            };
-            let from = group
-                .stand
-                .last
-                .map(|last| group.stand.purged.map_or(0, |purged| purged + 1).min(last));
-            let term = group.stand.vote.map_or(0, |(term, _)| term);
-            text += &format!(
-                "{name:<9} {:>12} {:>12} {:>12} {term:>6}  {}{}\n",
-                index(group.applied),
-                index(from),
-                index(group.stand.last),
-                group.voters.join(", "),
-                group
-                    .set_aside
-                    .as_ref()
-                    .map(|reason| format!("  (not used: {})", printable(reason)))
-                    .unwrap_or_default()
-            );
+            text += &group.table_row();
         }
+
         text += &format!(
             "\n{:<30} {:>10} {:>10} {:>10}\n",
             "namespace", "open", "closed", "schedules"
@@ -280,6 +279,7 @@ impl DirectorySummary {
                 number(*schedules)
             );
         }
+
         if !self.largest.is_empty() {
             text += "\nlargest histories\n";
         }
@@ -294,9 +294,11 @@ impl DirectorySummary {
                 printable(&history.namespace)
             );
         }
+
         text
     }
 
+    /// Renders the summary for `-o json`.
     fn json(&self) -> String {
         let groups: Vec<Value> = self.groups.iter().map(Group::json).collect();
         let namespaces = self.namespaces.iter().map(|namespace| {
@@ -314,6 +316,7 @@ impl DirectorySummary {
                 "bytes": history.bytes, "events": history.events, "open": history.is_open,
             })
         });
+
         json!({
             "cluster": self.cluster, "node": self.node, "level": self.level,
             "log_bytes": self.log_bytes, "state_bytes": self.state_bytes,
@@ -326,11 +329,36 @@ impl DirectorySummary {
 }
 
 impl Group {
+    fn table_row(&self) -> String {
+        let name = if self.number == METADATA_GROUP {
+            "metadata".into()
+        } else {
+            format!("shard {}", self.number)
+        };
+        let after_purged = self.stand.purged.map_or(0, |purged| purged + 1);
+        let first = self.stand.last.map(|last| after_purged.min(last));
+        let term = self.stand.vote.map_or(0, |(term, _)| term);
+        let note = self
+            .unusable_reason
+            .as_ref()
+            .map(|reason| format!("  (not used: {})", printable(reason)));
+
+        let index = |index: Option<u64>| index.map_or_else(|| "-".into(), number);
+        format!(
+            "{name:<9} {:>12} {:>12} {:>12} {term:>6}  {}{}\n",
+            index(self.applied),
+            index(first),
+            index(self.stand.last),
+            self.voters.join(", "),
+            note.unwrap_or_default()
+        )
+    }
+
     fn json(&self) -> Value {
         json!({
             "group": self.number, "applied": self.applied, "purged": self.stand.purged, "last": self.stand.last,
             "committed": self.stand.committed, "term": self.stand.vote.map(|(term, _)| term),
-            "voters": self.voters, "not_used": self.set_aside,
+            "voters": self.voters, "not_used": self.unusable_reason,
         })
     }
 }

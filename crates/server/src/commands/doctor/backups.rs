@@ -1,4 +1,4 @@
-//! How old the cluster's last backup is.
+//! Checks that the cluster has a recent backup, or a continuous one that keeps up.
 
 use bytesize::ByteSize;
 use mainstay_api::admin::GetClusterStatusResponse;
@@ -11,59 +11,73 @@ use crate::commands::cluster::release::REVOKED_KEYS;
 use crate::commands::cluster::status::is_held;
 
 const ABOUT: &str = "backups";
-const OWN_CALLBACKS: &str = "warning: other clusters send Nexus results to the nodes' own addresses, which a standby does not \
+const OWN_CALLBACKS_WARNING: &str = "warning: other clusters send Nexus results to the nodes' own addresses, which a standby does not \
     have; set component.nexusoperations.callback.endpoint.template to an address that fails over";
 const HOUR_NS: i64 = 3_600_000_000_000;
-/// Who makes backups at all makes them more often.
-const OLD_HOURS: i64 = 7 * 24;
-/// An archive is some seconds behind.
-const ARCHIVE_OLD_NS: i64 = 300_000_000_000;
+/// An operator who makes backups at all makes them more often than this.
+const STALE_BACKUP_HOURS: i64 = 7 * 24;
+/// A healthy archive lags by some seconds, far less than this.
+const ARCHIVE_LAG_MAX_NS: i64 = 300_000_000_000;
 
-pub fn check(status: &GetClusterStatusResponse, now: Timestamp, found: &mut Findings) {
+/// Reports the state of archival, and of the continuous backup or else of the last single one.
+pub fn check(status: &GetClusterStatusResponse, now: Timestamp, findings: &mut Findings) {
     if is_held(status) {
-        found.remark(ABOUT, REVOKED_KEYS);
+        findings.remark(ABOUT, REVOKED_KEYS);
     }
     if let Some(archival) = &status.archival {
-        found.fact(
+        findings.fact(
             "archival",
             format!("expired histories go to {}", archival.address),
         );
     }
-    // `cluster check` names a fence. Its archive is closed, and not behind.
-    if status
+
+    // `cluster check` already reports a fenced cluster. Its archive is closed, and not behind.
+    let has_successor = status
         .fence
         .as_ref()
-        .is_some_and(|fence| !fence.successor.is_empty())
-    {
+        .is_some_and(|fence| !fence.successor.is_empty());
+    if has_successor {
         return;
     }
-    if let Some(record) = &status.archive {
-        if status.nodes.iter().any(|node| node.has_own_callback_url) {
-            found.fact(ABOUT, OWN_CALLBACKS);
+
+    // A continuous backup has everything that single backups could have.
+    match &status.archive {
+        Some(record) => {
+            if status.nodes.iter().any(|node| node.has_own_callback_url) {
+                findings.fact(ABOUT, OWN_CALLBACKS_WARNING);
+            }
+            check_archive(status, record, now, findings);
         }
-        return of_archive(status, record, now, found);
+        None => check_last_backup(status, now, findings),
     }
+}
+
+/// Reports the age and size of the last single backup.
+fn check_last_backup(status: &GetClusterStatusResponse, now: Timestamp, findings: &mut Findings) {
     let Some(last) = &status.last_backup else {
-        return found.fact(
+        return findings.fact(
             ABOUT,
             "none was made yet; mainstay backup create DIRECTORY makes one",
         );
     };
+
     let hours = now.as_nanos().saturating_sub(last.taken_ns).max(0) / HOUR_NS;
     let age = if hours < 48 {
         format!("{hours} hours")
     } else {
         format!("{} days", hours / 24)
     };
-    found.fact(
+
+    findings.fact(
         ABOUT,
         format!(
             "the last one is {age} old, and takes {}",
             ByteSize(last.bytes)
         ),
     );
-    if hours > OLD_HOURS {
-        found.remark(
+
+    if hours > STALE_BACKUP_HOURS {
+        findings.remark(
             ABOUT,
             format!(
                 "the last backup is {age} old: see why there is no newer one, or make one with mainstay backup create"
@@ -72,32 +86,39 @@ pub fn check(status: &GetClusterStatusResponse, now: Timestamp, found: &mut Find
     }
 }
 
-/// An archive that goes on has everything that single backups could have.
-fn of_archive(
+/// Reports how far the continuous backup lags, and any problem that its archiver has.
+fn check_archive(
     status: &GetClusterStatusResponse,
     record: &ArchiveRecord,
     now: Timestamp,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
-    let note = status
+    // A node may still report on an earlier archive, which began at another time.
+    let progress = status
         .nodes
         .iter()
         .filter_map(|node| node.archive.as_ref())
-        .find(|note| note.begun_ns == record.begun_ns);
-    let until = note.map_or(0, |note| note.complete_ns).max(record.begun_ns);
-    let behind = now.as_nanos().saturating_sub(until);
-    let (address, old) = (&record.address, age(behind));
-    found.fact(
+        .find(|progress| progress.begun_ns == record.begun_ns);
+    let complete_until_ns = progress
+        .map_or(0, |progress| progress.complete_ns)
+        .max(record.begun_ns);
+    let lag_ns = now.as_nanos().saturating_sub(complete_until_ns);
+
+    let address = &record.address;
+    let lag = age(lag_ns);
+    findings.fact(
         ABOUT,
-        format!("continuous backup goes to {address}, which has everything until {old} ago"),
+        format!("continuous backup goes to {address}, which has everything until {lag} ago"),
     );
-    match note.map(|note| note.problem.as_str()).filter(|problem| !problem.is_empty()) {
-        Some(problem) => found.remark(ABOUT, format!("the archive: {problem}")),
-        None if behind > ARCHIVE_OLD_NS => found.remark(
-            ABOUT,
-            format!("the archive lacks what happened within the last {old}: see mainstay backup status, and the log of the node that leads"),
-        ),
-        None => {}
+
+    let problem = progress.map_or("", |progress| progress.problem.as_str());
+    if !problem.is_empty() {
+        findings.remark(ABOUT, format!("the archive: {problem}"));
+    } else if lag_ns > ARCHIVE_LAG_MAX_NS {
+        findings.remark(
+ABOUT,
+format!("the archive lacks what happened within the last {lag}: see mainstay backup status, and the log of the node that leads"),
+);
     }
 }
 

@@ -15,89 +15,101 @@ use mainstay_base::features;
 use mainstay_load_generator::page;
 use tokio::time::timeout;
 
+use super::error::DoctorError;
 use super::findings::Findings;
 use super::subject::Subject;
 use super::{ports, secrets};
-use crate::Failure;
 use crate::client::Target;
 use crate::commands::cluster::json;
 use crate::output::{printable_record, tell};
 use crate::processes::{Listener, Process};
 
-/// The directory that the archive unpacks to.
+/// The directory that the bundle unpacks to.
 const FOLDER: &str = "mainstay-report";
-/// The end of a log that is taken.
-const LOG_LONGEST: u64 = 1 << 20;
+/// How much of the end of a log file goes into the bundle.
+const LOG_BYTES_MAX: u64 = 1 << 20;
 const JOURNAL_LINES: &str = "5000";
-const FOR_OWNER: u32 = 0o600;
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const OWNER_ONLY_MODE: u32 = 0o600;
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is known, for the archive.
+/// What the checks have gathered, from which the bundle is made.
 pub struct Evidence<'a> {
-    pub found: &'a Findings,
+    pub findings: &'a Findings,
     pub subject: &'a Subject,
     pub target: &'a Target,
     pub status: Option<&'a GetClusterStatusResponse>,
     pub listeners: &'a [Listener],
+    /// The log file that `--log` names.
     pub log: Option<&'a Path>,
 }
 
-/// Writes the archive; answers the names of its files.
-pub async fn write(path: &Path, known: &Evidence<'_>) -> Result<Vec<&'static str>, Failure> {
+/// No port has given metrics. The message takes their place in the bundle.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("no port with metrics was found\n{}", .attempts.concat())]
+struct NoMetrics {
+    /// A line for each port that has failed.
+    attempts: Vec<String>,
+}
+
+/// Writes the bundle, and returns the names of its files.
+pub async fn write(path: &Path, evidence: &Evidence<'_>) -> Result<Vec<&'static str>, DoctorError> {
     let mut files = vec![
-        ("doctor.txt", known.found.text()),
-        ("doctor.json", known.found.json()),
+        ("doctor.txt", evidence.findings.text()),
+        ("doctor.json", evidence.findings.json()),
         ("versions.txt", versions()),
     ];
-    if let Some(Ok(looked)) = &known.subject.start {
-        files.push(("settings.txt", looked.lines.clone()));
+    if let Some(Ok(inspection)) = &evidence.subject.start {
+        files.push(("settings.txt", inspection.lines.clone()));
     }
-    files.extend(
-        known
-            .status
-            .map(|found| ("status.json", json::status(found))),
-    );
-    let metrics = metrics(known).await.unwrap_or_else(|reasons| {
+    if let Some(status) = evidence.status {
+        files.push(("status.json", json::status(status)));
+    }
+
+    let metrics = metrics(evidence).await.unwrap_or_else(|error| {
         tell(
             "the bundle has no metrics, and metrics.txt says why: the server needs --metrics-port, and this command \
              --data-dir or a key with the role cluster:read",
         );
-        reasons
+error.to_string()
     });
     files.push(("metrics.txt", metrics));
-    files.extend(log(known)?.map(|text| ("log.txt", text)));
-    let written = archive(path, &files);
-    written.map_err(|error| {
-        format!(
-            "{} cannot be written: {error}; choose another --bundle",
-            path.display()
-        )
+    if let Some(text) = log(evidence)? {
+        files.push(("log.txt", text));
+    }
+
+    write_tarball(path, &files).map_err(|source| DoctorError::WriteBundle {
+        path: path.into(),
+        source,
     })?;
     Ok(files.into_iter().map(|(name, _)| name).collect())
 }
 
-fn archive(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
+/// Writes the files, without secrets, as a gzipped tar that only its owner can read.
+fn write_tarball(path: &Path, files: &[(&'static str, String)]) -> io::Result<()> {
     let file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(FOR_OWNER)
+        .mode(OWNER_ONLY_MODE)
         .open(path)?;
-    let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+    let mut tarball = tar::Builder::new(GzEncoder::new(file, Compression::default()));
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
+
     for (name, text) in files {
         let text = secrets::without(&printable_record(text));
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
-        header.set_mode(FOR_OWNER);
+        header.set_mode(OWNER_ONLY_MODE);
         header.set_mtime(now);
-        archive.append_data(&mut header, format!("{FOLDER}/{name}"), text.as_bytes())?;
+        tarball.append_data(&mut header, format!("{FOLDER}/{name}"), text.as_bytes())?;
     }
-    archive.into_inner()?.finish()?.flush()
+
+    tarball.into_inner()?.finish()?.flush()
 }
 
+/// Describes this release and this machine.
 fn versions() -> String {
     let cpus = std::thread::available_parallelism().map_or(0, usize::from);
     format!(
@@ -110,74 +122,79 @@ fn versions() -> String {
     )
 }
 
-/// From the admin socket, from the port that the settings name, or from whichever port of the server's process has
-/// them. Otherwise what each attempt met.
-async fn metrics(known: &Evidence<'_>) -> Result<String, String> {
-    if let Some(text) = known.target.local_metrics().await {
+/// Fetches the server's metrics: from the admin socket, from the port that the settings name, or from any port of the
+/// server's process.
+async fn metrics(evidence: &Evidence<'_>) -> Result<String, NoMetrics> {
+    if let Some(text) = evidence.target.local_metrics().await {
         return Ok(text);
     }
-    let named = known.subject.settings().into_iter().flat_map(ports::of);
-    let named = named
+
+    let configured = evidence
+        .subject
+        .settings()
+        .into_iter()
+        .flat_map(ports::of)
         .filter(|(_, purpose)| *purpose == "metrics")
         .map(|(address, _)| address);
-    let process = known.subject.process.as_ref();
-    let own = known
+    let process = evidence.subject.process.as_ref();
+    let of_process = evidence
         .listeners
         .iter()
-        .filter(|known| process.is_some() && known.process.as_ref() == process);
-    let mut missing = String::from("no port with metrics was found\n");
-    for address in named.chain(own.map(|known| known.address)) {
-        match timeout(
-            ANSWER_WITHIN,
-            page(known.target, &address.to_string(), "/metrics"),
-        )
-        .await
-        {
+        .filter(|listener| process.is_some() && listener.process.as_ref() == process)
+        .map(|listener| listener.address);
+
+    let mut error = NoMetrics::default();
+    for address in configured.chain(of_process) {
+        let address = address.to_string();
+        match timeout(METRICS_TIMEOUT, page(evidence.target, &address, "/metrics")).await {
             Ok(Ok(text)) => return Ok(text),
-            Ok(Err(reason)) => missing += &format!("{reason}\n"),
-            // It speaks something else.
+            Ok(Err(reason)) => error.attempts.push(format!("{reason}\n")),
+            // The port speaks another protocol.
             Err(_) => {}
         }
     }
-    Err(missing)
+    Err(error)
 }
 
-/// The newest lines of the named log, or of where the server's process writes to.
-fn log(known: &Evidence<'_>) -> Result<Option<String>, Failure> {
-    let process = known.subject.process.as_ref();
-    if let Some(path) = known.log {
-        return tail(path)
-            .map(Some)
-            .map_err(|error| format!("the log {} cannot be read: {error}", path.display()));
+/// Returns the end of the file that `--log` names, or else of the server's own log file or journal.
+fn log(evidence: &Evidence<'_>) -> Result<Option<String>, DoctorError> {
+    if let Some(path) = evidence.log {
+        return tail(path).map(Some).map_err(|source| DoctorError::ReadLog {
+            path: path.into(),
+            source,
+        });
     }
-    let own = process
-        .and_then(Process::log)
-        .and_then(|path| tail(&path).ok());
-    Ok(own.or_else(|| process.and_then(journal)))
+
+    let Some(process) = &evidence.subject.process else {
+        return Ok(None);
+    };
+    let from_file = process.log().and_then(|path| tail(&path).ok());
+    Ok(from_file.or_else(|| journal(process)))
 }
 
+/// Returns the whole lines within the last [`LOG_BYTES_MAX`] of a file.
 fn tail(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
-    let from = file.metadata()?.len().saturating_sub(LOG_LONGEST);
+    let from = file.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
     file.seek(SeekFrom::Start(from))?;
+
     let mut end = Vec::new();
-    file.take(LOG_LONGEST).read_to_end(&mut end)?;
+    file.take(LOG_BYTES_MAX).read_to_end(&mut end)?;
     let text = String::from_utf8_lossy(&end);
-    // The first line is cut, unless it is the file's.
-    Ok(if from == 0 {
-        text.into_owned()
-    } else {
-        text.split_once('\n')
-            .map(|(_, rest)| rest.to_owned())
-            .unwrap_or_default()
-    })
+    if from == 0 {
+        return Ok(text.into_owned());
+    }
+
+    // The read probably began within a line.
+    let (_, whole_lines) = text.split_once('\n').unwrap_or_default();
+    Ok(whole_lines.to_owned())
 }
 
-/// What systemd has of a process.
+/// Returns the last lines that systemd's journal has of a process, if it has any.
 fn journal(process: &Process) -> Option<String> {
-    let of = format!("_PID={}", process.id);
+    let filter = format!("_PID={}", process.id);
     let output = Command::new("journalctl")
-        .args(["--quiet", "--no-pager", "--lines", JOURNAL_LINES, &of])
+        .args(["--quiet", "--no-pager", "--lines", JOURNAL_LINES, &filter])
         .output()
         .ok()?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned()).filter(|text| !text.is_empty())

@@ -1,5 +1,5 @@
-//! The certificates that a server's settings name: until when they are good, whether each has its key, and who signed
-//! them.
+//! Checks the certificates that a server's settings name: when they expire, whether each has its key, and which CA
+//! signed them.
 
 use super::findings::Findings;
 use crate::commands::certs::{files, inspect, issue};
@@ -7,59 +7,62 @@ use crate::serve::tls::{Ports, TlsFlags};
 
 const ABOUT: &str = "certificates";
 
-pub fn check(flags: &TlsFlags, found: &mut Findings) {
-    // As at a start.
+/// Reports how long each certificate is valid, and everything that is wrong with it.
+pub fn check(flags: &TlsFlags, findings: &mut Findings) {
+    // Load the files as a starting server does, to meet the same errors.
     let opened = Ports::open(flags);
     let can_start = opened.is_ok();
-    let files = match (opened, flags.files()) {
-        (Err(wrong), _) | (_, Err(wrong)) => {
-            found.remark(ABOUT, wrong);
-            Vec::new()
-        }
+
+    let mut named_paths = Vec::new();
+    match (opened, flags.files()) {
+        (Err(error), _) => findings.remark(ABOUT, error),
+        (_, Err(error)) => findings.remark(ABOUT, error),
         (Ok(_), Ok(files)) => {
-            let pairs = files
-                .server
-                .iter()
-                .chain(files.peer.iter().map(|(pair, _)| pair));
-            pairs
-                .map(|pair| pair.certificate.clone())
-                .chain(files.client_ca.clone())
-                .collect::<Vec<_>>()
+            let peer_pair = files.peer.iter().map(|(pair, _)| pair);
+            let pairs = files.server.iter().chain(peer_pair);
+            named_paths.extend(pairs.map(|pair| pair.certificate.clone()));
+            named_paths.extend(files.client_ca.clone());
         }
-    };
-    let folder = flags
+    }
+    let directory_paths = flags
         .certs_dir
         .as_deref()
-        .and_then(|folder| files::certificates(folder).ok())
+        .and_then(|directory| files::certificates(directory).ok())
         .unwrap_or_default();
-    // Flags may name keys and CAs anywhere; in a directory they are beside the certificates.
-    let named = files
+
+    // In a certificate directory, keys and CAs are beside the certificates and can be checked too. Flags may name them
+    // anywhere, so of those certificates only the dates are checked.
+    let dates_only = named_paths
         .iter()
-        .filter(|path| !folder.contains(path))
+        .filter(|path| !directory_paths.contains(path))
         .map(|path| inspect::dated(path, issue::now()));
-    let looks: Vec<_> = folder
+    let inspections: Vec<_> = directory_paths
         .iter()
         .map(|path| inspect::file(path, issue::now()))
-        .chain(named)
+        .chain(dates_only)
         .collect();
-    if looks.is_empty() && can_start {
-        found.fact(ABOUT, "none, so clients connect without TLS");
+
+    if inspections.is_empty() && can_start {
+        findings.fact(ABOUT, "none, so clients connect without TLS");
     }
-    for look in looks {
-        match look {
-            Err(wrong) => found.remark(ABOUT, wrong.to_string()),
-            Ok(look) => {
-                let now = issue::now();
-                let left = match look.days_left(now) {
-                    ..0 => "has expired".to_owned(),
-                    0.. => format!("is valid for {}", look.time_left(now)),
-                };
-                found.fact(ABOUT, format!("{} {left}", look.at));
-                look.problems
-                    .into_iter()
-                    .chain(look.remarks)
-                    .for_each(|wrong| found.remark(ABOUT, wrong));
+    for inspection in inspections {
+        let certificate = match inspection {
+            Ok(certificate) => certificate,
+            Err(error) => {
+                findings.remark(ABOUT, error);
+                continue;
             }
+        };
+
+        let now = issue::now();
+        let validity = match certificate.days_left(now) {
+            ..0 => "has expired".to_owned(),
+            0.. => format!("is valid for {}", certificate.time_left(now)),
+        };
+        findings.fact(ABOUT, format!("{} {validity}", certificate.at));
+
+        for problem in certificate.problems.into_iter().chain(certificate.remarks) {
+            findings.remark(ABOUT, problem);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Whose a data directory is: a server that was started once as root leaves files that its own user cannot open.
+//! Checks who owns a data directory and what it holds. A server that was once started as root leaves files that its
+//! usual user cannot open.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,62 +14,74 @@ use crate::serve::admin_socket;
 const ABOUT: &str = "data";
 const ROOT: u32 = 0;
 
-pub fn check(data: &Path, found: &mut Findings) {
-    let shown = data.display();
+/// Reports the directory's owner, the node that it belongs to, and files of other users.
+pub fn check(data: &Path, findings: &mut Findings) {
+    let path = data.display();
     let metadata = match fs::metadata(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return found.fact(
+            return findings.fact(
                 ABOUT,
-                format!("{shown} does not exist yet; the first start makes it"),
+                format!("{path} does not exist yet; the first start makes it"),
             );
         }
-        Err(error) => return found.remark(ABOUT, data_dir::cannot("use", data, error)),
+        Err(error) => return findings.remark(ABOUT, data_dir::cannot("use", data, error)),
         Ok(metadata) => metadata,
     };
-    let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
-    found.fact(
+
+    let owner = metadata.uid();
+    let user = rustix::process::geteuid().as_raw();
+    findings.fact(
         ABOUT,
-        format!("{shown} belongs to {}", admin_socket::name(owner)),
+        format!("{path} belongs to {}", admin_socket::name(owner)),
     );
     if user != owner && user != ROOT {
-        return found.remark(
+        return findings.remark(
             ABOUT,
             format!(
-                "{shown} belongs to {}, and this is {}: start the server as its owner, or give it the directory with chown -R",
+                "{path} belongs to {}, and this is {}: start the server as its owner, or give it the directory with chown -R",
                 admin_socket::name(owner),
                 admin_socket::name(user)
             ),
         );
     }
+
     match data_dir::look(data) {
-        Err(wrong) => found.remark(ABOUT, wrong),
-        Ok(None) => found.fact(ABOUT, format!("{shown} is empty")),
+        Err(error) => findings.remark(ABOUT, error),
+        Ok(None) => findings.fact(ABOUT, format!("{path} is empty")),
         Ok(Some(identity)) => {
             let whose = if identity.name.is_empty() {
                 "a single node".into()
             } else {
                 format!("node {}", identity.name)
             };
-            found.fact(
+            findings.fact(
                 ABOUT,
                 format!("of {whose}, at feature level {}", identity.level.max(1)),
             );
         }
     }
-    let other_owners: BTreeSet<u32> = owners(data)
-        .into_iter()
-        .filter(|other| *other != owner)
-        .collect();
-    for other in other_owners.into_iter().filter(|_| owner != ROOT) {
-        let (name, owner) = (admin_socket::name(other), admin_socket::name(owner));
-        found.remark(
+
+    // Root can open the files of any user.
+    if owner != ROOT {
+        check_other_owners(data, owner, findings);
+    }
+}
+
+/// Reports each user other than `owner` who owns files in the directory.
+fn check_other_owners(data: &Path, owner: u32, findings: &mut Findings) {
+    let path = data.display();
+
+    for other in owners(data).into_iter().filter(|other| *other != owner) {
+        let name = admin_socket::name(other);
+        let owner = admin_socket::name(owner);
+        findings.remark(
             ABOUT,
-            format!("{shown} has files of {name}, which {owner} may not be able to open: chown -R {owner} {shown}"),
+            format!("{path} has files of {name}, which {owner} may not be able to open: chown -R {owner} {path}"),
         );
     }
 }
 
-/// Who owns the files of a data directory.
+/// Returns the user ids that own the files of a data directory and of its two stores.
 fn owners(data: &Path) -> BTreeSet<u32> {
     let folders = [data.to_owned(), data.join("log"), data.join("state")];
     let files = folders
@@ -76,6 +89,7 @@ fn owners(data: &Path) -> BTreeSet<u32> {
         .filter_map(|folder| fs::read_dir(folder).ok())
         .flatten()
         .flatten();
+
     files
         .filter(|file| !data_dir::is_of_file_system(&file.file_name()))
         .filter_map(|file| Some(file.metadata().ok()?.uid()))

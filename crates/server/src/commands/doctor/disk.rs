@@ -1,5 +1,4 @@
-//! The disk below a data directory: what kind it is, how much room it has, and how long it takes until data are safe
-//! there.
+//! Checks the disk below a data directory: its file system, its free space, and the latency of an fsync.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -11,23 +10,24 @@ use bytesize::ByteSize;
 use super::findings::Findings;
 
 const ABOUT: &str = "disk";
-/// So many syncs are timed, but not for longer than this.
-const SYNCS: usize = 32;
-const SYNC_FOR: Duration = Duration::from_millis(500);
+/// The measurement ends after this many fsyncs, or after [`SYNC_TIME_MAX`].
+const SYNC_COUNT_MAX: usize = 32;
+const SYNC_TIME_MAX: Duration = Duration::from_millis(500);
 /// As much as the server writes for a small command.
-const WRITTEN: [u8; 4_096] = [0; 4_096];
-/// A disk that takes longer is what limits the server.
-const SLOW: Duration = Duration::from_millis(10);
-/// The server keeps a quarter of this free, and refuses new work then.
-const ROOM_LEAST: u64 = 1 << 30;
+const SAMPLE_WRITE: [u8; 4_096] = [0; 4_096];
+/// A disk whose fsync takes longer limits the server's speed.
+const SLOW_SYNC: Duration = Duration::from_millis(10);
+/// Less free space is reported. The server rejects new work when a quarter of this is left.
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// Looks at the disk of a directory, which may not exist yet.
-pub fn check(data: &Path, found: &mut Findings) {
-    let Some(place) = data.ancestors().find(|path| path.is_dir()) else {
+/// Checks the disk of a directory. If that does not exist yet, its nearest existing ancestor is measured.
+pub fn check(data: &Path, findings: &mut Findings) {
+    let Some(directory) = data.ancestors().find(|path| path.is_dir()) else {
         return;
     };
-    let kind = mainstay_platform::file_system(place);
-    found.fact(
+
+    let kind = mainstay_platform::file_system(directory);
+    findings.fact(
         ABOUT,
         format!(
             "{} is on {}",
@@ -36,24 +36,26 @@ pub fn check(data: &Path, found: &mut Findings) {
         ),
     );
     if let Some(risk) = kind.as_deref().and_then(risk) {
-        found.remark(ABOUT, format!("{} is on {risk}", data.display()));
+        findings.remark(ABOUT, format!("{} is on {risk}", data.display()));
     }
-    room(place, found);
-    match time_syncs(place) {
-        Ok(times) => judge(&times, place, found),
-        // `data_directory` says whose it is.
+
+    check_free_space(directory, findings);
+
+    match time_syncs(directory) {
+        Ok(times) => judge(&times, directory, findings),
+        // The check in `data_directory` reports that another user owns it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        Err(error) => found.remark(
+        Err(error) => findings.remark(
             ABOUT,
             format!(
                 "nothing can be written to {}: {error}; repair that first",
-                place.display()
+                directory.display()
             ),
         ),
     }
 }
 
-/// Why data are not safe on a file system, and what to do.
+/// Returns why data are not safe on a kind of file system, and what to do. `None` if no risk is known.
 fn risk(kind: &str) -> Option<&'static str> {
     match kind {
         "tmpfs" | "ramfs" => Some(
@@ -69,68 +71,76 @@ fn risk(kind: &str) -> Option<&'static str> {
     }
 }
 
-fn room(place: &Path, found: &mut Findings) {
-    let Ok(disk) = rustix::fs::statvfs(place) else {
+fn check_free_space(directory: &Path, findings: &mut Findings) {
+    let Ok(disk) = rustix::fs::statvfs(directory) else {
         return;
     };
+
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    found.fact(ABOUT, format!("{} are free", ByteSize(free)));
-    if free < ROOM_LEAST {
-        found.remark(
+    findings.fact(ABOUT, format!("{} are free", ByteSize(free)));
+
+    if free < FREE_BYTES_MIN {
+        findings.remark(
             ABOUT,
             format!(
                 "only {} are free at {}, and a server takes no new work on a full disk: make room",
                 ByteSize(free),
-                place.display()
+                directory.display()
             ),
         );
     }
 }
 
-/// A file that goes when this does.
-struct Scratch<'a>(&'a Path);
+/// Removes a file when it is dropped.
+struct ScratchFile<'a>(&'a Path);
 
-impl Drop for Scratch<'_> {
+impl Drop for ScratchFile<'_> {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.0);
     }
 }
 
-fn time_syncs(place: &Path) -> io::Result<Vec<Duration>> {
-    let path = place.join(format!(".mainstay-doctor-{}", std::process::id()));
+/// Times small synced writes to a temporary file in `directory`. Returns the times in ascending order.
+fn time_syncs(directory: &Path) -> io::Result<Vec<Duration>> {
+    let path = directory.join(format!(".mainstay-doctor-{}", std::process::id()));
     let mut file: File = OpenOptions::new()
         .write(true)
         .create_new(true)
         .open(&path)?;
-    let _scratch = Scratch(&path);
-    let (begun, mut times) = (Instant::now(), Vec::new());
-    while times.len() < SYNCS && begun.elapsed() < SYNC_FOR {
+    let _scratch = ScratchFile(&path);
+
+    let began = Instant::now();
+    let mut times = Vec::new();
+    while times.len() < SYNC_COUNT_MAX && began.elapsed() < SYNC_TIME_MAX {
         let before = Instant::now();
-        file.write_all(&WRITTEN)?;
+        file.write_all(&SAMPLE_WRITE)?;
         file.sync_data()?;
         times.push(before.elapsed());
     }
+
     times.sort_unstable();
     Ok(times)
 }
 
-/// `times` are sorted.
-fn judge(times: &[Duration], place: &Path, found: &mut Findings) {
-    let (Some(middle), Some(worst)) = (times.get(times.len() / 2), times.last()) else {
+/// Reports the median and the worst of `times`, which must be sorted.
+fn judge(times: &[Duration], directory: &Path, findings: &mut Findings) {
+    let (Some(median), Some(worst)) = (times.get(times.len() / 2), times.last()) else {
         return;
     };
+
     let ms = |time: &Duration| format!("{:.1} ms", time.as_secs_f64() * 1_000.0);
-    found.fact(
+    findings.fact(
         ABOUT,
-        format!("an fsync takes {}, at worst {}", ms(middle), ms(worst)),
+        format!("an fsync takes {}, at worst {}", ms(median), ms(worst)),
     );
-    if *middle > SLOW {
-        found.remark(
+
+    if *median > SLOW_SYNC {
+        findings.remark(
             ABOUT,
             format!(
                 "an fsync takes {} at {}, and every change waits for one: choose a faster disk, as a local SSD, or see what else writes there",
-                ms(middle),
-                place.display()
+                ms(median),
+                directory.display()
             ),
         );
     }

@@ -1,11 +1,13 @@
-//! What the checks have found: facts, which are only told, and remarks, each of which says what is wrong and what to
-//! do.
+//! The results of the checks. A fact is only information; a remark says what is wrong and what to do, and makes the
+//! command fail.
+
+use std::fmt::Display;
 
 use serde_json::{Value, json};
 
 use crate::output::{printable_json, printable_lines};
 
-/// A line about one thing that was looked at.
+/// One fact or remark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     /// The check, in a word.
@@ -21,25 +23,28 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn fact(&mut self, about: &'static str, text: impl Into<String>) {
+    /// Adds a fact.
+    pub fn fact(&mut self, about: &'static str, text: impl Display) {
         self.facts.push(Line {
             about,
-            text: text.into(),
+            text: text.to_string(),
         });
     }
 
-    pub fn remark(&mut self, about: &'static str, text: impl Into<String>) {
+    /// Adds a remark, unless the same one is there already.
+    pub fn remark(&mut self, about: &'static str, text: impl Display) {
         let line = Line {
             about,
-            text: text.into(),
+            text: text.to_string(),
         };
-        // Two checks may come upon the same thing.
+
+        // Two checks may come upon the same problem.
         if !self.remarks.contains(&line) {
             self.remarks.push(line);
         }
     }
 
-    /// For people.
+    /// Renders the report for a terminal: the facts, the remarks, and the number of remarks.
     pub fn text(&self) -> String {
         let facts = self
             .facts
@@ -49,19 +54,20 @@ impl Findings {
             .remarks
             .iter()
             .map(|line| format!("- {}\n", printable_lines(&line.text)));
-        let end = match self.remarks.len() {
+        let summary = match self.remarks.len() {
             0 => "nothing to do\n".to_owned(),
             1 => "one thing to do\n".to_owned(),
             count => format!("{count} things to do\n"),
         };
+
         facts
             .chain(["\n".to_owned()])
             .chain(remarks)
-            .chain([end])
+            .chain([summary])
             .collect()
     }
 
-    /// For programs.
+    /// Renders the report for `-o json`.
     pub fn json(&self) -> String {
         let lines = |lines: &[Line]| {
             lines
@@ -69,6 +75,7 @@ impl Findings {
                 .map(|line| json!({ "about": line.about, "text": line.text }))
                 .collect::<Vec<Value>>()
         };
+
         printable_json(
             &json!({ "facts": lines(&self.facts), "remarks": lines(&self.remarks) }).to_string(),
         )

@@ -1,4 +1,4 @@
-//! Releases and feature levels of the nodes.
+//! Checks the releases and feature levels of the nodes.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,25 @@ use crate::durations::DAY_S;
 
 const ABOUT: &str = "release";
 /// A feature level that is held for longer was probably forgotten.
-const HELD_FOR_DAYS: u64 = 30;
+const HOLD_DAYS_MAX: u64 = 30;
 
-pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
+/// Reports the releases in use, and an upgrade that has been held back for long.
+pub fn check(status: &GetClusterStatusResponse, findings: &mut Findings) {
     let releases: BTreeSet<&str> = status.nodes.iter().filter_map(release).collect();
     let level = status.level.max(features::FIRST);
     let releases = releases.into_iter().collect::<Vec<_>>().join(" and ");
-    found.fact(
+    findings.fact(
         ABOUT,
         format!(
             "{releases} at feature level {level}, nodes: {}",
             status.nodes.len()
         ),
     );
-    let holds = |node: &&NodeStatus| node.holds_level && node.release_ran_s > HELD_FOR_DAYS * DAY_S;
-    if let Some(node) = status.nodes.iter().find(holds) {
-        found.remark(
+
+    let has_forgotten_hold =
+        |node: &&NodeStatus| node.holds_level && node.release_ran_s > HOLD_DAYS_MAX * DAY_S;
+    if let Some(node) = status.nodes.iter().find(has_forgotten_hold) {
+        findings.remark(
             ABOUT,
             format!(
                 "feature level {} is held back for {} days, and new features wait for it: mainstay cluster upgrade --resume",
@@ -36,6 +39,7 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
     }
 }
 
+/// Returns the release that a node runs, if the cluster knows it.
 fn release(node: &NodeStatus) -> Option<&str> {
     let version = &node.member.as_ref()?.version;
     Some(features::release_of(version)).filter(|release| !release.is_empty())

@@ -1,12 +1,13 @@
 //! `mainstay doctor`: looks at this machine and at the server, if one answers, and says what to do.
 //!
-//! Each check is a file here. It adds facts and remarks to the [`Findings`], and knows nothing of the other checks.
+//! Each check is a module here. It adds facts and remarks to the [`Findings`], and knows nothing of the other checks.
 
 mod backups;
 mod bundle;
 mod certificates;
 mod data_directory;
 mod disk;
+mod error;
 mod findings;
 mod levels;
 mod open_files;
@@ -25,14 +26,14 @@ use clap::{Args, Command};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use crate::FAILED;
 use crate::client::{ClientFlags, Target};
 use crate::global_flags::Global;
-use crate::output::wants_json;
-use crate::output::{print, tell};
-use crate::processes;
+use crate::output::{print, tell, wants_json};
+use crate::processes::{self, Listener};
 use crate::serve::flags::ConfigFlags;
-use crate::{FAILED, Failure};
 use bundle::Evidence;
+use error::DoctorError;
 use findings::Findings;
 use subject::Subject;
 
@@ -52,90 +53,103 @@ pub struct DoctorFlags {
     pub client: ClientFlags,
 }
 
-/// Prints what was found. Fails if there is something to do.
+/// Runs all checks and prints the findings. The exit code is 1 if there is a remark.
 pub fn run(cli: &Command, global: &Global, flags: &DoctorFlags) -> ExitCode {
     let mut runtime = TokioRuntime::new(1);
-    match runtime.block_on(look(cli, global, flags)) {
-        Ok(found) if found.remarks.is_empty() => ExitCode::SUCCESS,
+    match runtime.block_on(diagnose(cli, global, flags)) {
+        Ok(findings) if findings.remarks.is_empty() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(FAILED),
-        Err(sentence) => {
-            tell(format_args!("mainstay: {sentence}"));
+        Err(error) => {
+            tell(format_args!("mainstay: {error}"));
             ExitCode::from(FAILED)
         }
     }
 }
 
-async fn look(cli: &Command, global: &Global, flags: &DoctorFlags) -> Result<Findings, Failure> {
+/// Does all that [`run`] does, except for the exit code.
+async fn diagnose(
+    cli: &Command,
+    global: &Global,
+    flags: &DoctorFlags,
+) -> Result<Findings, DoctorError> {
     let is_json = wants_json(global)?;
-    let [path, log] = [&flags.bundle, &flags.log].map(|path| path.as_ref().map(subject::whole));
-    let mut found = Findings::default();
-    let listeners = processes::listeners();
-    // Before anything else: its files are named from here.
-    let typed = Target::new(&flags.client.connect, None)?;
-    let asked = typed.address().map(|(address, _)| address);
-    let subject = Subject::find(cli, flags, asked.as_deref(), &listeners);
-    let is_named = subject::is_named(&flags.client.connect, &typed);
-    let target = subject.target(&flags.client.connect, typed)?;
 
-    let status = server::check(&target, is_named, &mut found).await;
-    settings::check(&subject, &mut found);
-    match subject.settings() {
-        Some(settings) => ports::check(
-            &ports::of(settings),
-            &listeners,
-            status.is_some(),
-            &mut found,
-        ),
-        None if status.is_none() => ports::check(&ports::usual(), &listeners, false, &mut found),
-        None => {}
-    }
-    open_files::check(subject.process.as_ref(), &mut found);
-    if let Some(data) = &subject.data {
-        data_directory::check(data, &mut found);
-        disk::check(data, &mut found);
-    }
-    subject
-        .settings()
-        .iter()
-        .for_each(|settings| certificates::check(&settings.tls, &mut found));
-    if let Some(settings) = subject.settings() {
-        tokens::check(
-            &settings.callers,
-            status.is_some().then_some(&target),
-            &mut found,
-        )
-        .await;
-    }
+    // Finding the subject may change the working directory to the server's. So everything that takes a relative path
+    // from the operator comes first.
+    let bundle_path = flags.bundle.as_ref().map(subject::absolute);
+    let log_path = flags.log.as_ref().map(subject::absolute);
+    let listeners = processes::listeners();
+    let flag_target = Target::new(&flags.client.connect, None)?;
+
+    let address = flag_target.address().map(|(address, _)| address);
+    let subject = Subject::find(cli, flags, address.as_deref(), &listeners);
+    let is_named = subject::is_named(&flags.client.connect, &flag_target);
+    let target = subject.target(&flags.client.connect, flag_target)?;
+
+    let mut findings = Findings::default();
+    let status = server::check(&target, is_named, &mut findings).await;
+    let answering_server = status.as_ref().map(|_| &target);
+    check_machine(&subject, &listeners, answering_server, &mut findings).await;
 
     print(if is_json {
-        found.json() + "\n"
+        findings.json() + "\n"
     } else {
-        found.text()
+        findings.text()
     });
-    if let Some(path) = &path {
-        let known = Evidence {
-            found: &found,
+
+    if let Some(path) = &bundle_path {
+        let evidence = Evidence {
+            findings: &findings,
             subject: &subject,
             target: &target,
             status: status.as_ref(),
             listeners: &listeners,
-            log: log.as_deref(),
+            log: log_path.as_deref(),
         };
-        let files = bundle::write(path, &known).await?;
+        let files = bundle::write(path, &evidence).await?;
         tell(format_args!(
             "wrote {}; look into it before you pass it on: {}",
             path.display(),
             files.join(", ")
         ));
     }
-    Ok(found)
+
+    Ok(findings)
+}
+
+/// Runs the checks of this machine. `server` is the running server, if one has answered.
+async fn check_machine(
+    subject: &Subject,
+    listeners: &[Listener],
+    server: Option<&Target>,
+    findings: &mut Findings,
+) {
+    settings::check(subject, findings);
+
+    match subject.settings() {
+        Some(settings) => ports::check(&ports::of(settings), listeners, server.is_some(), findings),
+        // The operator may be about to start a first server.
+        None if server.is_none() => ports::check(&ports::usual(), listeners, false, findings),
+        None => {}
+    }
+    open_files::check(subject.process.as_ref(), findings);
+
+    if let Some(data) = &subject.data {
+        data_directory::check(data, findings);
+        disk::check(data, findings);
+    }
+
+    if let Some(settings) = subject.settings() {
+        certificates::check(&settings.tls, findings);
+        tokens::check(&settings.callers, server, findings).await;
+    }
 }
 
 /// What `doctor -o json` prints for a fact and a remark.
 #[cfg(test)]
 pub fn json_example() -> String {
-    let mut found = Findings::default();
-    found.fact("disk", "");
-    found.remark("disk", "");
-    found.json()
+    let mut findings = Findings::default();
+    findings.fact("disk", "");
+    findings.remark("disk", "");
+    findings.json()
 }

@@ -1,4 +1,5 @@
-//! What the system allows a server: open files, which connections and the stores share, CPUs and memory.
+//! Checks the limits that the system sets for a server: open files (which connections and the stores share), CPUs and
+//! memory.
 
 use rustix::process::{Resource, getrlimit};
 
@@ -8,39 +9,41 @@ use crate::processes::Process;
 
 const ABOUT: &str = "open files";
 const RESOURCES: &str = "resources";
-/// Fewer leave little for connections.
-const LEAST: u64 = 8_192;
+/// A lower limit leaves few file descriptors for connections.
+const OPEN_FILES_MIN: u64 = 8_192;
 
-pub fn check(server: Option<&Process>, found: &mut Findings) {
+/// Reports the limits of the server's process or, if none runs here, those of this command.
+pub fn check(server: Option<&Process>, findings: &mut Findings) {
     // A server raises its limit as far as the system lets it.
-    let most = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    judge(server.and_then(Process::files_max).unwrap_or(most), found);
-    let limits = ResourceLimits::of(server.map_or_else(std::process::id, |server| server.id));
-    found.fact(
-        RESOURCES,
-        format!(
-            "{} has {limits}",
-            if server.is_some() {
-                "the server"
-            } else {
-                "this command"
-            }
-        ),
+    let hard_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    judge(
+        server.and_then(Process::files_max).unwrap_or(hard_limit),
+        findings,
     );
+
+    let limits = ResourceLimits::of(server.map_or_else(std::process::id, |server| server.id));
+    let subject = if server.is_some() {
+        "the server"
+    } else {
+        "this command"
+    };
+    findings.fact(RESOURCES, format!("{subject} has {limits}"));
     if let Some(problem) = limits.problem().filter(|_| server.is_some()) {
-        found.remark(RESOURCES, problem);
+        findings.remark(RESOURCES, problem);
     }
 }
 
-fn judge(files: u64, found: &mut Findings) {
-    let told = if files == u64::MAX {
+/// Reports a limit of open files. `u64::MAX` stands for no limit.
+fn judge(files: u64, findings: &mut Findings) {
+    let limit = if files == u64::MAX {
         "any number".to_owned()
     } else {
         files.to_string()
     };
-    found.fact(ABOUT, format!("{told} at a time"));
-    if files < LEAST {
-        found.remark(
+    findings.fact(ABOUT, format!("{limit} at a time"));
+
+    if files < OPEN_FILES_MIN {
+        findings.remark(
             ABOUT,
             format!(
                 "a server here may have {files} files open, connections among them: allow more, with LimitNOFILE=1048576 in its systemd \

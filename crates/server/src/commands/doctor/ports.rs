@@ -1,4 +1,4 @@
-//! Who has the ports that a server needs.
+//! Checks which processes hold the ports that a server needs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,13 +8,13 @@ use crate::serve::settings::Settings;
 
 const ABOUT: &str = "ports";
 
-/// The ports that settings name, and what each is for.
+/// Returns the addresses that a server with these settings listens at, each with its purpose.
 pub fn of(settings: &Settings) -> Vec<(SocketAddr, &'static str)> {
     let http = settings
         .http
         .as_ref()
         .map(|http| (http.listen, "the HTTP API"));
-    let pages = settings
+    let ui = settings
         .ui
         .as_ref()
         .map(|ui| (ui.listen, "the web interface"));
@@ -23,50 +23,60 @@ pub fn of(settings: &Settings) -> Vec<(SocketAddr, &'static str)> {
         .cluster
         .as_ref()
         .map(|cluster| (cluster.peer_listen, "the other nodes"));
-    let all = [Some((settings.listen, "gRPC")), http, pages, ops, peers]
+    let all = [Some((settings.listen, "gRPC")), http, ui, ops, peers]
         .into_iter()
         .flatten();
-    // For 0 the system finds a free one.
+
+    // For port 0 the system chooses a free one.
     all.filter(|(address, _)| address.port() != 0).collect()
 }
 
-/// Those of `mainstay server start-dev`.
+/// Returns the default addresses of `mainstay server start-dev`.
 pub fn usual() -> Vec<(SocketAddr, &'static str)> {
     let local = |port| SocketAddr::new(IpAddr::from([127, 0, 0, 1]), port);
     vec![(local(7233), "gRPC"), (local(8233), "the web interface")]
 }
 
-/// `is_served` says that a server answers: then a port that another user's process has is its own.
+/// Reports who holds each port, with a remark for each that a program other than Mainstay holds.
+///
+/// `is_served` says that a server answers. Then a port whose process cannot be seen, as it belongs to another user, is
+/// taken for that server's.
 pub fn check(
     ports: &[(SocketAddr, &'static str)],
     listeners: &[Listener],
     is_served: bool,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
-    let mut told = Vec::new();
+    let mut states = Vec::new();
+
     for (address, purpose) in ports {
         let port = address.port();
-        let holder = listeners.iter().find(|known| known.is_in_the_way(*address));
-        told.push(match holder.map(|holder| &holder.process) {
+        let holder = listeners
+            .iter()
+            .find(|listener| listener.is_in_the_way(*address));
+
+        let state = match holder.map(|holder| &holder.process) {
             None => format!("{port} is free"),
-            Some(Some(process)) if processes::is_server(process) => format!("{port} mainstay (process {})", process.id),
+            Some(Some(process)) if processes::is_server(process) => {
+                format!("{port} mainstay (process {})", process.id)
+            }
             Some(None) if is_served => format!("{port} in use"),
             Some(other) => {
-                let by = match other {
+                let program = match other {
                     Some(process) => format!("{} (process {})", process.name, process.id),
                     None => "another user's program".into(),
                 };
-                found.remark(
-                    ABOUT,
-                    format!(
-                        "{address}, for {purpose}, is in use by {by}: stop that, or start the server on another port"
-                    ),
+                let remark = format!(
+                    "{address}, for {purpose}, is in use by {program}: stop that, or start the server on another port"
                 );
-                format!("{port} {by}")
+                findings.remark(ABOUT, remark);
+                format!("{port} {program}")
             }
-        });
+        };
+        states.push(state);
     }
-    found.fact(ABOUT, told.join(", "));
+
+    findings.fact(ABOUT, states.join(", "));
 }
 
 #[cfg(test)]

@@ -8,8 +8,10 @@ use super::findings::Findings;
 
 const ABOUT: &str = "quorum";
 
-pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
-    let led: Vec<&GroupStatus> = status
+/// Reports how many nodes may stop, and the groups that one more stopped node would make unavailable.
+pub fn check(status: &GetClusterStatusResponse, findings: &mut Findings) {
+    // Every replica reports its group. Only the leader's report is used.
+    let groups: Vec<&GroupStatus> = status
         .nodes
         .iter()
         .flat_map(|node| &node.groups)
@@ -21,33 +23,36 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
         .filter(|node| node.answers)
         .filter_map(|node| node.member.as_ref().map(|member| member.node_id))
         .collect();
-    let spare = |group: &GroupStatus| {
-        let there = group
+
+    let spare_voters = |group: &GroupStatus| {
+        let available = group
             .voters
             .iter()
             .filter(|voter| answering.contains(voter))
             .count();
-        there.saturating_sub(group.voters.len() / 2 + 1)
+        let majority = group.voters.len() / 2 + 1;
+        available.saturating_sub(majority)
     };
-    let Some(least) = led.iter().map(|group| spare(group)).min() else {
+    let Some(fewest_spare) = groups.iter().map(|group| spare_voters(group)).min() else {
         return;
     };
-    found.fact(
+    findings.fact(
         ABOUT,
-        match least {
+        match fewest_spare {
             0 => "no node may stop".to_owned(),
             1 => "any one node may stop".to_owned(),
-            _ => format!("any {least} nodes may stop"),
+            _ => format!("any {fewest_spare} nodes may stop"),
         },
     );
-    // A single node has nothing to lose but itself, and says so at its start.
-    let at_risk: Vec<String> = led
+
+    // A group with one voter never has a spare one. A single node says so at its start.
+    let at_risk: Vec<String> = groups
         .iter()
-        .filter(|group| group.voters.len() > 1 && spare(group) == 0)
-        .map(|group| name(group.group))
+        .filter(|group| group.voters.len() > 1 && spare_voters(group) == 0)
+        .map(|group| group_name(group.group))
         .collect();
     if !at_risk.is_empty() {
-        found.remark(
+        findings.remark(
             ABOUT,
             format!(
                 "one more node that stops will stop {}: start the nodes that do not answer, or replace them with `mainstay cluster replace`",
@@ -57,7 +62,7 @@ pub fn check(status: &GetClusterStatusResponse, found: &mut Findings) {
     }
 }
 
-fn name(group: u32) -> String {
+fn group_name(group: u32) -> String {
     if group == 0 {
         "the metadata group".into()
     } else {

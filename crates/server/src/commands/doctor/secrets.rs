@@ -1,67 +1,89 @@
-//! Redacts secrets. No input should have any, but anybody may have written to a log file.
+//! Redacts secrets from the support bundle. No input should have any, but other programs may write to a log file too.
 
-/// Stands for what was taken out.
-const GONE: &str = "[removed]";
-/// Parts of names are shorter, those of keys longer.
-const PART_LONGEST: usize = 20;
+/// Replaces each secret.
+const PLACEHOLDER: &str = "[removed]";
+/// Tells metric names from API keys, which both begin with `mainstay_`: a key has a longer part between underscores.
+const NAME_PART_LENGTH_MAX: usize = 20;
 
-/// The text without API keys, tokens, passwords in addresses, and private keys.
+/// Returns the text without API keys, tokens, passwords in URLs, and private keys.
 pub fn without(text: &str) -> String {
-    let mut is_key = false;
-    let lines = text.lines().filter_map(|line| {
-        let begins = line.contains("-----BEGIN") && line.contains("PRIVATE KEY");
-        let was_key = is_key;
-        is_key = (was_key || begins) && !line.contains("-----END");
-        match (begins, was_key) {
-            (true, _) => Some(GONE.to_owned()),
-            (false, true) => None,
-            (false, false) => Some(of_line(line)),
+    let mut redacted = String::new();
+    let mut is_in_key = false;
+
+    for line in text.lines() {
+        // A private key in PEM form spans several lines, and gets one placeholder.
+        let begins_key = line.contains("-----BEGIN") && line.contains("PRIVATE KEY");
+        if begins_key {
+            redacted += PLACEHOLDER;
+            redacted += "\n";
+        } else if !is_in_key {
+            redacted += &redact_line(line);
+            redacted += "\n";
         }
-    });
-    lines.map(|line| line + "\n").collect()
+
+        is_in_key = (is_in_key || begins_key) && !line.contains("-----END");
+    }
+
+    redacted
 }
 
-fn of_line(line: &str) -> String {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "-_.~+/=:@%".contains(c);
-    let (mut clean, mut rest, mut follows_bearer) = (String::new(), line, false);
+/// Redacts each word of a line by itself, and the whole word that follows `Bearer`.
+fn redact_line(line: &str) -> String {
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || "-_.~+/=:@%".contains(c);
+    let mut redacted = String::new();
+    let mut rest = line;
+    let mut follows_bearer = false;
+
     while !rest.is_empty() {
-        let end = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
-        let (word, behind) = rest.split_at(end);
-        clean += &if follows_bearer && !word.is_empty() {
-            GONE.to_owned()
-        } else {
-            of_word(word)
-        };
+        // The word is empty if the line begins with a separator.
+        let word_end = rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
+        let (word, after_word) = rest.split_at(word_end);
         if !word.is_empty() {
+            if follows_bearer {
+                redacted += PLACEHOLDER;
+            } else {
+                redacted += &redact_word(word);
+            }
             follows_bearer = word.eq_ignore_ascii_case("bearer");
         }
-        let next = behind.find(is_part).unwrap_or(behind.len());
-        clean += &behind[..next];
-        rest = &behind[next..];
+
+        let next_word = after_word.find(is_word_char).unwrap_or(after_word.len());
+        redacted += &after_word[..next_word];
+        rest = &after_word[next_word..];
     }
-    clean
+
+    redacted
 }
 
-fn of_word(word: &str) -> String {
-    if let Some(at) = word.find("mainstay_")
-        && word[at..].split('_').any(|part| part.len() > PART_LONGEST)
+/// Redacts an API key, a JWT, or the credentials of a URL.
+fn redact_word(word: &str) -> String {
+    if let Some(start) = word.find("mainstay_")
+        && word[start..]
+            .split('_')
+            .any(|part| part.len() > NAME_PART_LENGTH_MAX)
     {
-        return word[..at].to_owned() + GONE;
+        return word[..start].to_owned() + PLACEHOLDER;
     }
-    if let Some(at) = word.find("eyJ").filter(|at| word[*at..].contains('.')) {
-        return word[..at].to_owned() + GONE;
+
+    // A JWT begins with `{"` in Base64, and has dots between its parts.
+    if let Some(start) = word.find("eyJ")
+        && word[start..].contains('.')
+    {
+        return word[..start].to_owned() + PLACEHOLDER;
     }
-    let user = word
-        .split_once("://")
-        .and_then(|(scheme, rest)| Some((scheme, rest.split('/').next()?.rsplit_once('@')?.0)));
-    match user {
-        Some((scheme, user)) => word.replacen(
+
+    if let Some((scheme, rest)) = word.split_once("://")
+        && let Some(authority) = rest.split('/').next()
+        && let Some((user, _)) = authority.rsplit_once('@')
+    {
+        return word.replacen(
             &format!("{scheme}://{user}@"),
-            &format!("{scheme}://{GONE}@"),
+            &format!("{scheme}://{PLACEHOLDER}@"),
             1,
-        ),
-        None => word.to_owned(),
+        );
     }
+
+    word.to_owned()
 }
 
 #[cfg(test)]

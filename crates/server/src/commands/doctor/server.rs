@@ -1,4 +1,4 @@
-//! Whether a server answers, and what it says of itself and its cluster.
+//! Checks whether a server answers, and what it reports about itself and its cluster.
 
 use mainstay_api::admin::{CheckClusterRequest, GetClusterStatusRequest, GetClusterStatusResponse};
 use mainstay_base::Timestamp;
@@ -11,25 +11,27 @@ use crate::client::Target;
 use crate::commands::cluster::check::remarks;
 
 const ABOUT: &str = "server";
-/// Tokens and certificates have times in them, which both sides must see alike.
-const CLOCKS_APART_MS: i64 = 500;
+/// Tokens and certificates have times in them, so client and server must agree on the time.
+const CLOCK_SKEW_MAX_MS: i64 = 500;
 
-/// Asks the server. That none answers is a remark only if somebody said where it is.
+/// Runs the checks that need a server, and returns its status if it gave one.
+///
+/// That no server listens is a remark only if the operator has said where one should be (`is_named`).
 pub async fn check(
     target: &Target,
     is_named: bool,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) -> Option<GetClusterStatusResponse> {
     let mut admin = match target.admin().await {
         Ok(admin) => admin,
         Err(reason) => {
             if is_named || !target.is_silent().await {
-                found.remark(ABOUT, reason);
+                findings.remark(ABOUT, reason);
             } else {
                 let place = target
                     .address()
                     .map_or("here".to_owned(), |(address, _)| format!("at {address}"));
-                found.fact(
+                findings.fact(
                     ABOUT,
                     format!("none runs {place}, so only this machine was looked at"),
                 );
@@ -37,60 +39,73 @@ pub async fn check(
             return None;
         }
     };
+
     let before = TokioRuntime::wall_clock();
     let status = match admin.get_cluster_status(GetClusterStatusRequest {}).await {
         Ok(status) => status.into_inner(),
         Err(refusal) => {
-            found.remark(ABOUT, target.explain(&refusal));
+            findings.remark(ABOUT, target.explain(&refusal));
             return None;
         }
     };
-    clock(&status, (before, TokioRuntime::wall_clock()), target, found);
+    clock(
+        &status,
+        (before, TokioRuntime::wall_clock()),
+        target,
+        findings,
+    );
+
     match admin.check_cluster(CheckClusterRequest {}).await {
-        Ok(checked) => checked
-            .into_inner()
-            .problems
-            .into_iter()
-            .for_each(|problem| found.remark("cluster", problem)),
-        Err(refusal) => found.remark(ABOUT, target.explain(&refusal)),
+        Ok(response) => {
+            for problem in response.into_inner().problems {
+                findings.remark("cluster", problem);
+            }
+        }
+        Err(refusal) => findings.remark(ABOUT, target.explain(&refusal)),
     }
-    status
-        .nodes
-        .iter()
-        .cloned()
-        .flat_map(remarks)
-        .for_each(|remark| found.remark("cluster", remark));
-    levels::check(&status, found);
-    quorum::check(&status, found);
-    backups::check(&status, TokioRuntime::wall_clock(), found);
+    for remark in status.nodes.iter().cloned().flat_map(remarks) {
+        findings.remark("cluster", remark);
+    }
+
+    levels::check(&status, findings);
+    quorum::check(&status, findings);
+    backups::check(&status, TokioRuntime::wall_clock(), findings);
+
     Some(status)
 }
 
-/// Compares this machine's clock with that of the node that answered between two moments.
+/// Compares this machine's clock with that of the node which gave `status` between `before` and `after`.
 fn clock(
     status: &GetClusterStatusResponse,
     (before, after): (Timestamp, Timestamp),
     target: &Target,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) {
     let is_asked = |id: Option<u64>| id == Some(status.asked_node) || status.nodes.len() == 1;
-    let asked = status
+    let asked_node = status
         .nodes
         .iter()
         .find(|node| is_asked(node.member.as_ref().map(|member| member.node_id)));
-    let Some(there) = asked.map(|node| node.clock_ns).filter(|clock| *clock != 0) else {
+    let Some(server_ns) = asked_node
+        .map(|node| node.clock_ns)
+        .filter(|clock| *clock != 0)
+    else {
         return;
     };
-    let ahead_ms = (there - there.min(after.as_nanos()).max(before.as_nanos())) / 1_000_000;
-    if ahead_ms.abs() > CLOCKS_APART_MS {
+
+    // The server read its clock at some time during the call, so only its distance from that interval counts.
+    let nearest_ns = server_ns.min(after.as_nanos()).max(before.as_nanos());
+    let ahead_ms = (server_ns - nearest_ns) / 1_000_000;
+
+    if ahead_ms.abs() > CLOCK_SKEW_MAX_MS {
         let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
         let by = ahead_ms.abs();
-        found.remark(
+        findings.remark(
             "clock",
             format!("this machine's clock is {by} ms {side} that of {target}: set it, and let NTP or chrony keep it"),
         );
     } else {
-        found.fact("clock", format!("as that of {target}"));
+        findings.fact("clock", format!("as that of {target}"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Whether a server starts with its settings.
+//! Checks whether a server would start with its settings.
 
 use super::findings::Findings;
 use super::subject::Subject;
@@ -7,39 +7,47 @@ use crate::serve::settings::Settings;
 
 const ABOUT: &str = "settings";
 
-pub fn check(subject: &Subject, found: &mut Findings) {
-    let looked = match &subject.start {
+/// Reports errors and warnings in the server's settings, if those are known.
+pub fn check(subject: &Subject, findings: &mut Findings) {
+    let inspection = match &subject.start {
         None => return,
-        Some(Err(wrong)) => return found.remark(ABOUT, wrong.as_str()),
-        Some(Ok(looked)) => looked,
+        Some(Err(error)) => return findings.remark(ABOUT, error),
+        Some(Ok(inspection)) => inspection,
     };
-    match &looked.settings {
-        Ok(settings) => check_more(settings, found),
-        Err(wrong) => found.remark(
+
+    match &inspection.settings {
+        Ok(settings) => check_valid_settings(settings, findings),
+        Err(error) => findings.remark(
             ABOUT,
-            format!("a server does not start with these settings: {wrong}"),
+            format!("a server does not start with these settings: {error}"),
         ),
     }
-    for warning in &looked.warnings {
-        found.remark(ABOUT, warning.as_str());
+    for warning in &inspection.warnings {
+        findings.remark(ABOUT, warning.as_str());
     }
-    let given = looked
+
+    let changed_count = inspection
         .lines
         .lines()
         .filter(|line| !line.ends_with("# default"))
         .count();
-    let place = looked
+    let place = inspection
         .file
         .as_ref()
         .map_or("no file".to_owned(), |file| file.display().to_string());
-    found.fact(ABOUT, format!("{place}; {given} are not at their defaults"));
+    findings.fact(
+        ABOUT,
+        format!("{place}; {changed_count} are not at their defaults"),
+    );
 }
 
-fn check_more(settings: &Settings, found: &mut Findings) {
+/// Reports the warnings of settings that were accepted, and checks their file of dynamic configuration.
+fn check_valid_settings(settings: &Settings, findings: &mut Findings) {
     for warning in &settings.warnings {
-        found.remark(ABOUT, warning.as_str());
+        findings.remark(ABOUT, warning.as_str());
     }
-    // A pipe is the server's to read.
+
+    // A pipe can be read only once, and that is left to the server.
     let Some(path) = settings
         .dynamic_file
         .as_ref()
@@ -47,18 +55,19 @@ fn check_more(settings: &Settings, found: &mut Findings) {
     else {
         return;
     };
+
     match DynamicFile::read(path) {
         Ok(file) => {
             for line in file.report(&settings.dynamic_values).not_obeyed {
-                found.remark(
+                findings.remark(
                     ABOUT,
                     format!("not obeyed, or only in part: {}, {line}", path.display()),
                 );
             }
         }
-        Err(wrong) => found.remark(
+        Err(error) => findings.remark(
             ABOUT,
-            format!("a server does not start with these settings: {wrong}"),
+            format!("a server does not start with these settings: {error}"),
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! Which JWTs a server accepts, and whether its access rules name namespaces that exist.
+//! Checks which JWTs a server accepts, and whether its access rules name namespaces that exist.
 
 use super::findings::Findings;
 use crate::client::Target;
@@ -8,24 +8,27 @@ use crate::serve::auth::AuthFlags;
 const TOKENS: &str = "tokens";
 const RULES: &str = "access rules";
 
-/// `server` is the running server, if it answers.
-pub async fn check(flags: &AuthFlags, server: Option<&Target>, found: &mut Findings) {
+/// Checks the flags for authentication. `server` is the running server, if it answers; it is asked for its namespaces.
+pub async fn check(flags: &AuthFlags, server: Option<&Target>, findings: &mut Findings) {
     match flags.check() {
-        Ok(warnings) => warnings
-            .into_iter()
-            .for_each(|warning| found.remark(TOKENS, warning)),
-        Err(wrong) => return found.remark(RULES, wrong),
+        Ok(warnings) => {
+            for warning in warnings {
+                findings.remark(TOKENS, warning);
+            }
+        }
+        Err(error) => return findings.remark(RULES, error),
     }
     let Ok((rules, jwt)) = flags.rules() else {
         return;
     };
+
     if !jwt.key_sources.is_empty() {
         let issuers = if jwt.issuers.is_empty() {
             "any issuer".to_owned()
         } else {
             jwt.issuers.join(" or ")
         };
-        found.fact(
+        findings.fact(
             TOKENS,
             format!(
                 "from {issuers}, for {}",
@@ -33,6 +36,7 @@ pub async fn check(flags: &AuthFlags, server: Option<&Target>, found: &mut Findi
             ),
         );
     }
+
     let grants: Vec<_> = rules.literal_grants().collect();
     let Some(server) = server.filter(|_| !grants.is_empty()) else {
         return;
@@ -42,7 +46,7 @@ pub async fn check(flags: &AuthFlags, server: Option<&Target>, found: &mut Findi
     };
     for (line, grant) in grants {
         if let Some(warning) = scopes::warning(&grant, &namespaces) {
-            found.remark(RULES, format!("the access rule in line {line}: {warning}"));
+            findings.remark(RULES, format!("the access rule in line {line}: {warning}"));
         }
     }
 }

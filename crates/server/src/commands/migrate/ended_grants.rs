@@ -20,11 +20,12 @@ struct KeyAndGrant {
 pub(super) struct EndedGrants(Option<BTreeSet<KeyAndGrant>>);
 
 impl EndedGrants {
+    /// Asks a cluster for its ended grants.
     pub(super) async fn of(target: &Target) -> Self {
         Self(list(target).await)
     }
 
-    /// Names those that are not among the earlier ones.
+    /// Prints the grants that have ended since `earlier` was read.
     pub(super) fn tell_since(&self, earlier: &Self) {
         let (Some(now), Some(earlier)) = (&self.0, &earlier.0) else {
             return;

@@ -8,6 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use crate::client::{ClientFlags, ConnectFlags, FlagValue};
 use crate::durations;
 
+/// The environment variable with the source's API key.
 pub(super) const KEY_VARIABLE: &str = "TEMPORAL_FROM_API_KEY";
 
 /// Flags of `migrate`.
@@ -87,28 +88,29 @@ pub struct SourceFlags {
 }
 
 impl MigrateFlags {
+    /// Returns the `--from…` flags in the form of the usual connection flags.
     pub(super) fn of_source(&self) -> ConnectFlags {
-        let it = &self.source;
+        let source = &self.source;
         ConnectFlags {
-            address: it.from.as_deref().map(FlagValue::of),
+            address: source.from.as_deref().map(FlagValue::of),
             data_dir: None,
-            api_key: it
+            api_key: source
                 .from_api_key
                 .clone()
                 .or_else(|| std::env::var(KEY_VARIABLE).ok()),
-            tls: it.from_tls,
-            tls_ca_path: it.from_tls_ca_path.clone(),
-            tls_cert_path: it.from_tls_cert_path.clone(),
-            tls_key_path: it.from_tls_key_path.clone(),
-            tls_server_name: it.from_tls_server_name.clone(),
-            tls_disable_host_verification: it.from_tls_disable_host_verification,
-            profile: it.from_profile.clone(),
+            tls: source.from_tls,
+            tls_ca_path: source.from_tls_ca_path.clone(),
+            tls_cert_path: source.from_tls_cert_path.clone(),
+            tls_key_path: source.from_tls_key_path.clone(),
+            tls_server_name: source.from_tls_server_name.clone(),
+            tls_disable_host_verification: source.from_tls_disable_host_verification,
+            profile: source.from_profile.clone(),
             config_file: self
                 .client
                 .connect
                 .config_file
                 .clone()
-                .filter(|_| it.from_profile.is_some()),
+                .filter(|_| source.from_profile.is_some()),
         }
     }
 }

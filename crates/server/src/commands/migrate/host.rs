@@ -16,88 +16,73 @@ use prost::bytes::Bytes;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status};
 
-use super::flags::{KEY_VARIABLE, MigrateFlags};
-use crate::Failure;
+use super::error::{MigrateError, StepError};
+use super::flags::MigrateFlags;
 use crate::client::Target;
-use crate::output::{self, printable};
+use crate::output;
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
+/// The [`Host`] of a real migration: gRPC connections to both clusters, the system's clocks, and the terminal.
 pub(super) struct Connections {
     pub(super) source: Target,
     pub(super) target: Target,
-    /// To the source and to the target.
-    channels: [Connection; 2],
+    source_channel: Connection,
+    target_channel: Connection,
     began: Instant,
     progress: Mutex<output::Progress>,
 }
 
-/// Advice about a connection names the target's flags.
-fn of_source(problem: impl Into<Failure>) -> Failure {
-    let renamed = [
-        ("--tls", "--from-tls"),
-        ("--api-key", "--from-api-key"),
-        ("--address", "--from"),
-        ("TEMPORAL_API_KEY", KEY_VARIABLE),
-    ];
-    let text = renamed.iter().fold(problem.into(), |text, (own, source)| {
-        text.replace(own, source)
-    });
-    format!(
-        "the source: {}",
-        text.split("; on the server's own machine")
-            .next()
-            .unwrap_or_default()
-    )
-}
-
 impl Connections {
-    pub(super) async fn open(flags: &MigrateFlags) -> Result<Self, Failure> {
-        let (source, target) = (
-            Target::second(&flags.of_source()).map_err(of_source)?,
-            Target::new(&flags.client.connect, None)?,
-        );
-        let to_source = source.connect(None).await.map_err(of_source)?;
-        let to_target = target
+    /// Connects to both clusters, after the flags for both were checked.
+    pub(super) async fn open(flags: &MigrateFlags) -> Result<Self, MigrateError> {
+        let source = Target::second(&flags.of_source()).map_err(MigrateError::SourceConnection)?;
+        let target = Target::new(&flags.client.connect, None).map_err(MigrateError::TargetFlags)?;
+
+        let source_channel = source
             .connect(None)
             .await
-            .map_err(|problem| format!("the target: {}", Failure::from(problem)))?;
+            .map_err(MigrateError::SourceConnection)?;
+        let target_channel = target
+            .connect(None)
+            .await
+            .map_err(MigrateError::TargetConnection)?;
+
         Ok(Self {
             source,
             target,
-            channels: [to_source, to_target],
+            source_channel,
+            target_channel,
             began: Instant::now(),
             progress: Mutex::new(output::Progress::new()),
         })
     }
 
-    pub(super) fn explain(&self, error: &Error) -> Failure {
-        let text = match error {
+    /// Explains a migration's error with what is known of the connection on which a call has failed.
+    pub(super) fn step_error(&self, error: Error) -> StepError {
+        let (side, method, status) = match error {
             Error::Call {
-                side: Side::Source,
+                side,
                 method,
                 status,
-            } if status.code() == Code::Unimplemented => {
-                format!(
-                    "the source: {method}: {}; Temporal 1.29 and later are supported",
-                    status.message()
-                )
-            }
-            Error::Call {
-                side: Side::Source,
-                method,
-                status,
-            } => of_source(format!("{method}: {}", self.source.explain(status))),
-            Error::Call {
-                side: Side::Target,
-                method,
-                status,
-            } => {
-                format!("the target: {method}: {}", self.target.explain(status))
-            }
-            Error::Refused(text) => text.clone(),
+            } => (side, method, status),
+            Error::Refused(reason) => return StepError::Refused { reason },
         };
-        printable(&text).into_owned()
+
+        match side {
+            Side::Source if status.code() == Code::Unimplemented => StepError::SourceTooOld {
+                method,
+                reason: status.message().to_owned(),
+            },
+            Side::Source => StepError::SourceCall {
+                method,
+                source: Box::new(self.source.call_error(&status)),
+            },
+            Side::Target => StepError::TargetCall {
+                method,
+                source: Box::new(self.target.call_error(&status)),
+            },
+        }
     }
 }
 
@@ -108,9 +93,13 @@ impl Host for Connections {
         path: String,
         request: Request<Frame>,
     ) -> BoxFuture<'_, Result<Bytes, Status>> {
-        let mut grpc = Grpc::new(self.channels[usize::from(side == Side::Target)].clone())
-            .max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let channel = match side {
+            Side::Source => &self.source_channel,
+            Side::Target => &self.target_channel,
+        };
+        let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let broken = |text: &str| Status::unavailable(format!("the connection broke: {text}"));
+
         Box::pin(async move {
             grpc.ready()
                 .await
@@ -118,8 +107,10 @@ impl Host for Connections {
             let path = path
                 .parse()
                 .map_err(|_| Status::internal(format!("{path} is not a path")))?;
+
             match grpc.unary(request, path, BytesCodec).await {
                 Ok(response) => Ok(response.into_inner()),
+                // A status with a source was made by the transport, not by the server.
                 Err(status) if status.source().is_some() => Err(broken(status.message())),
                 Err(status) => Err(status),
             }
@@ -152,7 +143,7 @@ impl Host for Connections {
             time_left,
         }: Progress<'_>,
     ) {
-        let left = super::shown(time_left.as_secs_f64());
+        let left = super::format_duration(time_left.as_secs_f64());
         lock(&self.progress)
             .tell(|| format!("{namespace}: {done} of {total} {subject}, about {left} left"));
     }

@@ -1,6 +1,7 @@
 //! `migrate`: takes each step of `mainstay_migration` for all namespaces before the next.
 
 mod ended_grants;
+mod error;
 mod flags;
 mod host;
 
@@ -14,197 +15,251 @@ use mainstay_runtime_tokio::TokioRuntime;
 
 use crate::global_flags::Global;
 use crate::output::{printable, say, tell, to_json, wants_json};
-use crate::{Failure, times};
+use crate::times;
 use ended_grants::EndedGrants;
+pub use error::MigrateError;
+use error::StepError;
 pub use flags::MigrateFlags;
 use host::Connections;
 
-const WATCH_EVERY: Duration = Duration::from_secs(5);
+/// How often the source is asked for its pollers after the cutover.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
-pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), Failure> {
+/// Takes the steps that the flags choose, and prints a report for each namespace, also if a step has failed.
+pub fn run(global: &Global, flags: &MigrateFlags) -> Result<(), MigrateError> {
     let is_json = wants_json(global)?;
-    TokioRuntime::new(1).block_on(async {
-        let host = Arc::new(Connections::open(flags).await?);
-        let mut all = load(&host, flags).await.map_err(|error| host.explain(&error))?;
-        let ended = take_steps(&host, flags, &mut all).await.map_err(|error| host.explain(&error));
-        let reports: Vec<Report> = all.iter().map(Migration::report).collect();
-        if is_json {
-            say(to_json(&serde_json::json!({ "namespaces": reports, "error": ended.as_ref().err() })));
-        } else {
-            reports.iter().for_each(show);
-        }
-        let is_fenced = all.iter().any(|it| it.phase() == Phase::Fenced);
-        let state = if is_fenced {
-            ". The source is fenced and the target is held: repeat the command, or go back with --abort"
-        } else {
-            ""
-        };
-        match ended {
-            Err(problem) => Err(format!("{problem}{state}")),
-            Ok(()) if !all.iter().any(Migration::is_blocked) => Ok(()),
-            Ok(()) if flags.finish => Err("not all that happened at the source has reached the target".into()),
-            Ok(()) if is_fenced => Err(format!("the migration is blocked{state}")),
-            Ok(()) => Err("the migration is blocked. The source is unchanged".into()),
-        }
-    })
+    TokioRuntime::new(1).block_on(migrate(flags, is_json))
 }
 
-async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migration>, Error> {
+async fn migrate(flags: &MigrateFlags, is_json: bool) -> Result<(), MigrateError> {
+    let host = Arc::new(Connections::open(flags).await?);
+    let mut migrations = load(&host, flags).await?;
+    let outcome = take_steps(&host, flags, &mut migrations).await;
+
+    let reports: Vec<Report> = migrations.iter().map(Migration::report).collect();
+    if is_json {
+        let error = outcome.as_ref().err().map(StepError::printable);
+        say(to_json(
+            &serde_json::json!({ "namespaces": reports, "error": error }),
+        ));
+    } else {
+        for report in &reports {
+            print_report(report);
+        }
+    }
+
+    let is_fenced = migrations
+        .iter()
+        .any(|migration| migration.phase() == Phase::Fenced);
+    match outcome {
+        Err(error) if is_fenced => Err(MigrateError::StepWhileFenced(error)),
+        Err(error) => Err(MigrateError::Step(error)),
+        Ok(()) if !migrations.iter().any(Migration::is_blocked) => Ok(()),
+        Ok(()) if flags.finish => Err(MigrateError::Undelivered),
+        Ok(()) if is_fenced => Err(MigrateError::BlockedWhileFenced),
+        Ok(()) => Err(MigrateError::Blocked),
+    }
+}
+
+/// Loads the migration of each namespace, with the progress of earlier commands, and applies `--skip`.
+async fn load(host: &Arc<Connections>, flags: &MigrateFlags) -> Result<Vec<Migration>, StepError> {
+    let explain = |error| host.step_error(error);
     let closed_since = flags
         .closed_since
         .as_ref()
         .map(|text| times::parse(text, host.now()))
-        .transpose();
-    let closed_since =
-        closed_since.map_err(|problem| Error::Refused(format!("--closed-since: {problem}")))?;
-    let mut all = Vec::new();
+        .transpose()
+        .map_err(StepError::InvalidClosedSince)?;
+
+    let mut migrations = Vec::new();
     for name in BTreeSet::from_iter(&flags.namespace) {
-        let (source, target, namespaces) = (name.clone(), name.clone(), flags.namespace.clone());
         let options = Options {
-            source,
-            target,
-            namespaces,
+            source: name.clone(),
+            target: name.clone(),
+            namespaces: flags.namespace.clone(),
             closed_since,
             rate: flags.source.from_rate,
             is_dry_run: flags.dry_run,
         };
-        all.push(Migration::load(host.clone(), options).await?);
+        migrations.push(
+            Migration::load(host.clone(), options)
+                .await
+                .map_err(explain)?,
+        );
     }
+
     for id in &flags.skip {
         let mut is_known = false;
-        for one in &mut all {
-            is_known |= one.skip(id).await?;
+        for migration in &mut migrations {
+            is_known |= migration.skip(id).await.map_err(explain)?;
         }
         if !is_known {
-            return Err(Error::Refused(format!(
-                "--skip must name a workflow of the source, got {id:?}"
-            )));
+            return Err(StepError::UnknownSkip { id: id.clone() });
         }
     }
-    Ok(all)
+
+    Ok(migrations)
 }
 
+/// Aborts, finishes, prepares, or makes the cutover. A blocker ends it early without an error: the reports name it.
 async fn take_steps(
     host: &Connections,
     flags: &MigrateFlags,
-    all: &mut [Migration],
-) -> Result<(), Error> {
-    if flags.abort || flags.finish {
-        all.iter().try_for_each(|one| {
-            if flags.abort {
-                one.check_abort(flags.accept_repeats)
-            } else {
-                one.check_finish()
-            }
-        })?;
-        for one in all {
-            if flags.abort {
-                let before = EndedGrants::of(&host.target).await;
-                one.abort(flags.accept_repeats).await?;
-                EndedGrants::of(&host.target).await.tell_since(&before);
-            } else {
-                one.finish().await?;
-            }
-        }
-        return Ok(());
+    migrations: &mut [Migration],
+) -> Result<(), StepError> {
+    let explain = |error| host.step_error(error);
+    if flags.abort {
+        return abort(host, migrations, flags.accept_repeats)
+            .await
+            .map_err(explain);
     }
+    if flags.finish {
+        return finish(migrations).await.map_err(explain);
+    }
+
+    // A repeated cutover leaves out the namespaces that are open already, and does not copy ahead from a fenced source.
     let is_cutover = !flags.dry_run && !flags.prepare;
-    let mut held: Vec<_> = all
+    let mut pending: Vec<_> = migrations
         .iter_mut()
-        .filter(|one| !is_cutover || one.phase() != Phase::Open)
+        .filter(|migration| !is_cutover || migration.phase() != Phase::Open)
         .collect();
-    for one in &mut held {
-        one.begin().await?;
+    for migration in &mut pending {
+        migration.begin().await.map_err(explain)?;
     }
-    for one in held
-        .iter()
-        .filter(|one| !is_cutover || one.phase() != Phase::Fenced)
-    {
-        one.prepare().await?;
+    for migration in &pending {
+        if !is_cutover || migration.phase() != Phase::Fenced {
+            migration.prepare().await.map_err(explain)?;
+        }
     }
-    if !is_cutover || held.iter().any(|one| one.is_blocked()) {
+    if !is_cutover || pending.iter().any(|migration| migration.is_blocked()) {
         return Ok(());
     }
-    if !flags.yes && !held.is_empty() {
-        confirm(host, &held)?;
+
+    if !flags.yes && !pending.is_empty() {
+        confirm(host, &pending)?;
     }
-    for one in &held {
-        one.copy_rest().await?;
+
+    // The namespaces may call each other, so none is opened unless all are copied.
+    for migration in &pending {
+        migration.copy_rest().await.map_err(explain)?;
     }
-    if held.iter().any(|one| one.is_blocked()) {
+    if pending.iter().any(|migration| migration.is_blocked()) {
         return Ok(());
     }
-    for one in &held {
-        one.open().await?;
+    for migration in &pending {
+        migration.open().await.map_err(explain)?;
     }
     tell(format_args!(
         "The target is open. Start workers and clients with the address of {}.",
         host.target
     ));
-    watch(host, all, Duration::from_secs(flags.watch)).await
+
+    watch(host, migrations, Duration::from_secs(flags.watch))
+        .await
+        .map_err(explain)
 }
 
-/// It reads a pipe too, so that a script can stop its workers as late as a person would.
-fn confirm(host: &Connections, held: &[&mut Migration]) -> Result<(), Error> {
-    held.iter()
-        .flat_map(|one| lines("warning", &one.report().warnings))
-        .for_each(tell);
-    if let Some(seconds) = held
+/// Aborts all migrations, after checking that each may be aborted.
+async fn abort(
+    host: &Connections,
+    migrations: &mut [Migration],
+    accept_repeats: bool,
+) -> Result<(), Error> {
+    for migration in migrations.iter() {
+        migration.check_abort(accept_repeats)?;
+    }
+
+    for migration in migrations {
+        let before = EndedGrants::of(&host.target).await;
+        migration.abort(accept_repeats).await?;
+        EndedGrants::of(&host.target).await.tell_since(&before);
+    }
+    Ok(())
+}
+
+/// Finishes all migrations, after checking that each may be finished.
+async fn finish(migrations: &mut [Migration]) -> Result<(), Error> {
+    for migration in migrations.iter() {
+        migration.check_finish()?;
+    }
+
+    for migration in migrations {
+        migration.finish().await?;
+    }
+    Ok(())
+}
+
+/// Shows the warnings and the expected pause, and waits until the operator has stopped the source's workers.
+///
+/// The answer may come from a pipe too, so that a script can stop its workers as late as a person would.
+fn confirm(host: &Connections, pending: &[&mut Migration]) -> Result<(), StepError> {
+    for migration in pending {
+        for line in finding_lines("warning", &migration.report().warnings) {
+            tell(line);
+        }
+    }
+
+    let pause_seconds: Option<f64> = pending
         .iter()
-        .map(|one| one.report().estimated_pause_seconds)
-        .sum()
-    {
+        .map(|migration| migration.report().estimated_pause_seconds)
+        .sum();
+    if let Some(seconds) = pause_seconds {
         tell(format_args!(
             "Nothing blocks the cutover. It will take about {}.",
-            shown(seconds)
+            format_duration(seconds)
         ));
     }
     tell(format_args!(
         "Stop all workers and clients that use {}. Then type yes:",
         host.source
     ));
+
     let mut answer = String::new();
     match std::io::stdin().read_line(&mut answer) {
         Ok(_) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
-        _ => Err(Error::Refused(format!(
-            "expected yes, got {:?}; --yes does not ask",
-            answer.trim()
-        ))),
+        _ => Err(StepError::NotConfirmed {
+            answer: answer.trim().to_owned(),
+        }),
     }
 }
 
-/// A poll that began before the cutover shows only when it is repeated.
-async fn watch(host: &Connections, all: &[Migration], duration: Duration) -> Result<(), Error> {
-    let (deadline, mut named) = (host.uptime().saturating_add(duration), BTreeSet::new());
+/// Warns once of each worker that still polls the source. That takes time: a poll that began before the cutover shows
+/// only when it is repeated.
+async fn watch(
+    host: &Connections,
+    migrations: &[Migration],
+    duration: Duration,
+) -> Result<(), Error> {
+    let deadline = host.uptime().saturating_add(duration);
     if duration.is_zero() {
         return Ok(());
     }
     tell(format_args!(
         "Looking for forgotten workers for {}.",
-        shown(duration.as_secs_f64())
+        format_duration(duration.as_secs_f64())
     ));
+
+    let mut reported = BTreeSet::new();
     while let Some(left) = deadline.checked_sub(host.uptime()) {
-        host.sleep(left.min(WATCH_EVERY)).await;
-        for one in all {
-            one.name_pollers().await?;
-            let pollers = one
-                .report()
-                .warnings
-                .listed
-                .into_iter()
-                .filter(|it| it.kind == "worker" && named.insert(it.id.clone()));
-            pollers.for_each(|it| {
-                tell(format_args!(
-                    "warning: worker {:?} still polls the source",
-                    it.id
-                ))
-            });
+        host.sleep(left.min(WATCH_INTERVAL)).await;
+
+        for migration in migrations {
+            migration.name_pollers().await?;
+            for warning in migration.report().warnings.listed {
+                if warning.kind == "worker" && reported.insert(warning.id.clone()) {
+                    tell(format_args!(
+                        "warning: worker {:?} still polls the source",
+                        warning.id
+                    ));
+                }
+            }
         }
     }
     Ok(())
 }
 
-fn shown(seconds: f64) -> String {
+/// Rounds up to seconds or, from two minutes on, to minutes.
+fn format_duration(seconds: f64) -> String {
     if seconds < 120.0 {
         format!("{} s", seconds.ceil())
     } else {
@@ -212,29 +267,37 @@ fn shown(seconds: f64) -> String {
     }
 }
 
-fn lines(label: &str, findings: &Findings) -> Vec<String> {
-    let line = |Finding {
-                    kind,
-                    id,
-                    problem,
-                    remedy,
-                }: &Finding| {
-        format!(
+/// Formats warnings or blockers, each with its remedy.
+fn finding_lines(label: &str, findings: &Findings) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Finding {
+        kind,
+        id,
+        problem,
+        remedy,
+    } in &findings.listed
+    {
+        lines.push(format!(
             "  {label}: {kind} {id:?}: {}\n    remedy: {}",
             printable(problem),
             printable(remedy)
-        )
-    };
-    let more = (findings.omitted > 0).then(|| format!("  and {} more {label}s", findings.omitted));
-    findings.listed.iter().map(line).chain(more).collect()
+        ));
+    }
+
+    if findings.omitted > 0 {
+        lines.push(format!("  and {} more {label}s", findings.omitted));
+    }
+    lines
 }
 
-fn show(report: &Report) {
+/// Prints a namespace's phase, the counts that are not zero, its pause, and its findings.
+fn print_report(report: &Report) {
     say(format_args!(
         "namespace {}, phase: {}",
         printable(&report.namespace),
         report.phase
     ));
+
     let counts = [
         ("open runs", report.open_runs),
         ("closed runs", report.closed_runs),
@@ -244,22 +307,25 @@ fn show(report: &Report) {
         ("terminated runs", report.terminated_runs),
         ("delivered requests", report.delivered_requests),
     ];
-    let counts = counts
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(label, count)| (label, count.to_string()));
+    for (label, count) in counts {
+        if count > 0 {
+            say(format_args!("  {label}: {count}"));
+        }
+    }
+
     let times = [
         ("estimated pause", report.estimated_pause_seconds),
         ("pause", report.pause_seconds),
     ];
-    let times = times
-        .into_iter()
-        .filter_map(|(label, seconds)| Some((label, shown(seconds?))));
-    counts
-        .chain(times)
-        .for_each(|(label, value)| say(format_args!("  {label}: {value}")));
-    lines("warning", &report.warnings)
-        .into_iter()
-        .chain(lines("blocker", &report.blockers))
-        .for_each(say);
+    for (label, seconds) in times {
+        if let Some(seconds) = seconds {
+            say(format_args!("  {label}: {}", format_duration(seconds)));
+        }
+    }
+
+    let warnings = finding_lines("warning", &report.warnings);
+    let blockers = finding_lines("blocker", &report.blockers);
+    for line in warnings.into_iter().chain(blockers) {
+        say(line);
+    }
 }

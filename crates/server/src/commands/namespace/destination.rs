@@ -21,10 +21,11 @@ use tonic::{Code, Status};
 
 use crate::client::Admin;
 
+/// The identity and the reason that imported histories record.
 const IDENTITY: &str = "mainstay namespace import";
 const REASON: &str = "goes on from a backup";
 
-/// A namespace as it is, if it is there.
+/// A namespace of a running cluster. It may not exist yet.
 pub struct Destination {
     pub connection: Connection,
     pub name: String,
@@ -35,6 +36,7 @@ impl Destination {
         WorkflowServiceClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX)
     }
 
+    /// Whether the cluster has the namespace.
     pub async fn exists(&self) -> Result<bool, Status> {
         let request = api::DescribeNamespaceRequest {
             namespace: self.name.clone(),
@@ -43,24 +45,25 @@ impl Destination {
         is_found(self.workflows().describe_namespace(request).await)
     }
 
-    /// Makes the namespace with the settings that it had.
+    /// Creates the namespace with the description, owner, retention and data that it had in the backup.
     pub async fn register(&self, source: &NamespaceRecord) -> Result<(), Status> {
         let request = api::RegisterNamespaceRequest {
             namespace: self.name.clone(),
             description: source.description.clone(),
             owner_email: source.owner_email.clone(),
-            workflow_execution_retention_period: span(source.retention_ns),
+            workflow_execution_retention_period: to_duration(source.retention_ns),
             data: source.data.clone(),
             ..Default::default()
         };
         self.workflows().register_namespace(request).await.map(drop)
     }
 
-    /// Those that it has stay as they are.
+    /// Adds the backup's custom search attributes. Those that the namespace already has stay as they are.
     pub async fn add_search_attributes(&self, source: &NamespaceRecord) -> Result<(), Status> {
         if source.search_attributes.is_empty() {
             return Ok(());
         }
+
         let request = AddSearchAttributesRequest {
             namespace: self.name.clone(),
             search_attributes: source.search_attributes.clone(),
@@ -71,7 +74,7 @@ impl Destination {
             .map(drop)
     }
 
-    /// Whether it has a run of this workflow, open or closed.
+    /// Whether the namespace has a run of this workflow, open or closed.
     pub async fn has_workflow(&self, id: &str) -> Result<bool, Status> {
         let execution = Some(WorkflowExecution {
             workflow_id: id.to_owned(),
@@ -101,12 +104,13 @@ impl Destination {
         is_found(self.workflows().describe_activity_execution(request).await)
     }
 
-    /// Starts a standalone activity again, with what is left of its start delay. Attempts and time-outs start over.
+    /// Starts a standalone activity again, with what is left of its start delay. Attempts and timeouts start over.
     pub async fn import_activity(&self, record: StandaloneActivityRecord) -> Result<(), Status> {
         let activity = record.activity.unwrap_or_default();
         let damaged =
             |error| Status::invalid_argument(format!("its input or header is damaged: {error}"));
-        let positive = |nanos: i64| span(nanos).filter(|_| nanos > 0);
+        let positive = |nanos: i64| to_duration(nanos).filter(|_| nanos > 0);
+
         let request = api::StartActivityExecutionRequest {
             namespace: self.name.clone(),
             identity: IDENTITY.into(),
@@ -146,47 +150,39 @@ impl Destination {
             completion_callbacks: record
                 .callbacks
                 .into_iter()
-                .filter_map(|it| it.callback)
+                .filter_map(|callback| callback.callback)
                 .collect(),
             ..Default::default()
         };
+
         self.workflows()
             .start_activity_execution(request)
             .await
             .map(drop)
     }
 
+    /// Continues a workflow from its history, as a new run.
     pub async fn import_workflow(
         &self,
         id: &str,
         history: RawHistory,
         accept_lost_children: bool,
     ) -> Result<(), Status> {
+        // A run that has only been started and signalled has no workflow task to go on from, and is started anew.
         if let Some((first, rest)) = history.events.split_first()
             && let Some(signals) = rest
                 .iter()
-                .map(|event| self.signal_of(id, event))
+                .map(|event| self.signal_request(id, event))
                 .collect::<Option<Vec<_>>>()
-            && let Some(start) = self.start_of(first)
+            && let Some(start) = self.start_request(first)
         {
-            self.workflows().start_workflow_execution(start).await?;
-            for signal in signals {
-                self.workflows()
-                    .signal_workflow_execution(signal)
-                    .await
-                    .map_err(|status| {
-                        // The next attempt would find the workflow, and pass it over.
-                        Status::failed_precondition(format!(
-                            "it was started, and lacks signals ({}): delete it first",
-                            status.message()
-                        ))
-                    })?;
-            }
-            return Ok(());
+            return self.start_anew(start, signals).await;
         }
+
         // The server checks too, but a history that is too large would not reach it.
         mainstay_engine::check_past(id, &history.events)
             .map_err(|refusal| Status::invalid_argument(refusal.to_string()))?;
+
         let request = ImportWorkflowRequest {
             namespace: self.name.clone(),
             workflow_id: id.to_owned(),
@@ -204,7 +200,27 @@ impl Destination {
             .map(drop)
     }
 
-    /// It arrives paused: it knows neither what it missed nor which of its workflows run.
+    /// Starts a workflow, and sends it the signals that its earlier run had received.
+    async fn start_anew(
+        &self,
+        start: api::StartWorkflowExecutionRequest,
+        signals: Vec<api::SignalWorkflowExecutionRequest>,
+    ) -> Result<(), Status> {
+        self.workflows().start_workflow_execution(start).await?;
+
+        for signal in signals {
+            if let Err(status) = self.workflows().signal_workflow_execution(signal).await {
+                // A repeated import would find the workflow and skip it, so the operator must act.
+                return Err(Status::failed_precondition(format!(
+                    "it was started, and lacks signals ({}): delete it first",
+                    status.message()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a schedule, paused: it knows neither what it has missed nor which of its workflows run.
     pub async fn import_schedule(
         &self,
         id: &str,
@@ -212,10 +228,12 @@ impl Destination {
     ) -> Result<(), Status> {
         let mut schedule = source.schedule.unwrap_or_default();
         let state = schedule.state.get_or_insert_default();
-        // One that people had paused keeps their reason, by which they know that it is to stay so.
+        // A schedule that was already paused keeps its note, which tells the operator to leave it so.
         if !state.paused {
-            (state.paused, state.notes) = (true, format!("paused by {IDENTITY}"));
+            state.paused = true;
+            state.notes = format!("paused by {IDENTITY}");
         }
+
         let request = api::CreateScheduleRequest {
             namespace: self.name.clone(),
             schedule_id: id.to_owned(),
@@ -229,12 +247,17 @@ impl Destination {
         self.workflows().create_schedule(request).await.map(drop)
     }
 
-    /// What is sent again to a run that is started anew.
-    fn signal_of(&self, id: &str, event: &[u8]) -> Option<api::SignalWorkflowExecutionRequest> {
+    /// Returns the request that sends a signal again, or `None` if the event is no signal.
+    fn signal_request(
+        &self,
+        id: &str,
+        event: &[u8],
+    ) -> Option<api::SignalWorkflowExecutionRequest> {
         let event = HistoryEvent::decode(event).ok()?;
         let Attributes::WorkflowExecutionSignaledEventAttributes(signal) = event.attributes? else {
             return None;
         };
+
         Some(api::SignalWorkflowExecutionRequest {
             namespace: self.name.clone(),
             workflow_execution: Some(WorkflowExecution {
@@ -251,9 +274,9 @@ impl Destination {
         })
     }
 
-    /// A run that only waited for its time has nothing to go on from, and is started anew for the same time. Not so a
-    /// child: its parent would not know it.
-    fn start_of(&self, first: &[u8]) -> Option<api::StartWorkflowExecutionRequest> {
+    /// Returns the request that starts a run anew, due at the same time as before. `None` if the event is no start, or
+    /// that of a child: its parent would not know the new run.
+    fn start_request(&self, first: &[u8]) -> Option<api::StartWorkflowExecutionRequest> {
         let event = HistoryEvent::decode(first).ok()?;
         let Attributes::WorkflowExecutionStartedEventAttributes(started) = event.attributes? else {
             return None;
@@ -261,17 +284,17 @@ impl Destination {
         if started.parent_workflow_execution.is_some() {
             return None;
         }
-        let (begun, waits) = (
-            event.event_time?,
-            started.first_workflow_task_backoff.unwrap_or_default(),
-        );
+
+        let begun = event.event_time?;
+        let backoff = started.first_workflow_task_backoff.unwrap_or_default();
         let due = Timestamp::from_parts(
-            begun.seconds.saturating_add(waits.seconds),
-            begun.nanos.saturating_add(waits.nanos),
+            begun.seconds.saturating_add(backoff.seconds),
+            begun.nanos.saturating_add(backoff.nanos),
         );
         let left_ns = due
             .as_nanos()
             .saturating_sub(TokioRuntime::wall_clock().as_nanos());
+
         Some(api::StartWorkflowExecutionRequest {
             namespace: self.name.clone(),
             workflow_id: started.workflow_id,
@@ -284,7 +307,7 @@ impl Destination {
             identity: IDENTITY.into(),
             request_id: request_id(),
             retry_policy: started.retry_policy,
-            workflow_start_delay: span(left_ns).filter(|_| started.cron_schedule.is_empty()),
+            workflow_start_delay: to_duration(left_ns).filter(|_| started.cron_schedule.is_empty()),
             cron_schedule: started.cron_schedule,
             memo: started.memo,
             search_attributes: started.search_attributes,
@@ -301,6 +324,7 @@ impl Destination {
     }
 }
 
+/// Turns the result of a describe call into whether its subject exists.
 fn is_found<T>(answer: Result<T, Status>) -> Result<bool, Status> {
     match answer {
         Err(status) if status.code() == Code::NotFound => Ok(false),
@@ -308,8 +332,8 @@ fn is_found<T>(answer: Result<T, Status>) -> Result<bool, Status> {
     }
 }
 
-/// None for less than nothing.
-fn span(nanos: i64) -> Option<prost_types::Duration> {
+/// Converts nanoseconds to a protobuf duration. `None` if they are negative.
+fn to_duration(nanos: i64) -> Option<prost_types::Duration> {
     Duration::from_nanos(u64::try_from(nanos).ok()?)
         .try_into()
         .ok()

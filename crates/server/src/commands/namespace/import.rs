@@ -13,13 +13,13 @@ use mainstay_shard::ListSpace;
 use tonic::{Code, Status};
 
 use super::destination::Destination;
+use super::error::NamespaceError;
 use super::source::Source;
-use crate::Failure;
 use crate::client::{ClientFlags, Target};
 use crate::output::{Progress, printable, say};
 
-/// For a call, which may have a long history in it.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// Generous, since a call may carry a long history.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags of `namespace import`.
 #[derive(Debug, Args)]
@@ -43,47 +43,42 @@ pub struct ImportFlags {
 /// What became of all workflows, schedules or activities.
 #[derive(Default)]
 struct Counts {
+    /// Those that the cluster lacked. Unless this is a dry run, they were imported.
     missing: usize,
-    there: usize,
+    present: usize,
     refused: usize,
 }
 
-pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
+/// Imports what the cluster lacks of a namespace in a restored directory.
+pub fn run(flags: &ImportFlags) -> Result<(), NamespaceError> {
     let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     let source = Source::open(&flags.directory, target.namespace())?;
     TokioRuntime::new(1).block_on(import(flags, &target, &source))
 }
 
-async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result<(), Failure> {
-    let (workflows, schedules, name) =
-        (source.workflows()?, source.schedules()?, target.namespace());
+/// Imports the namespace itself, and then its workflows, schedules and standalone activities.
+async fn import(
+    flags: &ImportFlags,
+    target: &Target,
+    source: &Source,
+) -> Result<(), NamespaceError> {
+    let workflow_ids = source.workflows()?;
+    let schedule_ids = source.schedules()?;
     let destination = Destination {
-        connection: target.connect(Some(ANSWER_WITHIN)).await?,
-        name: name.to_owned(),
+        connection: target.connect(Some(CALL_TIMEOUT)).await?,
+        name: target.namespace().to_owned(),
     };
-    let explain = |status| target.explain(&status);
-    match (destination.exists().await.map_err(explain)?, flags.dry_run) {
-        (true, _) => {}
-        (false, true) => say(format_args!("namespace {name} is missing")),
-        (false, false) => {
-            destination
-                .register(&source.record)
-                .await
-                .map_err(explain)?;
-            say(format_args!("namespace {name} is there again"));
-        }
-    }
-    if !flags.dry_run {
-        destination
-            .add_search_attributes(&source.record)
-            .await
-            .map_err(explain)?;
-    }
+    import_settings(source, &destination, flags.dry_run)
+        .await
+        .map_err(|status| target.call_error(&status))?;
+
     let importer = Importer {
         target,
         dry_run: flags.dry_run,
     };
-    let take = async |id: &str| {
+
+    let has_workflow = async |id: &str| destination.has_workflow(id).await;
+    let import_workflow = async |id: &str| {
         let imported = destination
             .import_workflow(id, source.history(id)?, flags.accept_lost_children)
             .await;
@@ -93,67 +88,100 @@ async fn import(flags: &ImportFlags, target: &Target, source: &Source) -> Result
         Ok(imported)
     };
     let workflows = importer
-        .import_all(
-            "workflow",
-            &workflows,
-            async |id| destination.has_workflow(id).await,
-            take,
-        )
+        .import_all("workflow", &workflow_ids, has_workflow, import_workflow)
         .await?;
-    let take = async |id: &str| Ok(destination.import_schedule(id, source.schedule(id)?).await);
+
+    let has_schedule = async |id: &str| destination.has_schedule(id).await;
+    let import_schedule =
+        async |id: &str| Ok(destination.import_schedule(id, source.schedule(id)?).await);
     let schedules = importer
-        .import_all(
-            "schedule",
-            &schedules,
-            async |id| destination.has_schedule(id).await,
-            take,
-        )
+        .import_all("schedule", &schedule_ids, has_schedule, import_schedule)
         .await?;
-    let take = async |id: &str| Ok(destination.import_activity(source.activity(id)?).await);
-    let ids = activities_to_start(source)?;
+
+    let activity_ids = activities_to_start(source)?;
+    let has_activity = async |id: &str| destination.has_activity(id).await;
+    let import_activity =
+        async |id: &str| Ok(destination.import_activity(source.activity(id)?).await);
     let activities = importer
-        .import_all(
-            "activity",
-            &ids,
-            async |id| destination.has_activity(id).await,
-            take,
-        )
+        .import_all("activity", &activity_ids, has_activity, import_activity)
         .await?;
+
     for id in source.open_runs(EntityKind::NexusOperation, ListSpace::NexusOperations)? {
         say(format_args!(
             "standalone Nexus operation {} is not imported",
             printable(&id)
         ));
     }
-    let (went, came) = if flags.dry_run {
-        ("are missing", "are missing")
-    } else {
-        ("go on", "are back, paused")
-    };
-    say(format_args!(
-        "open workflows: {} {went}, {} are there already",
-        workflows.missing, workflows.there
-    ));
-    say(format_args!(
-        "schedules: {} {came}, {} are there already",
-        schedules.missing, schedules.there
-    ));
-    if !ids.is_empty() {
-        say(format_args!(
-            "standalone activities: {} {went}, {} are there already",
-            activities.missing, activities.there
-        ));
-    }
+
+    let had_activities = !activity_ids.is_empty();
+    print_counts(
+        &workflows,
+        &schedules,
+        had_activities.then_some(&activities),
+        flags.dry_run,
+    );
     match workflows.refused + schedules.refused + activities.refused {
         0 => Ok(()),
-        refused => Err(format!(
-            "{refused} did not come back, for the reasons above; run this again when these are fixed"
-        )),
+        count => Err(NamespaceError::Refused { count }),
     }
 }
 
-/// A handler calls back once, to the namespace id that the workflow had.
-fn warn_of_operations(source: &Source, workflow_id: &str) -> Result<(), Failure> {
+/// Creates the namespace if the cluster lacks it, and adds its search attributes.
+async fn import_settings(
+    source: &Source,
+    destination: &Destination,
+    dry_run: bool,
+) -> Result<(), Status> {
+    let name = &destination.name;
+    let exists = destination.exists().await?;
+
+    if dry_run {
+        if !exists {
+            say(format_args!("namespace {name} is missing"));
+        }
+        return Ok(());
+    }
+
+    if !exists {
+        destination.register(&source.record).await?;
+        say(format_args!("namespace {name} is there again"));
+    }
+    destination.add_search_attributes(&source.record).await
+}
+
+/// Prints the summary. `activities` is `None` if the backup has none to start.
+fn print_counts(
+    workflows: &Counts,
+    schedules: &Counts,
+    activities: Option<&Counts>,
+    dry_run: bool,
+) {
+    let run_outcome = if dry_run { "are missing" } else { "go on" };
+    let schedule_outcome = if dry_run {
+        "are missing"
+    } else {
+        "are back, paused"
+    };
+
+    say(format_args!(
+        "open workflows: {} {run_outcome}, {} are there already",
+        workflows.missing, workflows.present
+    ));
+    say(format_args!(
+        "schedules: {} {schedule_outcome}, {} are there already",
+        schedules.missing, schedules.present
+    ));
+    if let Some(activities) = activities {
+        say(format_args!(
+            "standalone activities: {} {run_outcome}, {} are there already",
+            activities.missing, activities.present
+        ));
+    }
+}
+
+/// Warns of an imported workflow's started Nexus operations. A handler calls back only once, and to the namespace id
+/// that the workflow had.
+fn warn_of_operations(source: &Source, workflow_id: &str) -> Result<(), NamespaceError> {
     for started in source.started_operations(workflow_id)? {
         say(format_args!(
             "workflow {} waits for Nexus operation {} of endpoint {}. No result will come if its handler has ended or this namespace was \
@@ -167,15 +195,15 @@ fn warn_of_operations(source: &Source, workflow_id: &str) -> Result<(), Failure>
     Ok(())
 }
 
-/// The open standalone activities. Those that an operator has stopped are named instead, since a start would run them.
-fn activities_to_start(source: &Source) -> Result<Vec<String>, Failure> {
+/// Returns the ids of the open standalone activities. Those that an operator has stopped are printed instead, since a
+/// start would run them.
+fn activities_to_start(source: &Source) -> Result<Vec<String>, NamespaceError> {
     let mut ids = Vec::new();
     for id in source.open_runs(EntityKind::Activity, ListSpace::Activities)? {
-        if source
-            .activity(&id)?
-            .activity
-            .is_some_and(|it| it.pause.is_some() || it.cancel_requested)
-        {
+        let activity = source.activity(&id)?.activity;
+        let is_stopped =
+            activity.is_some_and(|activity| activity.pause.is_some() || activity.cancel_requested);
+        if is_stopped {
             say(format_args!(
                 "activity {} is not imported: it was paused or asked to cancel",
                 printable(&id)
@@ -187,56 +215,62 @@ fn activities_to_start(source: &Source) -> Result<Vec<String>, Failure> {
     Ok(ids)
 }
 
-/// Goes through workflows, schedules or activities.
+/// The loop that workflows, schedules and activities share.
 struct Importer<'a> {
     target: &'a Target,
     dry_run: bool,
 }
 
 impl Importer<'_> {
-    /// A rejected one is reported, and does not stop the others. The outer error of `take` is that of the directory.
+    /// Imports each item that the cluster lacks. One that the cluster rejects is reported, and does not stop the others.
+    ///
+    /// The outer error of `import` is a failure to read the directory; the inner one is the cluster's answer.
     async fn import_all(
         &self,
-        kind: &str,
+        kind: &'static str,
         ids: &[String],
-        is_there: impl AsyncFn(&str) -> Result<bool, Status>,
-        take: impl AsyncFn(&str) -> Result<Result<(), Status>, Failure>,
-    ) -> Result<Counts, Failure> {
-        let (mut counts, mut progress) = (Counts::default(), Progress::new());
+        exists: impl AsyncFn(&str) -> Result<bool, Status>,
+        import: impl AsyncFn(&str) -> Result<Result<(), Status>, NamespaceError>,
+    ) -> Result<Counts, NamespaceError> {
+        let mut counts = Counts::default();
+        let mut progress = Progress::new();
+
         for (done, id) in ids.iter().enumerate() {
             progress.tell(|| format!("{kind} {done} of {}", ids.len()));
-            let shown = printable(id);
-            let ended = |status| {
-                format!(
-                    "at {kind} {shown}: {}; run this again to go on",
-                    self.target.explain(&status)
-                )
+            let printed_id = printable(id);
+            let interrupted = |status| NamespaceError::Interrupted {
+                kind,
+                id: id.clone(),
+                source: Box::new(self.target.call_error(&status)),
             };
-            if is_there(id).await.map_err(ended)? {
-                counts.there += 1;
-            } else if self.dry_run {
-                say(format_args!("{kind} {shown} is missing"));
+
+            if exists(id).await.map_err(interrupted)? {
+                counts.present += 1;
+                continue;
+            }
+            if self.dry_run {
+                say(format_args!("{kind} {printed_id} is missing"));
                 counts.missing += 1;
-            } else {
-                match take(id).await? {
-                    Ok(()) => counts.missing += 1,
-                    Err(status) if status.code() == Code::AlreadyExists => counts.there += 1,
-                    Err(status)
-                        if matches!(
-                            status.code(),
-                            Code::InvalidArgument | Code::FailedPrecondition
-                        ) =>
-                    {
-                        say(format_args!(
-                            "{kind} {shown} is refused: {}",
-                            printable(status.message())
-                        ));
-                        counts.refused += 1;
-                    }
-                    Err(status) => return Err(ended(status)),
+                continue;
+            }
+
+            let Err(status) = import(id).await? else {
+                counts.missing += 1;
+                continue;
+            };
+            match status.code() {
+                Code::AlreadyExists => counts.present += 1,
+                Code::InvalidArgument | Code::FailedPrecondition => {
+                    say(format_args!(
+                        "{kind} {printed_id} is refused: {}",
+                        printable(status.message())
+                    ));
+                    counts.refused += 1;
                 }
+                _ => return Err(interrupted(status)),
             }
         }
+
         Ok(counts)
     }
 }

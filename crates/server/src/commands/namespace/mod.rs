@@ -8,12 +8,13 @@
 //! ```
 
 mod destination;
+mod error;
 mod import;
 mod source;
 
 use clap::Subcommand;
 
-use crate::Failure;
+pub use error::NamespaceError;
 
 #[derive(Debug, Subcommand)]
 pub enum NamespaceCommand {
@@ -22,8 +23,8 @@ pub enum NamespaceCommand {
     Import(import::ImportFlags),
 }
 
-/// Does what one of the commands says.
-pub fn run(command: &NamespaceCommand) -> Result<(), Failure> {
+/// Runs a `namespace` command.
+pub fn run(command: &NamespaceCommand) -> Result<(), NamespaceError> {
     match command {
         NamespaceCommand::Import(flags) => import::run(flags),
     }

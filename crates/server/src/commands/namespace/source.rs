@@ -10,63 +10,65 @@ use mainstay_api::record::{
 };
 use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_api::temporal::workflowservice::v1::DescribeScheduleResponse;
-use mainstay_base::{EntityKind, Slot, Timestamp};
+use mainstay_base::{EntityKind, RunId, Slot, Timestamp};
 use mainstay_engine::{EntityKey, Table, schedule, standalone_activity};
 use mainstay_shard::{ListSpace, METADATA_GROUP, Shard};
 use mainstay_storage::LogStore;
 use prost::Message;
 
-use crate::Failure;
+use super::error::{MissingWorkflow, NamespaceError};
+use crate::data_dir::DataDirError;
 use crate::data_dir::offline::{OfflineDirectory, Rows};
-use crate::output::printable;
 
-/// A namespace as it was.
+/// A namespace as it was at the time of the backup. Its directory is locked against servers while this exists.
 pub struct Source {
     pub record: NamespaceRecord,
     rows: Rows,
-    held: OfflineDirectory,
+    directory: OfflineDirectory,
 }
 
 impl Source {
-    pub fn open(directory: &Path, name: &str) -> Result<Self, Failure> {
-        let held = OfflineDirectory::take(directory, false)?;
-        let log = held.log().map_err(|error| held.unreadable(error))?;
-        let rows = held
+    /// Opens the namespace `name` in a restored directory, and applies the rest of the log in memory.
+    pub fn open(path: &Path, name: &str) -> Result<Self, NamespaceError> {
+        let directory = OfflineDirectory::take(path, false)?;
+        let log = directory
+            .log()
+            .map_err(|error| directory.unreadable(error))?;
+        let mut rows = directory
             .rows(Some(&log as &dyn LogStore))
-            .map_err(|error| held.unreadable(error))?;
-        if let Some((_, error)) = rows.behind.first() {
-            return Err(held.unreadable(error.clone()).into());
+            .map_err(|error| directory.unreadable(error))?;
+        if let Some((_, error)) = rows.behind.drain(..).next() {
+            return Err(directory.unreadable(error).into());
         }
+
         // A node of a cluster may lack shards, or have them at different times. Workflows would be missing silently.
         let members = rows
             .shard(METADATA_GROUP)
             .members()
-            .map_err(|error| held.unreadable(error))?
+            .map_err(|error| directory.unreadable(error))?
             .members;
         if members.len() > 1 {
-            let path = directory.display();
-            return Err(format!(
-                "{path} is the data of one node of several; name a directory that mainstay backup restore has made"
-            ));
+            return Err(NamespaceError::PartOfCluster { path: path.into() });
         }
+
         Ok(Self {
             record: rows.namespace(name)?,
             rows,
-            held,
+            directory,
         })
     }
 
-    /// The ids of the open workflows. Children come before their parents, who ask for them.
-    pub fn workflows(&self) -> Result<Vec<String>, Failure> {
+    /// Returns the ids of the open workflows. Children come first, since the import of a parent looks for them.
+    pub fn workflows(&self) -> Result<Vec<String>, DataDirError> {
         let mut parents = BTreeMap::new();
         self.list(ListSpace::Open, |row| {
-            drop(parents.insert(row.workflow_id, row.parent_workflow_id))
+            parents.insert(row.workflow_id, row.parent_workflow_id);
         })?;
         Ok(children_first(&parents))
     }
 
-    /// The ids of the schedules.
-    pub fn schedules(&self) -> Result<Vec<String>, Failure> {
+    /// Returns the ids of the schedules.
+    pub fn schedules(&self) -> Result<Vec<String>, DataDirError> {
         let mut ids = Vec::new();
         self.list(ListSpace::Schedules, |row| {
             ids.push(EntityKind::Schedule.id_of(&row.workflow_id).to_owned())
@@ -74,105 +76,129 @@ impl Source {
         Ok(ids)
     }
 
-    /// The history of a workflow's current run, and behind it the events that waited for a worker's answer.
-    pub fn history(&self, workflow_id: &str) -> Result<RawHistory, Failure> {
-        let (shard, entity) = self.home(workflow_id);
-        let failed = |error| self.held.unreadable(error);
-        let run = shard
-            .execution(&entity)
-            .map_err(failed)?
-            .and_then(|found| found.current_run_id.parse().ok());
-        let missing = || format!("workflow {} is listed and missing", printable(workflow_id));
-        let run = run.ok_or_else(|| self.held.unreadable(missing()))?;
+    /// Returns the history of a workflow's current run, followed by the events that were buffered for a worker's answer.
+    pub fn history(&self, workflow_id: &str) -> Result<RawHistory, DataDirError> {
+        let (shard, entity) = self.locate(workflow_id);
+        let Some(run) = self.current_run(&shard, &entity)? else {
+            let workflow_id = workflow_id.to_owned();
+            return Err(self.directory.unreadable(MissingWorkflow { workflow_id }));
+        };
+        let unreadable = |error| self.directory.unreadable(error);
+
         let mut events = Vec::new();
-        let read = shard.history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
-            events.extend(batch.events);
-            true
-        });
-        let waiting = read
-            .and_then(|()| shard.records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run)));
+        shard
+            .history(&entity, run, 1, i64::MAX, false, &mut |(_, batch)| {
+                events.extend(batch.events);
+                true
+            })
+            .map_err(unreadable)?;
+
+        let buffered = shard
+            .records_of::<HistoryEvent>(&entity, Table::Buffered, Some(run))
+            .map_err(unreadable)?;
         events.extend(
-            waiting
-                .map_err(failed)?
+            buffered
                 .iter()
                 .map(|(_, event)| event.encode_to_vec().into()),
         );
+
         Ok(RawHistory { events })
     }
 
-    pub fn schedule(&self, id: &str) -> Result<DescribeScheduleResponse, Failure> {
-        let (shard, entity) = self.home(&EntityKind::Schedule.entity_id(id));
-        let then = Timestamp::from_nanos(shard.now().map_err(|error| self.held.unreadable(error))?);
+    /// Describes a schedule as of its shard's last time.
+    pub fn schedule(&self, id: &str) -> Result<DescribeScheduleResponse, DataDirError> {
+        let (shard, entity) = self.locate(&EntityKind::Schedule.entity_id(id));
+        let then = Timestamp::from_nanos(
+            shard
+                .now()
+                .map_err(|error| self.directory.unreadable(error))?,
+        );
         let read = shard.read(|store| schedule::describe(store, &entity, then));
-        read.map_err(|fault| self.held.unreadable(fault))?
-            .map_err(|error| self.held.unreadable(error))
-            .map_err(|error| error.to_string())
+        read.map_err(|fault| self.directory.unreadable(fault))?
+            .map_err(|error| self.directory.unreadable(error))
     }
 
-    /// The ids of the open standalone runs of a kind, from its list.
-    pub fn open_runs(&self, kind: EntityKind, space: ListSpace) -> Result<Vec<String>, Failure> {
+    /// Returns the ids of the open standalone runs of a kind, which are listed in `space`.
+    pub fn open_runs(
+        &self,
+        kind: EntityKind,
+        space: ListSpace,
+    ) -> Result<Vec<String>, DataDirError> {
         let mut ids = Vec::new();
         self.list(space, |row| {
-            ids.extend((row.close_ns == 0).then(|| kind.id_of(&row.workflow_id).to_owned()))
+            if row.close_ns == 0 {
+                ids.push(kind.id_of(&row.workflow_id).to_owned());
+            }
         })?;
         Ok(ids)
     }
 
-    pub fn activity(&self, id: &str) -> Result<StandaloneActivityRecord, Failure> {
-        let (shard, entity) = self.home(&EntityKind::Activity.entity_id(id));
+    /// Returns the current run of a standalone activity.
+    pub fn activity(&self, id: &str) -> Result<StandaloneActivityRecord, DataDirError> {
+        let (shard, entity) = self.locate(&EntityKind::Activity.entity_id(id));
         let read = shard.read(|store| standalone_activity::read(store, &entity, ""));
-        read.map_err(|fault| self.held.unreadable(fault))?
-            .map_err(|error| self.held.unreadable(error))
-            .map_err(|error| error.to_string())
+        read.map_err(|fault| self.directory.unreadable(fault))?
+            .map_err(|error| self.directory.unreadable(error))
     }
 
-    /// The pending Nexus operations of a workflow whose handlers were given a callback to it.
+    /// Returns a workflow's pending Nexus operations that have started, so that their handlers have a callback to it.
     pub fn started_operations(
         &self,
         workflow_id: &str,
-    ) -> Result<Vec<NexusOperationRecord>, Failure> {
-        let (shard, entity) = self.home(workflow_id);
-        let failed = |error| self.held.unreadable(error);
-        let run = shard
-            .execution(&entity)
-            .map_err(failed)?
-            .and_then(|found| found.current_run_id.parse().ok());
-        let all = shard
+    ) -> Result<Vec<NexusOperationRecord>, DataDirError> {
+        let (shard, entity) = self.locate(workflow_id);
+        let run = self.current_run(&shard, &entity)?;
+
+        let operations = shard
             .records_of::<NexusOperationRecord>(&entity, Table::NexusOperation, run)
-            .map_err(failed)?;
-        Ok(all
+            .map_err(|error| self.directory.unreadable(error))?;
+
+        Ok(operations
             .into_iter()
             .map(|(_, operation)| operation)
             .filter(|operation| operation.started_ns != 0)
             .collect())
     }
 
+    fn current_run(
+        &self,
+        shard: &Shard,
+        entity: &EntityKey,
+    ) -> Result<Option<RunId>, DataDirError> {
+        let execution = shard
+            .execution(entity)
+            .map_err(|error| self.directory.unreadable(error))?;
+        Ok(execution.and_then(|execution| execution.current_run_id.parse().ok()))
+    }
+
+    /// Visits each of the namespace's rows in one part of the visibility index, across all shards.
     fn list(
         &self,
         space: ListSpace,
-        mut take: impl FnMut(VisibilityRecord),
-    ) -> Result<(), Failure> {
-        let read = self.rows.groups().try_for_each(|group| {
-            self.rows
+        mut visit: impl FnMut(VisibilityRecord),
+    ) -> Result<(), DataDirError> {
+        for group in self.rows.groups() {
+            let listed = self
+                .rows
                 .shard(group)
                 .list(&self.record.id, space, None, &mut |row| {
-                    // During a split two shards may have it.
-                    if self
+                    // During a split two shards may have the row. Only its owner's copy counts.
+                    let owner = self
                         .rows
                         .placement
-                        .group_of(mainstay_shard::slot_of_row(&row))
-                        == group
-                    {
-                        take(row);
+                        .group_of(mainstay_shard::slot_of_row(&row));
+                    if owner == group {
+                        visit(row);
                     }
                     true
-                })
-        });
-        read.map_err(|error| self.held.unreadable(error))
-            .map_err(|error| error.to_string())
+                });
+            listed.map_err(|error| self.directory.unreadable(error))?;
+        }
+        Ok(())
     }
 
-    fn home(&self, id: &str) -> (Shard, EntityKey) {
+    /// Returns the shard that holds an entity of this namespace, and its key there.
+    fn locate(&self, id: &str) -> (Shard, EntityKey) {
         let group = self
             .rows
             .placement
@@ -187,14 +213,15 @@ impl Source {
     }
 }
 
-/// Orders workflows, each given with its parent, by how many ancestors they have.
+/// Orders workflows by their number of ancestors, most first. `parents` maps each id to that of its parent.
 fn children_first(parents: &BTreeMap<String, String>) -> Vec<String> {
-    // Ids are used again, so they may form a circle.
+    // Workflow ids can be reused, so the parents may form a cycle.
     let ancestors = |id: &String| {
         std::iter::successors(parents.get(id), |id| parents.get(*id))
             .take(parents.len())
             .count()
     };
+
     let mut ids: Vec<String> = parents.keys().cloned().collect();
     ids.sort_by_cached_key(|id| Reverse(ancestors(id)));
     ids

@@ -4,6 +4,7 @@
 //! Pages are written as they come, so a list of any length takes no memory. Exit codes: 0 done, 1 failed, 2 the query
 //! or the usage is wrong, 3 no server answers, 4 not allowed, 5 the namespace does not exist, 124 out of time.
 
+mod error;
 mod point;
 pub mod rows;
 
@@ -26,9 +27,10 @@ use tonic::{Code, Status};
 use crate::client::{ClientError, ConnectFlags, Target};
 use crate::global_flags::Global;
 use crate::output::tell;
+pub use error::QueryError;
 use rows::Writer;
 
-const PAGE: i32 = 500;
+const PAGE_SIZE: i32 = 500;
 
 /// Flags of `query`.
 #[derive(Clone, Debug, Args)]
@@ -73,64 +75,23 @@ pub enum Export {
     Jsonl,
 }
 
-/// Why a query has no answer.
-pub enum Trouble {
-    Wrong(String),
-    Unreachable(String),
-    Refused(Status, String),
-    /// Whoever read the output went away, or it cannot be written.
-    Output(io::Error),
-}
-
-impl From<io::Error> for Trouble {
-    fn from(error: io::Error) -> Self {
-        Self::Output(error)
-    }
-}
-
-/// Runs a query.
+/// Runs a query, and prints its result or its error.
 pub fn run(global: &Global, flags: &QueryFlags) -> ExitCode {
     let mut runtime = TokioRuntime::new(1);
     match runtime.block_on(answer(global, flags)) {
         Ok(()) => ExitCode::SUCCESS,
         // The reader has closed the pipe, as `head` does.
-        Err(Trouble::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+        Err(QueryError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
-        Err(trouble) => {
-            let (code, text) = explained(trouble);
-            tell(format_args!("mainstay: {text}"));
-            ExitCode::from(code)
+        Err(error) => {
+            tell(format_args!("mainstay: {error}"));
+            ExitCode::from(error.exit_code())
         }
     }
 }
 
-/// The exit code, and the sentence to print.
-pub fn explained(trouble: Trouble) -> (u8, String) {
-    match trouble {
-        Trouble::Output(error) => (1, format!("the output cannot be written: {error}")),
-        Trouble::Wrong(text) => (2, text),
-        Trouble::Unreachable(text) => (3, text),
-        Trouble::Refused(status, query) => refused(&status, &query),
-    }
-}
-
-fn refused(status: &Status, query: &str) -> (u8, String) {
-    let text = status.message().to_owned();
-    match status.code() {
-        Code::InvalidArgument => (2, point::at_fault(&text, query)),
-        Code::NotFound | Code::FailedPrecondition => (5, text),
-        Code::Unauthenticated | Code::PermissionDenied => (4, text),
-        Code::Unavailable => (3, text),
-        Code::DeadlineExceeded | Code::Cancelled => (
-            124,
-            "the server did not respond in time; see --timeout".into(),
-        ),
-        _ => (1, text),
-    }
-}
-
-/// The filter with the clauses that the flags add.
+/// Returns the filter with the clauses that the flags add.
 fn query_of(flags: &QueryFlags) -> String {
     let mut query = flags.filter.trim().to_owned();
     for (clause, attribute) in [("GROUP BY", &flags.group_by), ("ORDER BY", &flags.order_by)] {
@@ -142,117 +103,134 @@ fn query_of(flags: &QueryFlags) -> String {
     query
 }
 
-async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), Trouble> {
-    let export = match (flags.export, global.ignored.output.as_deref()) {
-        (Some(export), _) => Some(export),
-        (None, None | Some("table" | "text")) => None,
-        (None, Some("json" | "jsonl")) => Some(Export::Jsonl),
-        (None, Some(other)) => {
-            return Err(Trouble::Wrong(format!(
-                "-o {other} is not table, json or jsonl"
-            )));
-        }
-    };
+/// Returns the machine-readable format that `--export` or `-o` chooses, or `None` for a table.
+fn export_format(global: &Global, flags: &QueryFlags) -> Result<Option<Export>, QueryError> {
+    match (flags.export, global.ignored.output.as_deref()) {
+        (Some(export), _) => Ok(Some(export)),
+        (None, None | Some("table" | "text")) => Ok(None),
+        (None, Some("json" | "jsonl")) => Ok(Some(Export::Jsonl)),
+        (None, Some(other)) => Err(QueryError::UnknownFormat {
+            format: other.to_owned(),
+        }),
+    }
+}
+
+/// Connects, and then explains, counts or lists.
+async fn answer(global: &Global, flags: &QueryFlags) -> Result<(), QueryError> {
+    let export = export_format(global, flags)?;
     let target = Target::new(&flags.connect, flags.namespace.as_deref())
-        .map_err(|error| Trouble::Wrong(error.to_string()))?;
-    let (namespace, query) = (target.namespace().to_owned(), query_of(flags));
-    let connection = target
+        .map_err(QueryError::ConnectionFlags)?;
+    let namespace = target.namespace().to_owned();
+    let query = query_of(flags);
+
+    let connection = match target
         .connect(Some(Duration::from_secs(flags.timeout)))
         .await
-        .map_err(|problem| match problem {
-            ClientError::GreetingTimedOut(error) => {
-                Trouble::Refused(Status::deadline_exceeded(error.to_string()), String::new())
-            }
-            error => Trouble::Unreachable(error.to_string()),
-        })?;
+    {
+        Ok(connection) => connection,
+        Err(ClientError::GreetingTimedOut(_)) => return Err(QueryError::ConnectTimedOut),
+        Err(error) => return Err(QueryError::Unreachable(error)),
+    };
     let client =
         WorkflowServiceClient::new(connection.clone()).max_decoding_message_size(usize::MAX);
-    let answered = if flags.explain {
+
+    let mut result = if flags.explain {
         explain(AdminServiceClient::new(connection), namespace, query).await
     } else if flags.count || flags.group_by.is_some() {
         count(client, namespace, query, export).await
     } else {
         list(client, namespace, query, export, flags.limit).await
     };
-    answered.map_err(|trouble| match trouble {
-        Trouble::Refused(status, query)
-            if matches!(
-                status.code(),
-                Code::PermissionDenied | Code::Unauthenticated
-            ) =>
-        {
-            Trouble::Refused(Status::new(status.code(), target.explain(&status)), query)
-        }
-        trouble => trouble,
-    })
+
+    // The server does not say why it denies a call. The client knows which credentials it has sent.
+    if let Err(QueryError::Refused { status, .. }) = &mut result
+        && matches!(
+            status.code(),
+            Code::PermissionDenied | Code::Unauthenticated
+        )
+    {
+        *status = Status::new(status.code(), target.explain(status));
+    }
+    result
 }
 
+/// Prints how the server would run the query, as a list and as a count.
 async fn explain(
     mut client: AdminServiceClient<Connection>,
     namespace: String,
     query: String,
-) -> Result<(), Trouble> {
-    let explained = client
-        .explain_query(ExplainQueryRequest {
-            namespace,
-            query: query.clone(),
-        })
-        .await;
-    let explained = explained
-        .map_err(|status| Trouble::Refused(status, query))?
+) -> Result<(), QueryError> {
+    let request = ExplainQueryRequest {
+        namespace,
+        query: query.clone(),
+    };
+    let response = client.explain_query(request).await;
+    let plans = response
+        .map_err(|status| QueryError::Refused { status, query })?
         .into_inner();
+
     let mut out = io::stdout().lock();
-    writeln!(out, "list:  {}\ncount: {}", explained.list, explained.count)?;
+    writeln!(out, "list:  {}\ncount: {}", plans.list, plans.count)?;
     Ok(())
 }
 
+/// Prints the matching workflows page by page, up to `limit`.
 async fn list(
     mut client: WorkflowServiceClient<Connection>,
     namespace: String,
     query: String,
     export: Option<Export>,
     limit: Option<usize>,
-) -> Result<(), Trouble> {
+) -> Result<(), QueryError> {
     let mut writer = Writer::new(io::stdout().lock(), export);
-    let mut left = limit.unwrap_or(usize::MAX);
+    let mut rows_left = limit.unwrap_or(usize::MAX);
     let mut next_page_token = Vec::new();
-    while left > 0 {
+
+    while rows_left > 0 {
         let request = ListWorkflowExecutionsRequest {
             namespace: namespace.clone(),
-            page_size: i32::try_from(left).unwrap_or(PAGE).min(PAGE),
+            page_size: i32::try_from(rows_left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE),
             next_page_token: next_page_token.into(),
             query: query.clone(),
         };
         let page = client.list_workflow_executions(request).await;
         let page = page
-            .map_err(|status| Trouble::Refused(status, query.clone()))?
+            .map_err(|status| QueryError::Refused {
+                status,
+                query: query.clone(),
+            })?
             .into_inner();
-        let count = page.executions.len().min(left);
+
+        let count = page.executions.len().min(rows_left);
         writer.page(&page.executions[..count])?;
-        left -= count;
+        rows_left -= count;
+
         next_page_token = page.next_page_token.into();
         if next_page_token.is_empty() {
             break;
         }
     }
+
     writer.end()?;
     Ok(())
 }
 
+/// Prints the number of matching workflows, by group if the query has `GROUP BY`.
 async fn count(
     mut client: WorkflowServiceClient<Connection>,
     namespace: String,
     query: String,
     export: Option<Export>,
-) -> Result<(), Trouble> {
+) -> Result<(), QueryError> {
     let request = CountWorkflowExecutionsRequest {
         namespace,
         query: query.clone(),
     };
     let counted = client.count_workflow_executions(request).await;
     let counted = counted
-        .map_err(|status| Trouble::Refused(status, query))?
+        .map_err(|status| QueryError::Refused { status, query })?
         .into_inner();
+
     let mut out = io::stdout().lock();
     out.write_all(rows::counts(&counted, export).as_bytes())?;
     out.flush()?;

@@ -1,50 +1,49 @@
-//! Where a query is wrong, shown under it.
+//! Shows a rejected query with carets under the place of its syntax error.
 
-/// How a server reads a filter: as the end of a statement. Positions in its texts count from that statement's
-/// beginning.
-const STATEMENT: usize = "select * from table1 ".len();
-const WHERE: usize = "where ".len();
+/// As Temporal does, the server reads a filter as the end of an SQL statement. The positions in its messages count from
+/// the beginning of that statement.
+const STATEMENT_LENGTH: usize = "select * from table1 ".len();
+/// A filter that is only `ORDER BY` or `GROUP BY` has no `where` before it.
+const WHERE_LENGTH: usize = "where ".len();
 
-/// The server's text, and below it the query with a caret under the place that the text names, if it names one.
+/// Returns the server's message, below it the query, and below that carets if the message names a position.
 pub fn at_fault(text: &str, query: &str) -> String {
-    let Some((end, near)) = place(text) else {
+    let Some((position, token)) = parse_position(text) else {
         return format!("{text}\n  {query}");
     };
-    let begun = query
+
+    let beginning = query
         .trim_start()
         .get(..8)
         .unwrap_or_default()
         .to_ascii_lowercase();
-    let is_clause = begun == "order by" || begun == "group by";
-    let before = STATEMENT + if is_clause { 0 } else { WHERE } + 1;
-    // Positions count bytes and name the end of what is wrong.
-    let end = end.saturating_sub(before).min(query.len());
-    let columns = |bytes: usize| {
-        query
-            .char_indices()
-            .take_while(|(at, _)| *at < bytes)
-            .count()
-    };
-    let (end, width) = (columns(end), near.chars().count().max(1));
-    let start = if near.is_empty() {
-        end
-    } else {
-        end.saturating_sub(width)
-    };
+    let is_only_clause = beginning == "order by" || beginning == "group by";
+    let prefix_length = STATEMENT_LENGTH + if is_only_clause { 0 } else { WHERE_LENGTH };
+
+    // A position counts bytes from 1, and lies behind the wrong token. Carets need columns.
+    let end_byte = position.saturating_sub(prefix_length + 1).min(query.len());
+    let end_column = query
+        .char_indices()
+        .take_while(|(at, _)| *at < end_byte)
+        .count();
+    let token_width = token.chars().count();
+    let start_column = end_column.saturating_sub(token_width);
+
     format!(
         "{text}\n  {query}\n  {}{}",
-        " ".repeat(start),
-        "^".repeat(width)
+        " ".repeat(start_column),
+        "^".repeat(token_width.max(1))
     )
 }
 
-/// The position that an error text names, and what is there.
-fn place(text: &str) -> Option<(usize, &str)> {
+/// Reads "at position N near 'TOKEN'" from a server's message. The token is empty if the message names none.
+fn parse_position(text: &str) -> Option<(usize, &str)> {
     let (_, rest) = text.rsplit_once("at position ")?;
     let digits = rest
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(rest.len());
     let (number, rest) = rest.split_at(digits);
+
     let near = rest
         .strip_prefix(" near '")
         .and_then(|near| near.strip_suffix('\''))

@@ -1,4 +1,4 @@
-//! Workflows and counts as a table, as CSV, as JSON lines.
+//! Formats workflows and counts as a table, as CSV or as JSON lines.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,7 @@ use super::Export;
 use crate::output::{printable, printable_json, printable_record};
 
 /// Columns of the table.
-const SHOWN: [&str; 6] = [
+const TABLE_COLUMNS: [&str; 6] = [
     "status",
     "workflow id",
     "type",
@@ -39,13 +39,14 @@ pub const EXPORTED: [&str; 14] = [
     "searchAttributes",
 ];
 
-/// Writes pages as they come.
+/// Writes a list of workflows page by page, as a table or in an export format.
 pub struct Writer<W> {
     out: W,
     export: Option<Export>,
-    /// Of the table so far.
+    /// The widest content of each column of the table so far. `None` before the first page.
     widths: Option<Vec<u16>>,
-    begun: bool,
+    /// Whether a page was written, and with it the header of the CSV.
+    has_begun: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -54,74 +55,82 @@ impl<W: Write> Writer<W> {
             out,
             export,
             widths: None,
-            begun: false,
+            has_begun: false,
         }
     }
 
-    /// Writes a page.
+    /// Writes and flushes a page. The first one, even if it is empty, brings the header.
     pub fn page(&mut self, rows: &[WorkflowExecutionInfo]) -> io::Result<()> {
         let text = match self.export {
             None => self.table(rows),
             Some(Export::Csv) => {
-                let head = if self.begun {
+                let header = if self.has_begun {
                     String::new()
                 } else {
                     EXPORTED.join(",") + "\r\n"
                 };
                 rows.iter()
-                    .fold(head, |text, row| text + &csv(&exported(row)))
+                    .fold(header, |text, row| text + &csv(&exported(row)))
             }
             Some(Export::Jsonl) => rows.iter().map(|row| json(&exported(row))).collect(),
         };
-        self.begun = true;
+
+        self.has_begun = true;
         self.out.write_all(text.as_bytes())?;
         self.out.flush()
     }
 
-    /// Nothing more comes.
+    /// Flushes the output after the last page.
     pub fn end(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 
-    /// A page as a table; later pages are at least as wide as the first, and have no head.
+    /// Formats a page as a table. Only the first page has a header, and no column is narrower than on earlier pages.
     fn table(&mut self, rows: &[WorkflowExecutionInfo]) -> String {
         let mut table = Table::new();
         table
             .load_style(presets::NOTHING)
             .set_content_arrangement(ContentArrangement::Disabled);
         if self.widths.is_none() {
-            table.set_header(SHOWN);
+            table.set_header(TABLE_COLUMNS);
         } else if rows.is_empty() {
             return String::new();
         }
+
         for row in rows {
-            table.add_row(shown(row));
+            table.add_row(table_row(row));
         }
-        let own = table.column_max_content_widths();
-        let least = self.widths.clone().unwrap_or_else(|| own.clone());
-        let bounds = least
+
+        // A boundary includes the padding of one space on each side.
+        let page_widths = table.column_max_content_widths();
+        let earlier_widths = self.widths.clone().unwrap_or_else(|| page_widths.clone());
+        let bounds = earlier_widths
             .iter()
             .map(|width| ColumnConstraint::LowerBoundary(Width::Fixed(width + 2)));
         table.set_constraints(bounds.collect::<Vec<_>>());
-        self.widths = Some(
-            own.iter()
-                .zip(&least)
-                .map(|(own, least)| *own.max(least))
-                .collect(),
-        );
+
+        let widths = page_widths
+            .iter()
+            .zip(&earlier_widths)
+            .map(|(page, earlier)| *page.max(earlier));
+        self.widths = Some(widths.collect());
+
         table.trim_fmt() + "\n"
     }
 }
 
+/// A value of an exported row.
 enum Cell {
     Text(String),
     Number(i64),
-    /// JSON already.
+    /// Text that is valid JSON as it is.
     Json(String),
+    /// An empty field in CSV, and an omitted one in JSON.
     Nothing,
 }
 
-fn shown(row: &WorkflowExecutionInfo) -> Vec<String> {
+/// Returns the cells of [`TABLE_COLUMNS`].
+fn table_row(row: &WorkflowExecutionInfo) -> Vec<String> {
     let execution = row.execution.clone().unwrap_or_default();
     [
         status(row),
@@ -136,6 +145,7 @@ fn shown(row: &WorkflowExecutionInfo) -> Vec<String> {
     .collect()
 }
 
+/// Returns the status as filters spell it, such as `ContinuedAsNew`.
 fn status(row: &WorkflowExecutionInfo) -> String {
     let name = row
         .status()
@@ -144,6 +154,7 @@ fn status(row: &WorkflowExecutionInfo) -> String {
     mainstay_api::camel(name)
 }
 
+/// Formats a time as RFC 3339, with nine decimals unless it is a whole second.
 fn time(time: Option<&prost_types::Timestamp>) -> Option<String> {
     time.map(|time| {
         let whole = rfc3339(Timestamp::from_parts(time.seconds, 0));
@@ -156,6 +167,7 @@ fn time(time: Option<&prost_types::Timestamp>) -> Option<String> {
     })
 }
 
+/// Returns the cells of [`EXPORTED`], each with its column's name.
 fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
     let execution = row.execution.clone().unwrap_or_default();
     let text = |text: String| {
@@ -166,6 +178,7 @@ fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
         }
     };
     let at = |value: Option<&prost_types::Timestamp>| time(value).map_or(Cell::Nothing, Cell::Text);
+
     let values = [
         text(execution.workflow_id),
         text(execution.run_id),
@@ -184,11 +197,12 @@ fn exported(row: &WorkflowExecutionInfo) -> [(&'static str, Cell); 14] {
             .as_ref()
             .map_or(Cell::Nothing, |all| Cell::Json(attributes(all))),
     ];
+
     let mut values = values.into_iter();
     EXPORTED.map(|name| (name, values.next().unwrap_or(Cell::Nothing)))
 }
 
-/// Search attributes are never encoded: their payloads are JSON.
+/// Formats search attributes as a JSON object. No codec applies to them, so their payloads are JSON.
 fn attributes(all: &SearchAttributes) -> String {
     let fields = all
         .indexed_fields
@@ -201,10 +215,12 @@ fn json_of(payload: &Payload) -> String {
     String::from_utf8(payload.data.to_vec()).unwrap_or_else(|_| "null".into())
 }
 
+/// Formats text as a JSON string.
 fn quoted(text: &str) -> String {
     serde_json::Value::String(text.to_owned()).to_string()
 }
 
+/// Formats a row as a line of JSON.
 fn json(cells: &[(&'static str, Cell)]) -> String {
     let field = |(name, cell): &(&str, Cell)| match cell {
         Cell::Text(text) => Some(format!("\"{name}\":{}", quoted(text))),
@@ -218,6 +234,7 @@ fn json(cells: &[(&'static str, Cell)]) -> String {
     ))
 }
 
+/// Formats a row as a line of CSV.
 fn csv(cells: &[(&'static str, Cell)]) -> String {
     let field = |(_, cell): &(&str, Cell)| match cell {
         Cell::Text(text) => csv_text(text),
@@ -228,15 +245,16 @@ fn csv(cells: &[(&'static str, Cell)]) -> String {
     cells.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
 }
 
-/// As RFC 4180; what a spreadsheet would take for a formula is made text.
+/// Formats a field as RFC 4180 says. An apostrophe keeps a spreadsheet from taking it for a formula.
 fn csv_text(text: &str) -> String {
     let text = printable_record(text);
-    let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
-    let text = if formula {
+    let looks_like_formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
+    let text = if looks_like_formula {
         format!("'{text}")
     } else {
         text.into_owned()
     };
+
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {
@@ -244,7 +262,7 @@ fn csv_text(text: &str) -> String {
     }
 }
 
-/// Counts, by group if there are groups.
+/// Formats a count or, if it has groups, the count of each, largest first.
 pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>) -> String {
     if counted.groups.is_empty() {
         return match export {
@@ -253,13 +271,15 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
             Some(Export::Jsonl) => format!("{{\"count\":{}}}\n", counted.count),
         };
     }
+
     let mut groups: Vec<(String, i64)> = Vec::new();
     for group in &counted.groups {
         let values = group.group_values.iter().map(json_of).collect::<Vec<_>>();
         groups.push((printable_json(&values.join(",")), group.count));
     }
     groups.sort_by(|(a, a_count), (b, b_count)| b_count.cmp(a_count).then_with(|| a.cmp(b)));
-    let plain =
+
+    let unquoted =
         |json: &str| serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
     match export {
         Some(Export::Jsonl) => groups
@@ -269,7 +289,7 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
         Some(Export::Csv) => groups
             .iter()
             .fold("group,count\r\n".to_owned(), |text, (group, count)| {
-                text + &format!("{},{count}\r\n", csv_text(&plain(group)))
+                text + &format!("{},{count}\r\n", csv_text(&unquoted(group)))
             }),
         None => {
             let mut table = Table::new();
@@ -277,7 +297,7 @@ pub fn counts(counted: &CountWorkflowExecutionsResponse, export: Option<Export>)
                 .load_style(presets::NOTHING)
                 .set_header(["count", "group"]);
             for (group, count) in &groups {
-                table.add_row([count.to_string(), printable(&plain(group)).into_owned()]);
+                table.add_row([count.to_string(), printable(&unquoted(group)).into_owned()]);
             }
             table.trim_fmt() + "\n"
         }

@@ -1,18 +1,19 @@
 //! `mainstay replay -- WORKER`: checks a worker's code against recorded histories, or asks it about a workflow at an earlier event.
 
+pub mod error;
 mod flags;
 pub mod sources;
 mod tally;
 mod verdict;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use mainstay_api::temporal::common::v1::{Payload, Payloads};
 use mainstay_api::temporal::query::v1::WorkflowQuery;
 use mainstay_runtime::Runtime;
@@ -21,88 +22,102 @@ use mainstay_workflow_testing::replay::{Run, StandIn};
 use mainstay_workflow_testing::{junit, shown};
 use tokio::time::{Instant, sleep};
 
-use super::supervised::{self, Stop};
-use crate::Failure;
+use super::supervised::{self, NoVerdict};
 use crate::child::{self, Child};
 use crate::output::{printable, printable_json, say, tell};
 use crate::serve::test_server::{TestServer, TestServerFlags};
+use error::{ReplayError, UnpolledQueue};
 use flags::Closed;
 pub use flags::ReplayFlags;
-use sources::{RunSource, Source};
+use sources::{Listing, NamedRun, RunSource, Source};
 use tally::Tally;
 
-const OPEN: &str = "ExecutionStatus = 'Running'";
-const CLOSED_WITHIN: Duration = Duration::from_hours(7 * 24);
-const CLOSED_MAX: usize = 1_000;
-/// Runs that are read or with the worker at one time.
-const AT_ONCE: usize = 16;
-/// A process with several workers starts them one after the other. So long after the last new queue, no other is expected.
-const QUEUES_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const RUNNING_FILTER: &str = "ExecutionStatus = 'Running'";
+/// Closed runs are checked if they closed within this time, up to [`CLOSED_RUNS_MAX`] of them.
+const CLOSED_RUNS_AGE_MAX: Duration = Duration::from_hours(7 * 24);
+const CLOSED_RUNS_MAX: usize = 1_000;
+/// How many runs are read at a time, and how many are with the worker.
+const CONCURRENCY: usize = 16;
+/// A process with several workers starts them one after the other. If no new task queue was polled for this long, no
+/// other is expected.
+const NEW_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the list of polled task queues is read while a poll is awaited.
+const POLL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Runs the check, or the query of `--ask`, and returns the exit code.
 pub fn run(flags: &ReplayFlags) -> ExitCode {
-    supervised::run(async {
-        let source = Source::open(flags).await?;
-        let question = match &flags.ask {
-            Some(name) => Some((
-                query_of(name, &flags.input)?,
-                only_run(flags, &source).await?,
-            )),
-            None => None,
-        };
-        let compared = flags
-            .compare
-            .as_ref()
-            .map(|name| query_of(name, &flags.input))
-            .transpose()?;
-        let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
-        let server = TestServer::start(
-            flags.port.unwrap_or(0),
-            &TestServerFlags::default(),
-            1,
-            [stand_in.clone() as _],
-        )
-        .await
-        .map_err(|error| error.to_string())?;
-        let mut command = child::command(&flags.command, server.address);
-        command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
-        let mut worker =
-            Child::spawn(&mut command, unnamed_file()?).map_err(|error| error.to_string())?;
-        let check = Check {
-            flags,
-            source,
-            compared,
-            stand_in,
-            last_new_queue: RefCell::new((0, Instant::now())),
-            running: RefCell::default(),
-        };
-        let work = async {
-            check.first_poll().await?;
-            match question {
-                Some((query, run)) => check.ask(&run, query).await,
-                None => check.all().await,
+    supervised::run(replay(flags))
+}
+
+/// Starts an empty server and the user's worker, and hands runs to that worker. Returns whether all have passed.
+async fn replay(flags: &ReplayFlags) -> Result<bool, ReplayError> {
+    // Mistakes in the flags are reported before any process is started.
+    let source = Source::open(flags).await?;
+    let question = match &flags.ask {
+        Some(name) => Some((
+            query_of(name, &flags.input)?,
+            only_run(flags, &source).await?,
+        )),
+        None => None,
+    };
+    let compared_query = flags
+        .compare
+        .as_ref()
+        .map(|name| query_of(name, &flags.input))
+        .transpose()?;
+
+    let stand_in = Arc::new(StandIn::new(Duration::from_secs(flags.timeout)));
+    let server = TestServer::start(
+        flags.port.unwrap_or(0),
+        &TestServerFlags::default(),
+        1,
+        [stand_in.clone() as _],
+    )
+    .await?;
+    let mut command = child::command(&flags.command, server.address);
+    command.envs(source.namespace().map(|name| ("TEMPORAL_NAMESPACE", name)));
+    let mut worker = Child::spawn(&mut command, unnamed_file()?)?;
+
+    let check = Check {
+        flags,
+        source,
+        compared_query,
+        stand_in,
+        polled_queue_count: Cell::new(0),
+        last_new_queue: Cell::new(Instant::now()),
+        runs_at_worker: RefCell::default(),
+    };
+    let work = async {
+        check.wait_for_first_poll().await?;
+        match question {
+            Some((query, run)) => check.ask(&run, query).await,
+            None => check.check_all().await,
+        }
+    };
+    let result = tokio::select! {
+        result = work => result,
+        status = worker.ended() => Err(ReplayError::WorkerEnded { status }),
+    };
+
+    // If the worker has ended, hangs or has never polled, its output probably says why.
+    result.map_err(|error| {
+        let is_about_worker = matches!(error, ReplayError::WorkerEnded { .. })
+            || error.is_timeout()
+            || check.stand_in.polled_queues().is_empty();
+        if is_about_worker {
+            ReplayError::WithWorkerOutput {
+                source: Box::new(error),
+                tail: worker.tail(),
             }
-        };
-        let ended = tokio::select! {
-            verdict = work => Ok(verdict),
-            status = worker.ended() => Err(status),
-        };
-        match ended {
-            Ok(Err(Stop::TooSlow(sentence))) => Err(Stop::TooSlow(sentence + &worker.tail())),
-            Ok(Err(Stop::Usage(sentence))) if check.stand_in.polled_queues().is_empty() => {
-                Err(Stop::Usage(sentence + &worker.tail()))
-            }
-            Ok(verdict) => verdict,
-            Err(status) => Err(Stop::Usage(format!(
-                "the worker ended ({status}) before the check did{}",
-                worker.tail()
-            ))),
+        } else {
+            error
         }
     })
 }
 
-/// For the worker's output, which is full of the refusals that make it replay.
-fn unnamed_file() -> Result<File, Failure> {
+/// Creates a temporary file and unlinks it. It keeps the worker's output off the terminal, since that is full of the
+/// refusals that make it replay.
+fn unnamed_file() -> Result<File, ReplayError> {
     let path =
         std::env::temp_dir().join(format!("mainstay-replay-{:032x}", TokioRuntime::random()));
     let file = File::options()
@@ -110,24 +125,28 @@ fn unnamed_file() -> Result<File, Failure> {
         .append(true)
         .create_new(true)
         .open(&path);
+
     file.and_then(|file| fs::remove_file(&path).map(|()| file))
-        .map_err(|error| format!("{}: {error}", path.display()))
+        .map_err(|source| ReplayError::WorkerOutputFile { path, source })
 }
 
-fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
-    let payload = |json: &String| {
-        serde_json::from_str::<serde_json::Value>(json)
-            .map_err(|error| format!("--input {json} is not JSON: {error}"))?;
-        Ok(Payload {
+/// Builds a workflow query with the JSON arguments of `--input`.
+fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, ReplayError> {
+    let mut payloads = Vec::new();
+    for json in input {
+        if let Err(source) = serde_json::from_str::<serde_json::Value>(json) {
+            return Err(ReplayError::InvalidInput {
+                json: json.clone(),
+                source,
+            });
+        }
+        payloads.push(Payload {
             metadata: [("encoding".into(), "json/plain".into())].into(),
             data: json.clone().into(),
             ..Payload::default()
-        })
-    };
-    let payloads = input
-        .iter()
-        .map(payload)
-        .collect::<Result<Vec<_>, Failure>>()?;
+        });
+    }
+
     Ok(WorkflowQuery {
         query_type: name.into(),
         query_args: (!payloads.is_empty()).then_some(Payloads { payloads }),
@@ -135,105 +154,108 @@ fn query_of(name: &str, input: &[String]) -> Result<WorkflowQuery, Failure> {
     })
 }
 
-async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, Failure> {
-    const NOT_ONE: &str =
-        "--ask is about one workflow: name it with --workflow-id, or give one file";
-    let is_chosen = flags.workflow_id.is_some() || !flags.files.is_empty();
+/// Reads the one run that `--ask` is about.
+async fn only_run(flags: &ReplayFlags, source: &Source) -> Result<Run, ReplayError> {
+    if flags.workflow_id.is_none() && flags.files.is_empty() {
+        return Err(ReplayError::NotOneWorkflow);
+    }
+
+    // A second one is enough to show that there are several.
     let listed: Vec<RunSource> = source
         .list(flags, String::new())
-        .take(if is_chosen { 2 } else { 0 })
+        .take(2)
         .try_collect()
         .await?;
     let [listed] = &listed[..] else {
-        return Err(NOT_ONE.into());
+        return Err(ReplayError::NotOneWorkflow);
     };
-    Ok(source.read(listed, true).await?.ok_or(NOT_ONE)?.1)
+
+    let named = source.read(listed, true).await?;
+    Ok(named.ok_or(ReplayError::NotOneWorkflow)?.run)
 }
 
+/// The state that the checks of all runs share. They run concurrently within one task.
 struct Check<'a> {
     flags: &'a ReplayFlags,
     source: Source,
-    compared: Option<WorkflowQuery>,
+    /// The query of `--compare`.
+    compared_query: Option<WorkflowQuery>,
+    /// Answers the worker's polls with recorded histories.
     stand_in: Arc<StandIn>,
-    /// How many queues are polled, and since when.
-    last_new_queue: RefCell<(usize, Instant)>,
-    /// The run ids that the worker has. Its cache would mix up two files of one run.
-    running: RefCell<BTreeSet<String>>,
+    /// How many task queues the worker was last seen to poll, and when that number last changed.
+    polled_queue_count: Cell<usize>,
+    last_new_queue: Cell<Instant>,
+    /// The ids of the runs that are being checked. The worker's cache would mix up two files of one run.
+    runs_at_worker: RefCell<BTreeSet<String>>,
 }
 
 impl Check<'_> {
-    async fn first_poll(&self) -> Result<(), Stop> {
+    async fn wait_for_first_poll(&self) -> Result<(), ReplayError> {
         let began = Instant::now();
         while self.stand_in.polled_queues().is_empty() {
             if began.elapsed().as_secs() >= self.flags.timeout {
-                return Err(Stop::Usage(format!(
-                    "the worker polled no task queue within {} s. It must connect to TEMPORAL_ADDRESS, without TLS, or to the port \
-                     of --port; otherwise it may have reached another server",
-                    self.flags.timeout
-                )));
+                return Err(ReplayError::NoPoll {
+                    seconds: self.flags.timeout,
+                });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Why the run cannot be given to the worker, if it cannot.
-    async fn unpolled(&self, run: &Run) -> Option<String> {
+    /// Waits until the worker polls the run's task queue, or is no longer expected to.
+    async fn wait_for_queue(&self, run: &Run) -> Result<(), UnpolledQueue> {
         loop {
             let polled = self.stand_in.polled_queues();
             if polled.iter().any(|queue| queue == run.task_queue()) {
-                return None;
+                return Ok(());
             }
-            self.last_new_queue.replace_with(|last| {
-                if last.0 == polled.len() {
-                    *last
-                } else {
-                    (polled.len(), Instant::now())
-                }
-            });
-            if self.last_new_queue.borrow().1.elapsed() >= QUEUES_WITHIN {
-                return Some(format!(
-                    "the worker does not poll task queue {}, only {}",
-                    run.task_queue(),
-                    polled.join(", ")
-                ));
+
+            if self.polled_queue_count.get() != polled.len() {
+                self.polled_queue_count.set(polled.len());
+                self.last_new_queue.set(Instant::now());
             }
-            sleep(LOOK_EVERY).await;
+            if self.last_new_queue.get().elapsed() >= NEW_QUEUE_TIMEOUT {
+                return Err(UnpolledQueue {
+                    task_queue: run.task_queue().to_owned(),
+                    polled,
+                });
+            }
+
+            sleep(POLL_CHECK_INTERVAL).await;
         }
     }
 
-    fn too_slow(&self, run: &Run) -> Stop {
-        let (workflow_id, seconds) = (&run.execution.workflow_id, self.flags.timeout);
-        Stop::TooSlow(format!(
-            "the worker gave no answer about workflow {workflow_id} within {seconds} s"
-        ))
+    fn worker_timed_out(&self, run: &Run) -> ReplayError {
+        ReplayError::WorkerTimedOut {
+            workflow_id: run.execution.workflow_id.clone(),
+            seconds: self.flags.timeout,
+        }
     }
 
-    async fn ask(&self, run: &Run, query: WorkflowQuery) -> Result<bool, Stop> {
+    /// Prints the worker's answer to a query as of the event of `--at`. Returns whether the query has succeeded.
+    async fn ask(&self, run: &Run, query: WorkflowQuery) -> Result<bool, ReplayError> {
         let length = run.history.events().len();
-        let at = self.flags.at.map_or(length, |at| at as usize);
-        if at > length {
-            return Err(Stop::Usage(format!(
-                "there is no event {at}: the history has events 1 to {length}"
-            )));
+        let event = self.flags.at.map_or(length, |at| at as usize);
+        if event > length {
+            return Err(ReplayError::NoSuchEvent { event, length });
         }
-        let task = run
-            .history
-            .completed_tasks()
+
+        // A workflow's state changes only in workflow tasks, so it is that of the last one before the event.
+        let tasks = run.history.completed_tasks();
+        let task = tasks
             .into_iter()
-            .rfind(|task| task.completed <= at);
-        let task = task.ok_or_else(|| {
-            format!(
-                "no workflow task had completed by event {at}, so the workflow had no state yet"
-            )
-        })?;
-        self.unpolled(run).await.map_or(Ok(()), Err)?;
+            .rfind(|task| task.completed <= event)
+            .ok_or(ReplayError::NoStateYet { event })?;
+
+        self.wait_for_queue(run).await?;
         let answer = self
             .stand_in
             .query(run, task, query)
             .await
-            .map_err(|_| self.too_slow(run))?;
-        if !(task.completed..=task.last).contains(&at) {
+            .map_err(|_| self.worker_timed_out(run))?;
+
+        if !(task.completed..=task.last).contains(&event) {
             tell(format_args!(
                 "as of event {}: the code had not seen the events behind it",
                 task.last
@@ -249,140 +271,164 @@ impl Check<'_> {
         Ok(answer.is_ok())
     }
 
-    async fn all(&self) -> Result<bool, Stop> {
+    /// Checks the chosen runs, or by default the running and the recently closed ones. Returns whether all have passed.
+    async fn check_all(&self) -> Result<bool, ReplayError> {
         let flags = self.flags;
-        let listed = self
-            .source
-            .list(flags, flags.query.clone().unwrap_or_else(|| OPEN.into()));
-        let mut tallies = vec![self.tally(listed, Tally::new("run", true)).await?];
-        tallies[0].print();
-        if flags.closed != Closed::Skip
-            && flags.query.is_none()
-            && flags.workflow_id.is_none()
-            && flags.files.is_empty()
-        {
-            let query = format!(
-                "ExecutionStatus != 'Running' AND CloseTime > '{}'",
-                jiff::Timestamp::now() - CLOSED_WITHIN
-            );
-            let listed = self
-                .source
-                .list(flags, query)
-                .take(CLOSED_MAX)
-                .boxed_local();
-            match self
-                .tally(
-                    listed,
-                    Tally::new("recently closed run", flags.closed == Closed::Fail),
-                )
-                .await
-            {
-                Ok(closed) if closed.is_empty() => {}
-                Ok(closed) => {
-                    closed.print();
-                    tallies.push(closed);
-                }
-                Err(stop) if flags.closed == Closed::Fail => return Err(stop),
-                Err(Stop::Usage(why) | Stop::TooSlow(why)) => {
-                    say(format_args!(
-                        "warning: not all closed runs were checked: {}",
-                        printable(&why)
-                    ));
-                }
-            }
+        let filter = flags.query.clone().unwrap_or_else(|| RUNNING_FILTER.into());
+        let chosen = self
+            .tally(self.source.list(flags, filter), Tally::new("run", true))
+            .await?;
+        chosen.print();
+        let mut tallies = vec![chosen];
+
+        let is_default_choice =
+            flags.query.is_none() && flags.workflow_id.is_none() && flags.files.is_empty();
+        if is_default_choice && flags.closed != Closed::Skip {
+            tallies.extend(self.check_recently_closed().await?);
         }
-        if let Some(file) = &flags.junit {
+
+        if let Some(path) = &flags.junit {
             let cases: Vec<_> = tallies.iter().flat_map(Tally::cases).collect();
-            fs::write(file, junit::document("mainstay replay", &cases))
-                .map_err(|error| format!("--junit {}: {error}", file.display()))?;
+            fs::write(path, junit::document("mainstay replay", &cases)).map_err(|source| {
+                ReplayError::WriteJunit {
+                    path: path.clone(),
+                    source,
+                }
+            })?;
         }
+
+        // A check that has looked at nothing must not pass.
         if tallies.iter().all(|tally| tally.checked() == 0) {
-            return Err(Stop::Usage("no run was checked".into()));
+            return Err(ReplayError::NothingChecked);
         }
         let has_passed = tallies.iter().all(Tally::has_passed);
-        if has_passed && self.compared.is_some() && tallies.iter().all(|tally| tally.answers == 0) {
-            return Err(Stop::Usage("no answer was compared".into()));
+        let has_compared = tallies.iter().any(|tally| tally.answers > 0);
+        if has_passed && self.compared_query.is_some() && !has_compared {
+            return Err(ReplayError::NothingCompared);
         }
         Ok(has_passed)
     }
 
-    async fn tally(
-        &self,
-        listed: LocalBoxStream<'_, Result<RunSource, Failure>>,
-        tally: Tally,
-    ) -> Result<Tally, Stop> {
-        let tally = RefCell::new(tally);
-        let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
-        let (mut shapes, mut alike) = (BTreeSet::new(), Vec::new());
-        let mut is_first = |listed: &RunSource, run: &Run| {
-            let is_first = self.flags.limit.is_none()
-                || shapes.insert(xxhash_rust::xxh3::xxh3_64(run.shape().as_bytes()));
-            alike.extend((!is_first && alike.len() < limit).then(|| listed.clone()));
-            is_first
-        };
-        let mut checked = self.check(listed, &mut is_first, limit, &tally).await;
-        if checked.is_ok() {
-            let left = limit - tally.borrow().checked();
-            checked = self
-                .check(
-                    stream::iter(alike).map(Ok).boxed_local(),
-                    &mut |_, _| true,
-                    left,
-                    &tally,
-                )
-                .await;
+    /// Checks the recently closed runs, and prints and returns their tally if there are any. Without `--closed fail`,
+    /// an error is only a warning.
+    async fn check_recently_closed(&self) -> Result<Option<Tally>, ReplayError> {
+        let is_strict = self.flags.closed == Closed::Fail;
+        let filter = format!(
+            "ExecutionStatus != 'Running' AND CloseTime > '{}'",
+            jiff::Timestamp::now() - CLOSED_RUNS_AGE_MAX
+        );
+        let listing = self
+            .source
+            .list(self.flags, filter)
+            .take(CLOSED_RUNS_MAX)
+            .boxed_local();
+
+        match self
+            .tally(listing, Tally::new("recently closed run", is_strict))
+            .await
+        {
+            Ok(tally) if tally.is_empty() => Ok(None),
+            Ok(tally) => {
+                tally.print();
+                Ok(Some(tally))
+            }
+            Err(error) if is_strict => Err(error),
+            Err(error) => {
+                say(format_args!(
+                    "warning: not all closed runs were checked: {}",
+                    printable(&error.to_string())
+                ));
+                Ok(None)
+            }
         }
-        let mut tally = tally.into_inner();
-        tally.clear_progress();
-        if checked.is_err() && tally.checked() > 0 {
-            tally.print();
-        }
-        checked.map(|()| tally)
     }
 
-    /// Checks up to `limit` of the runs that are wanted.
-    async fn check(
+    /// Checks the listed runs, up to `--limit`. After an error it prints the tally so far.
+    async fn tally(&self, listing: Listing<'_>, tally: Tally) -> Result<Tally, ReplayError> {
+        let tally = RefCell::new(tally);
+        let limit = self.flags.limit.map_or(usize::MAX, |limit| limit as usize);
+
+        // With a limit, the first pass takes one run of each shape, since those cover the most code.
+        let mut shapes = BTreeSet::new();
+        let mut deferred = Vec::new();
+        let mut is_in_first_pass = |listed: &RunSource, run: &Run| {
+            let is_taken = self.flags.limit.is_none()
+                || shapes.insert(xxhash_rust::xxh3::xxh3_64(run.shape().as_bytes()));
+            if !is_taken && deferred.len() < limit {
+                deferred.push(listed.clone());
+            }
+            is_taken
+        };
+        let mut result = self
+            .check_listed(listing, &mut is_in_first_pass, limit, &tally)
+            .await;
+
+        // The second pass fills the rest of the limit.
+        if result.is_ok() {
+            let left = limit - tally.borrow().checked();
+            let listing = stream::iter(deferred).map(Ok).boxed_local();
+            result = self
+                .check_listed(listing, &mut |_, _| true, left, &tally)
+                .await;
+        }
+
+        let mut tally = tally.into_inner();
+        tally.clear_progress();
+        if result.is_err() && tally.checked() > 0 {
+            tally.print();
+        }
+        result.map(|()| tally)
+    }
+
+    /// Reads the listed runs, and checks up to `limit` of those that are wanted.
+    async fn check_listed(
         &self,
-        listed: LocalBoxStream<'_, Result<RunSource, Failure>>,
+        listing: Listing<'_>,
         is_wanted: &mut dyn FnMut(&RunSource, &Run) -> bool,
         limit: usize,
         tally: &RefCell<Tally>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ReplayError> {
         let read = |listed: RunSource| async move {
-            let Some((name, run)) = self
-                .source
-                .read(&listed, self.flags.workflow_id.is_some())
-                .await?
-            else {
+            let is_named = self.flags.workflow_id.is_some();
+            let Some(named) = self.source.read(&listed, is_named).await? else {
                 return Ok(None);
             };
-            let unpolled = self
-                .unpolled(&run)
-                .await
-                .map(|reason| tally.borrow_mut().leave_out(reason));
-            Ok::<_, Failure>(unpolled.is_none().then_some((listed, name, run)))
-        };
-        let runs = listed
-            .map_ok(read)
-            .try_buffered(AT_ONCE)
-            .try_filter_map(|read| {
-                std::future::ready(Ok(read.filter(|(listed, _, run)| is_wanted(listed, run))))
-            });
-        let one = |(_, name, run): (RunSource, String, Run)| async move {
-            while !self
-                .running
-                .borrow_mut()
-                .insert(run.execution.run_id.clone())
-            {
-                sleep(Duration::from_millis(1)).await;
+            if let Err(unpolled) = self.wait_for_queue(&named.run).await {
+                tally.borrow_mut().leave_out(unpolled.to_string());
+                return Ok(None);
             }
-            self.judge(name, &run, tally).await?;
-            self.running.borrow_mut().remove(&run.execution.run_id);
-            Ok(())
+            Ok(Some((listed, named)))
         };
-        runs.take(limit)
-            .map_err(Stop::from)
-            .try_for_each_concurrent(AT_ONCE, one)
+        let wanted_runs = listing
+            .map_ok(read)
+            .try_buffered(CONCURRENCY)
+            .try_filter_map(|read| {
+                let wanted = read.filter(|(listed, named)| is_wanted(listed, &named.run));
+                std::future::ready(Ok(wanted))
+            });
+
+        wanted_runs
+            .take(limit)
+            .map_err(ReplayError::from)
+            .try_for_each_concurrent(CONCURRENCY, |(_, named)| {
+                self.check_exclusively(named, tally)
+            })
             .await
+    }
+
+    /// Checks a run as soon as the worker has no other run with the same id.
+    async fn check_exclusively(
+        &self,
+        NamedRun { name, run }: NamedRun,
+        tally: &RefCell<Tally>,
+    ) -> Result<(), ReplayError> {
+        let run_id = &run.execution.run_id;
+        while !self.runs_at_worker.borrow_mut().insert(run_id.clone()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+
+        self.judge(name, &run, tally).await?;
+        self.runs_at_worker.borrow_mut().remove(run_id);
+        Ok(())
     }
 }

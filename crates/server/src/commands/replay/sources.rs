@@ -21,35 +21,50 @@ use prost::Message;
 use tonic::Code;
 
 use super::ReplayFlags;
-use crate::Failure;
+use super::error::{HistoryFileError, SourceError};
 use crate::client::Target;
 use crate::commands::workflow::import;
 
-const READ_WITHIN: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A run before it is read.
+/// Where to read one run.
 #[derive(Clone)]
 pub enum RunSource {
     OfServer(WorkflowExecution),
     File(PathBuf),
 }
 
+/// The runs that a source has listed. The next page or directory is fetched when it is needed.
+pub type Listing<'a> = LocalBoxStream<'a, Result<RunSource, SourceError>>;
+
+/// A run that was read, with the name that reports give it.
+pub struct NamedRun {
+    pub name: String,
+    pub run: Run,
+}
+
+/// Where all runs of a check come from.
 pub enum Source {
     Server(Box<Target>, Channel),
-    /// With the namespace of those that name none, if the user has.
+    /// With the value of `--namespace`, for files that name none.
     Files(Events, Option<String>),
 }
 
 impl Source {
-    pub async fn open(flags: &ReplayFlags) -> Result<Self, Failure> {
+    /// Connects to the server, unless the flags name files.
+    pub async fn open(flags: &ReplayFlags) -> Result<Self, SourceError> {
         if !flags.files.is_empty() {
-            return Ok(Self::Files(Events::new()?, flags.namespace.clone()));
+            let descriptors =
+                Events::new().map_err(|reason| SourceError::Descriptors { reason })?;
+            return Ok(Self::Files(descriptors, flags.namespace.clone()));
         }
+
         let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
-        let channel = Channel::new(target.connect(Some(READ_WITHIN)).await?);
+        let channel = Channel::new(target.connect(Some(READ_TIMEOUT)).await?);
         Ok(Self::Server(Box::new(target), channel))
     }
 
+    /// Returns the namespace that the worker is told to use, if one is known.
     pub fn namespace(&self) -> Option<&str> {
         match self {
             Self::Server(target, _) => Some(target.namespace()),
@@ -57,17 +72,16 @@ impl Source {
         }
     }
 
-    pub fn list<'a>(
-        &'a self,
-        flags: &'a ReplayFlags,
-        query: String,
-    ) -> LocalBoxStream<'a, Result<RunSource, Failure>> {
+    /// Lists the files or the workflow that the flags name, or else the server's runs that match the filter `query`.
+    pub fn list<'a>(&'a self, flags: &'a ReplayFlags, query: String) -> Listing<'a> {
         let Self::Server(target, channel) = self else {
             let files = stream::iter(&flags.files).map(|path| {
-                files_of(path).map(|files| stream::iter(files).map(|it| Ok(RunSource::File(it))))
+                files_of(path)
+                    .map(|files| stream::iter(files).map(|file| Ok(RunSource::File(file))))
             });
             return files.try_flatten().boxed_local();
         };
+
         if let Some(workflow_id) = flags.workflow_id.clone() {
             let run_id = flags.run_id.clone().unwrap_or_default();
             return stream::iter([Ok(RunSource::OfServer(WorkflowExecution {
@@ -76,6 +90,7 @@ impl Source {
             }))])
             .boxed_local();
         }
+
         let first = ListWorkflowExecutionsRequest {
             namespace: target.namespace().into(),
             query,
@@ -83,158 +98,181 @@ impl Source {
         };
         let pages = stream::try_unfold(Some(first), move |request| async move {
             let Some(request) = request else {
-                return Ok::<_, Failure>(None);
+                return Ok::<_, SourceError>(None);
             };
             let page = channel
                 .workflows()
                 .list_workflow_executions(request.clone())
                 .await;
-            let page = page.map_err(|status| target.explain(&status))?.into_inner();
-            let next =
-                (!page.next_page_token.is_empty()).then_some(ListWorkflowExecutionsRequest {
-                    next_page_token: page.next_page_token,
-                    ..request
-                });
-            Ok(Some((
-                stream::iter(page.executions)
-                    .map(|info| Ok(RunSource::OfServer(info.execution.unwrap_or_default()))),
-                next,
-            )))
+            let page = page
+                .map_err(|status| target.call_error(&status))?
+                .into_inner();
+
+            let has_more = !page.next_page_token.is_empty();
+            let next_request = has_more.then_some(ListWorkflowExecutionsRequest {
+                next_page_token: page.next_page_token,
+                ..request
+            });
+            let runs = stream::iter(page.executions)
+                .map(|info| Ok(RunSource::OfServer(info.execution.unwrap_or_default())));
+            Ok(Some((runs, next_request)))
         });
         pages.try_flatten().boxed_local()
     }
 
-    /// What the source's workers answer about a run as it was read.
+    /// Returns what the source's workers answer to a query. Fails if the run has completed another workflow task since
+    /// it was read.
     pub async fn query(
         &self,
         run: &Run,
         query: WorkflowQuery,
-    ) -> Result<Option<Payloads>, Failure> {
+    ) -> Result<Option<Payloads>, SourceError> {
         let Self::Server(target, channel) = self else {
-            return Err("files have no workers".into());
+            return Err(SourceError::NoWorkers);
         };
+
         let request = QueryWorkflowRequest {
             namespace: target.namespace().into(),
             execution: Some(run.execution.clone()),
             query: Some(query),
             ..Default::default()
         };
+
         let answer = channel
             .workflows()
             .query_workflow(request)
             .await
-            .map_err(|status| target.explain(&status))?;
-        let now = History::read(channel, target.namespace(), &run.execution)
+            .map_err(|status| target.call_error(&status))?;
+
+        let current = History::read(channel, target.namespace(), &run.execution)
             .await
-            .map_err(|it| target.explain(&it))?;
-        let has_moved = now.completed_tasks().len() != run.history.completed_tasks().len();
-        if has_moved {
-            Err("the run went on meanwhile".into())
-        } else {
-            Ok(answer.into_inner().query_result)
+            .map_err(|status| target.call_error(&status))?;
+        if current.completed_tasks().len() != run.history.completed_tasks().len() {
+            return Err(SourceError::RunWentOn);
         }
+        Ok(answer.into_inner().query_result)
     }
 
-    /// Answers how the run is called in a report, too. None if it was deleted after it was listed.
+    /// Reads a run. Returns `None` if it was deleted after it was listed, unless the user has named it (`is_named`).
     pub async fn read(
         &self,
         listed: &RunSource,
         is_named: bool,
-    ) -> Result<Option<(String, Run)>, Failure> {
+    ) -> Result<Option<NamedRun>, SourceError> {
         match (self, listed) {
             (Self::Server(target, channel), RunSource::OfServer(execution)) => {
-                let history = match History::read(channel, target.namespace(), execution).await {
-                    Err(status) if status.code() == Code::NotFound && !is_named => return Ok(None),
-                    read => read.map_err(|status| {
-                        format!(
-                            "workflow {}: {}",
-                            execution.workflow_id,
-                            target.explain(&status)
-                        )
-                    })?,
-                };
-                let run_id = if execution.run_id.is_empty() {
-                    history.run_id()
-                } else {
-                    &execution.run_id
-                }
-                .to_owned();
-                let name = format!("{} (run {run_id})", execution.workflow_id);
-                let execution = WorkflowExecution {
-                    run_id,
-                    ..execution.clone()
-                };
-                Ok(Some((
-                    name,
-                    Run {
-                        execution,
-                        namespace: Some(target.namespace().into()),
-                        task_queue: None,
-                        history,
-                    },
-                )))
+                read_from_server(target, channel, execution, is_named).await
             }
-            (Self::Files(events, namespace), RunSource::File(path)) => {
-                let name = path.display().to_string();
-                read_file(events, path, namespace.clone())
-                    .map(|run| Some((name.clone(), run)))
-                    .map_err(|wrong| format!("{name}: {wrong}"))
+            (Self::Files(descriptors, namespace), RunSource::File(path)) => {
+                let run = read_file(descriptors, path, namespace.clone()).map_err(|source| {
+                    SourceError::File {
+                        path: path.clone(),
+                        source,
+                    }
+                })?;
+                Ok(Some(NamedRun {
+                    name: path.display().to_string(),
+                    run,
+                }))
             }
+            // A source lists only runs of its own kind.
             _ => Ok(None),
         }
     }
 }
 
-/// A file, or the JSON files in a directory.
-fn files_of(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+async fn read_from_server(
+    target: &Target,
+    channel: &Channel,
+    execution: &WorkflowExecution,
+    is_named: bool,
+) -> Result<Option<NamedRun>, SourceError> {
+    let history = match History::read(channel, target.namespace(), execution).await {
+        Ok(history) => history,
+        Err(status) if status.code() == Code::NotFound && !is_named => return Ok(None),
+        Err(status) => {
+            return Err(SourceError::ReadHistory {
+                workflow_id: execution.workflow_id.clone(),
+                source: Box::new(target.call_error(&status)),
+            });
+        }
+    };
+
+    // An empty run id has asked for the current run.
+    let mut execution = execution.clone();
+    if execution.run_id.is_empty() {
+        execution.run_id = history.run_id().to_owned();
+    }
+
+    let name = format!("{} (run {})", execution.workflow_id, execution.run_id);
+    let run = Run {
+        execution,
+        namespace: Some(target.namespace().into()),
+        task_queue: None,
+        history,
+    };
+    Ok(Some(NamedRun { name, run }))
+}
+
+/// Returns the path itself or, for a directory, its JSON files in the order of their names.
+fn files_of(path: &Path) -> Result<Vec<PathBuf>, SourceError> {
     if !path.is_dir() {
         return Ok(vec![path.into()]);
     }
-    let all: std::io::Result<Vec<PathBuf>> =
+
+    let files: std::io::Result<Vec<PathBuf>> =
         fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut all = all.map_err(|error| format!("{}: {error}", path.display()))?;
-    all.retain(|file| {
+    let mut files = files.map_err(|source| SourceError::ListDirectory {
+        path: path.into(),
+        source,
+    })?;
+
+    files.retain(|file| {
         file.extension()
-            .is_some_and(|it| it.eq_ignore_ascii_case("json"))
+            .is_some_and(|extension| extension.eq_ignore_ascii_case("json"))
     });
-    all.sort();
-    Ok(all)
+    files.sort();
+    Ok(files)
 }
 
-pub fn read_file(events: &Events, path: &Path, namespace: Option<String>) -> Result<Run, String> {
-    let file = events.read_history(&import::read(path).map_err(|error| error.to_string())?)?;
-    let (count, last) = (
-        file.events.len(),
-        file.events.last().cloned().unwrap_or_default(),
-    );
-    let history = History::new(file.events).map_err(|status| status.message().to_owned())?;
-    // Only events at the end may be unwritten. Otherwise the rest of the file would be left out.
-    if history.events().len() < count
-        && HistoryEvent::decode(last).is_ok_and(|event| event.event_id != 0)
-    {
-        return Err(format!(
-            "event {} must have an eventId, since a later one has",
-            history.events().len() + 1
-        ));
+/// Reads a history from a JSON file. `namespace` applies if the file names none.
+pub fn read_file(
+    descriptors: &Events,
+    path: &Path,
+    namespace: Option<String>,
+) -> Result<Run, HistoryFileError> {
+    let file = descriptors
+        .read_history(&import::read(path)?)
+        .map_err(|reason| HistoryFileError::Malformed { reason })?;
+    let count = file.events.len();
+    let last = file.events.last().cloned().unwrap_or_default();
+    let history = History::new(file.events).map_err(|status| HistoryFileError::Malformed {
+        reason: status.message().to_owned(),
+    })?;
+
+    // A history ends before the first event without an id. That is right for buffered events at the end, but in the
+    // middle it would drop the rest of the file.
+    let is_cut = history.events().len() < count;
+    if is_cut && HistoryEvent::decode(last).is_ok_and(|event| event.event_id != 0) {
+        return Err(HistoryFileError::MissingEventId {
+            position: history.events().len() + 1,
+        });
     }
-    let or = |own: &str, other: String| {
-        if own.is_empty() {
-            other
-        } else {
-            own.to_owned()
-        }
-    };
-    let workflow_id = or(
-        &history.started().workflow_id,
-        path.file_stem()
+
+    // Histories of older servers lack these ids.
+    let workflow_id = match history.started().workflow_id.as_str() {
+        "" => path
+            .file_stem()
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned(),
-    );
-    let run_id = or(
-        history.run_id(),
-        RunId::from_random(TokioRuntime::random()).to_string(),
-    );
+        id => id.to_owned(),
+    };
+    let run_id = match history.run_id() {
+        "" => RunId::from_random(TokioRuntime::random()).to_string(),
+        id => id.to_owned(),
+    };
+
     Ok(Run {
         execution: WorkflowExecution {
             workflow_id,

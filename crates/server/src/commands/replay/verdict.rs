@@ -8,29 +8,37 @@ use mainstay_workflow_testing::replay::{Registration, Run, Verdict};
 use mainstay_workflow_testing::{difference, is_plain, shown};
 
 use super::Check;
+use super::error::ReplayError;
 use super::tally::Tally;
-use crate::commands::supervised::{Stop, first_line};
+use crate::commands::supervised::first_line;
 
-/// What is wrong, and a line of details.
-type Defect = (String, String);
+/// Why a run fails the check.
+struct Defect {
+    message: String,
+    /// A line that says where, or how the answers differ.
+    details: String,
+}
 
 impl Check<'_> {
+    /// Replays a run, checks its activities and its answer if it replays, and adds the verdict to the tally.
     pub(super) async fn judge(
         &self,
         name: String,
         run: &Run,
         tally: &RefCell<Tally>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ReplayError> {
         let verdict = self
             .stand_in
             .check(run, self.flags.queries_only)
             .await
-            .map_err(|_| self.too_slow(run))?;
+            .map_err(|_| self.worker_timed_out(run))?;
+
         let defect = match &verdict {
-            Verdict::Fails(message) if !tally.borrow().has_group(run, message) => Some((
-                message.clone(),
-                self.stand_in.locate(run).await.unwrap_or_default(),
-            )),
+            // Locating a failure takes several replays, so it is done only for the first of a group.
+            Verdict::Fails(message) if !tally.borrow().has_group(run, message) => Some(Defect {
+                message: message.clone(),
+                details: self.stand_in.locate(run).await.unwrap_or_default(),
+            }),
             Verdict::Replays | Verdict::OtherResult(..) => {
                 match self.missing_activity(run, tally).await {
                     None => self.other_answer(run, tally).await?,
@@ -39,94 +47,115 @@ impl Check<'_> {
             }
             _ => None,
         };
-        let (verdict, details) = defect.map_or((verdict, String::new()), |(why, details)| {
-            (Verdict::Fails(why), details)
-        });
-        tally.borrow_mut().add(name, run, verdict, details);
+
+        let mut tally = tally.borrow_mut();
+        match defect {
+            Some(Defect { message, details }) => {
+                tally.add(name, run, Verdict::Fails(message), details)
+            }
+            None => tally.add(name, run, verdict, String::new()),
+        }
         Ok(())
     }
 
-    /// One that has ended is only a warning: the code may call it in the old branch of a patch alone.
+    /// Returns a defect if the worker lacks an activity that the run waits for.
+    ///
+    /// A missing activity that has already ended is only a warning: the code may call it only in the old branch of a
+    /// patch.
     async fn missing_activity(&self, run: &Run, tally: &RefCell<Tally>) -> Option<Defect> {
-        let mut notes = BTreeSet::new();
-        for (event, (queue, kind, is_pending)) in run
-            .activities()
-            .into_iter()
-            .filter(|_| !self.flags.queries_only)
-        {
-            let missing = format!("the worker of task queue {queue} has no activity {kind}");
-            notes.insert(
-                match self
-                    .stand_in
-                    .registration(&queue, &kind, self.flags.probe_activities)
-                    .await
-                {
-                    Registration::Present => continue,
-                    Registration::Missing if is_pending => {
-                        return Some((
-                            missing,
-                            format!(
-                                "at: event {event} ActivityTaskScheduled ({kind}), which is pending"
-                            ),
-                        ));
-                    }
-                    Registration::Missing => {
-                        ("warning", format!("{missing}, which the code still calls"))
-                    }
-                    Registration::Unpolled => (
-                        "activities not checked",
-                        format!("the worker takes none of task queue {queue}"),
-                    ),
-                    Registration::Unasked => (
-                        "activities not checked",
-                        "this SDK needs --probe-activities".into(),
-                    ),
-                },
-            );
+        if self.flags.queries_only {
+            return None;
         }
-        notes
-            .into_iter()
-            .for_each(|(label, text)| tally.borrow_mut().note(label, text));
+
+        // A set, so that the run counts once for each note.
+        let mut notes = BTreeSet::new();
+        for (event, (queue, activity_type, is_pending)) in run.activities() {
+            let registration = self
+                .stand_in
+                .registration(&queue, &activity_type, self.flags.probe_activities)
+                .await;
+            let missing =
+                format!("the worker of task queue {queue} has no activity {activity_type}");
+
+            let note = match registration {
+                Registration::Present => continue,
+                Registration::Missing if is_pending => {
+                    return Some(Defect {
+                        message: missing,
+                        details: format!(
+                            "at: event {event} ActivityTaskScheduled ({activity_type}), which is pending"
+                        ),
+                    });
+                }
+                Registration::Missing => {
+                    ("warning", format!("{missing}, which the code still calls"))
+                }
+                Registration::Unpolled => (
+                    "activities not checked",
+                    format!("the worker takes none of task queue {queue}"),
+                ),
+                Registration::Unasked => (
+                    "activities not checked",
+                    "this SDK needs --probe-activities".into(),
+                ),
+            };
+            notes.insert(note);
+        }
+
+        for (label, text) in notes {
+            tally.borrow_mut().note(label, text);
+        }
         None
     }
 
+    /// Returns a defect if the worker answers the query of `--compare` differently from the source's workers.
     async fn other_answer(
         &self,
         run: &Run,
         tally: &RefCell<Tally>,
-    ) -> Result<Option<Defect>, Stop> {
-        let (Some(query), Some(task)) = (&self.compared, run.history.completed_tasks().pop())
+    ) -> Result<Option<Defect>, ReplayError> {
+        let (Some(query), Some(task)) = (&self.compared_query, run.history.completed_tasks().pop())
         else {
             return Ok(None);
         };
-        let (name, seconds) = (&query.query_type, self.flags.timeout);
+        let name = &query.query_type;
+        let seconds = self.flags.timeout;
+
         let old = tokio::time::timeout(
             Duration::from_secs(seconds),
             self.source.query(run, query.clone()),
         )
-        .await;
-        let old = old.map_err(|_| {
-            format!("no worker of the source answered the query {name} within {seconds} s")
+        .await
+        .map_err(|_| ReplayError::SourceQueryTimedOut {
+            name: name.clone(),
+            seconds,
         })?;
         let old = match old {
             Ok(old) if is_plain(old.as_ref()) => shown(old.as_ref()),
             other => {
-                let why = other.map_or_else(|why| first_line(&why), |_| "it is not JSON".into());
-                tally.borrow_mut().note("answer not compared", why);
+                let reason = match other {
+                    Ok(_) => "it is not JSON".into(),
+                    Err(error) => first_line(&error.to_string()),
+                };
+                tally.borrow_mut().note("answer not compared", reason);
                 return Ok(None);
             }
         };
         tally.borrow_mut().answers += 1;
-        let details = match self
+
+        let new = self
             .stand_in
             .query(run, task, query.clone())
             .await
-            .map_err(|_| self.too_slow(run))?
-        {
+            .map_err(|_| self.worker_timed_out(run))?;
+        let details = match new {
             Ok(new) => difference::between(&shown(new.as_ref()), &old)
                 .map(|(new, old)| format!("new: {new}, old: {old}")),
             Err(message) => Some(format!("new: failed ({})", first_line(&message))),
         };
-        Ok(details.map(|details| (format!("the query {name} has another answer"), details)))
+        Ok(details.map(|details| Defect {
+            message: format!("the query {name} has another answer"),
+            details,
+        }))
     }
 }

@@ -1,23 +1,25 @@
-//! What a failure's faults say about its cause, and the exception for a test that causes it itself.
+//! Guesses a failure's cause from its faults: either a bug in the code, or a test that cannot bear that fault.
 
 use mainstay_chaos::{Fault, Kind, Site};
 
 use super::project_file::{self, line};
 
-/// Labels and texts of a report. `faults`: the few that a failure of this type of workflow needs.
+/// Returns the report's lines on the cause, as labels and texts. `faults` are those that are left after shrinking, and
+/// struck a workflow of this type.
 pub fn lines(workflow_type: &str, faults: &[&(Fault, Site)]) -> Vec<(&'static str, String)> {
-    // Delays only help another fault to show.
+    // Delays only help another fault to show, so prefer any other kind.
     let Some((fault, site)) = faults
         .iter()
-        .min_by_key(|(it, _)| matches!(it.kind, Kind::Late | Kind::Race))
+        .min_by_key(|(fault, _)| matches!(fault.kind, Kind::Late | Kind::Race))
     else {
         return Vec::new();
     };
+
     let subject = site
         .activity
         .as_ref()
         .map_or(workflow_type, |(_, activity_type)| activity_type);
-    let (of_code, of_test) = match fault.kind {
+    let (code_cause, test_cause) = match fault.kind {
         kind if kind.repeats() && site.activity.is_some() => {
             ("is not idempotent", "counts its calls")
         }
@@ -41,11 +43,12 @@ pub fn lines(workflow_type: &str, faults: &[&(Fault, Site)]) -> Vec<(&'static st
         ),
         _ => ("takes part in a race", "depends on timing"),
     };
-    let exception = line("spare", subject, &format!("the test {of_test}"));
+
+    let exception = line("spare", subject, &format!("the test {test_cause}"));
     vec![
         (
             "cause",
-            format!("either `{subject}` {of_code}, or your test {of_test}"),
+            format!("either `{subject}` {code_cause}, or your test {test_cause}"),
         ),
         (
             "",

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, value_parser};
 use mainstay_chaos::{Fault, Faults, Kind, Plan, Profile};
 
+use super::error::FaultsFileError;
 use crate::serve::test_server::TestServerFlags;
-use crate::{Failure, child, durations};
+use crate::{child, durations};
 
-/// Far more than a shrunk or a whole run has.
-const FAULTS_FILE_MAX: u64 = 16 << 20;
+/// The largest file of faults in bytes: far more than the faults of a whole run take.
+pub const FAULTS_FILE_MAX: u64 = 16 << 20;
 
 /// Flags of `test`.
 #[derive(Clone, Debug, Args)]
@@ -81,18 +82,24 @@ pub struct TestFlags {
 }
 
 impl TestFlags {
+    /// Returns the kinds of faults that seeds may inject.
     pub fn kinds(&self) -> BTreeSet<Kind> {
-        let all = Kind::GENTLE
-            .into_iter()
-            .chain(self.rough.then_some(Kind::Timeout))
-            .chain(self.fail_activities.then_some(Kind::Fail));
-        if self.only.is_empty() {
-            all.filter(|kind| !self.except.contains(kind)).collect()
-        } else {
-            self.only.iter().copied().collect()
+        if !self.only.is_empty() {
+            return self.only.iter().copied().collect();
         }
+
+        let mut kinds = BTreeSet::from(Kind::GENTLE);
+        if self.rough {
+            kinds.insert(Kind::Timeout);
+        }
+        if self.fail_activities {
+            kinds.insert(Kind::Fail);
+        }
+        kinds.retain(|kind| !self.except.contains(kind));
+        kinds
     }
 
+    /// Returns what the servers of one run must know to inject `faults`.
     pub fn plan(&self, faults: Faults, profile: Profile) -> Plan {
         Plan {
             faults,
@@ -103,7 +110,7 @@ impl TestFlags {
         }
     }
 
-    /// The command line that runs the same tests with the faults of a file.
+    /// Returns the command line that runs the same tests with the faults of a file.
     pub fn repeat_line(&self, faults: &Path) -> String {
         let mut words: Vec<OsString> = vec![
             "mainstay".into(),
@@ -111,13 +118,14 @@ impl TestFlags {
             "--faults".into(),
             faults.into(),
         ];
+
         let port = self.port.iter().map(ToString::to_string).collect();
         let timeout = self
             .timeout
             .iter()
             .map(|seconds| format!("{seconds}s"))
             .collect();
-        let kept = [
+        let repeated_flags = [
             ("--port", &port),
             ("--timeout", &timeout),
             ("--may-fail", &self.may_fail),
@@ -125,44 +133,42 @@ impl TestFlags {
             ("--search-attribute", &self.server.search_attribute),
             ("--dynamic-config-value", &self.server.dynamic_config_value),
         ];
-        words.extend(kept.iter().flat_map(|(flag, values)| {
-            values
-                .iter()
-                .flat_map(move |value| [flag.into(), value.into()])
-        }));
-        child::quoted(&[words, vec!["--".into()], self.command.clone()].concat())
+        for (flag, values) in repeated_flags {
+            for value in values {
+                words.extend([flag.into(), value.into()]);
+            }
+        }
+
+        words.push("--".into());
+        words.extend(self.command.iter().cloned());
+        child::quoted(&words)
     }
 }
 
-/// One fault a line. Empty lines and those that begin with `#` are left out.
-pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, Failure> {
-    let named = |wrong: String| format!("--faults {}: {wrong}", file.display());
-    if !fs::metadata(file)
-        .map(|it| it.is_file() && it.len() <= FAULTS_FILE_MAX)
-        .map_err(|error| named(error.to_string()))?
-    {
-        return Err(named(format!(
-            "it is not a file of at most {FAULTS_FILE_MAX} bytes"
-        )));
+/// Reads a file with one fault in each line. Empty lines and those that begin with `#` are skipped.
+pub fn read_faults(file: &Path) -> Result<BTreeSet<Fault>, FaultsFileError> {
+    let metadata = fs::metadata(file)?;
+    if !metadata.is_file() || metadata.len() > FAULTS_FILE_MAX {
+        return Err(FaultsFileError::NotASmallFile);
     }
-    let bytes = fs::read(file).map_err(|error| named(error.to_string()))?;
-    let text = mainstay_base::text::to_utf8(&bytes).map_err(|_| named("invalid UTF-16".into()))?;
-    let text = str::from_utf8(&text)
-        .map_err(|_| named("it is not UTF-8".into()))?
-        .replace("\r\n", "\n");
-    let lines = text
-        .split(['\n', '\r'])
-        .map(str::trim)
-        .zip(1..)
-        .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    let faults = lines.map(|(line, number)| {
-        line.parse()
-            .map_err(|wrong| named(format!("line {number}: {wrong}")))
-    });
-    let faults: BTreeSet<Fault> = faults.collect::<Result<_, _>>()?;
+
+    let bytes = fs::read(file)?;
+    let text = mainstay_base::text::to_utf8(&bytes).map_err(|_| FaultsFileError::InvalidUtf16)?;
+    let text = str::from_utf8(&text)?.replace("\r\n", "\n");
+
+    let mut faults = BTreeSet::new();
+    for (text, line) in text.split(['\n', '\r']).map(str::trim).zip(1..) {
+        if text.is_empty() || text.starts_with('#') {
+            continue;
+        }
+        faults.insert(
+            text.parse()
+                .map_err(|source| FaultsFileError::InvalidFault { line, source })?,
+        );
+    }
+
     if faults.is_empty() {
-        Err(named("it has no fault".into()))
-    } else {
-        Ok(faults)
+        return Err(FaultsFileError::Empty);
     }
+    Ok(faults)
 }

@@ -1,7 +1,8 @@
 //! `mainstay test -- COMMAND`: runs a user's tests twice without faults and then once for each seed, and shrinks what fails.
 
 mod advice;
-mod calm;
+mod baseline;
+mod error;
 mod flags;
 mod project_file;
 pub mod report;
@@ -19,80 +20,99 @@ use mainstay_workflow_testing::failed_test::FailedTest;
 use mainstay_workflow_testing::junit::{self, Case};
 use mainstay_workflow_testing::verdict::{Baseline, Finding};
 
-use super::supervised::{self, Stop, counted};
-use crate::Failure;
+use super::supervised::{self, counted};
 use crate::output::{printable, say};
+use error::TestError;
 pub use flags::TestFlags;
-use report::Report;
+use report::{Repeats, Report};
 use run::{Run, Suite};
 use sdk_cache::SdkCache;
 use search::{Search, TRIES_BEFORE_SHRINKING};
 use sources::Sources;
 
-/// Each dropped answer costs a time-out.
+/// Extra time for a run in which workers' answers are dropped, since each of those costs a timeout.
 const ROUGH_SLACK: Duration = Duration::from_mins(10);
 
 const NOTHING_COMPARED: &str = "no result was compared, so only your assertions and failed workflow tasks could show a bug. \
     A workflow or update is compared if it ends, gets the same calls, and has the same result twice without faults";
 
+/// Runs the tests, and returns the exit code.
 pub fn run(flags: &TestFlags) -> ExitCode {
-    supervised::run(async {
-        // A file that cannot be written is found before the tests, and none of an earlier run stays.
-        write_junit(flags, &[])?;
-        let mut runner = Runner::new(flags.clone())?;
-        let verdict = runner.run().await;
-        runner
-            .warnings
-            .iter()
-            .for_each(|warning| say(format_args!("warning: {}", printable(warning))));
-        if let Err(Stop::Usage(sentence) | Stop::TooSlow(sentence)) = &verdict {
-            runner.cases.push(Case {
-                name: "run".into(),
-                time: Duration::ZERO,
-                failure: Some((supervised::first_line(sentence), sentence.clone())),
-            });
+    supervised::run(test(flags))
+}
+
+/// Runs the tests, prints the warnings, and writes the JUnit file. Returns whether all runs have passed.
+async fn test(flags: &TestFlags) -> Result<bool, TestError> {
+    // An unwritable file is noticed before the tests run, and the results of an earlier command do not stay.
+    write_junit(flags, &[])?;
+
+    let mut runner = Runner::new(flags.clone())?;
+    let verdict = runner.run().await;
+
+    for warning in &runner.warnings {
+        say(format_args!("warning: {}", printable(warning)));
+    }
+    if let Err(error) = &verdict {
+        let message = error.to_string();
+        runner.cases.push(Case {
+            name: "run".into(),
+            time: Duration::ZERO,
+            failure: Some((supervised::first_line(&message), message)),
+        });
+    }
+
+    write_junit(flags, &runner.cases)?;
+    verdict
+}
+
+fn write_junit(flags: &TestFlags, cases: &[Case]) -> Result<(), TestError> {
+    let Some(path) = &flags.junit else {
+        return Ok(());
+    };
+    std::fs::write(path, junit::document("mainstay test", cases)).map_err(|source| {
+        TestError::WriteJunit {
+            path: path.clone(),
+            source,
         }
-        write_junit(flags, &runner.cases)?;
-        verdict
     })
 }
 
-fn write_junit(flags: &TestFlags, cases: &[Case]) -> Result<(), Failure> {
-    let Some(file) = &flags.junit else {
-        return Ok(());
-    };
-    std::fs::write(file, junit::document("mainstay test", cases))
-        .map_err(|error| format!("--junit {}: {error}", file.display()))
-}
-
+/// Runs the test command again and again, and collects the results.
 struct Runner {
     suite: Suite,
     sources: Sources,
     /// The first run without faults.
-    calm: Option<Run>,
+    baseline_run: Option<Run>,
     baseline: Baseline,
+    /// How long one run with faults may take.
     timeout: Duration,
-    /// The types of workflows whose failure is reported already; an empty one for the command.
+    /// The workflow types whose failure is already reported. The empty string stands for a failure of the command alone.
     reported: BTreeSet<String>,
+    /// The results for the JUnit file.
     cases: Vec<Case>,
-    /// They are printed last, where they are seen.
+    /// These are printed last, where the user sees them.
     warnings: Vec<String>,
 }
 
 impl Runner {
-    fn new(mut flags: TestFlags) -> Result<Self, Failure> {
+    /// Completes the flags by the project's file, and prepares the temporary directory for the SDKs.
+    fn new(mut flags: TestFlags) -> Result<Self, TestError> {
         project_file::apply(&mut flags)?;
         let sources = Sources::scan();
-        let cache = SdkCache::create(&sources.versions, &flags.server).map_err(|error| {
-            format!(
-                "the temporary directory {}: {error}",
-                std::env::temp_dir().display()
-            )
+        let cache = SdkCache::create(&sources.versions, &flags.server).map_err(|source| {
+            TestError::SdkCache {
+                path: std::env::temp_dir(),
+                source,
+            }
         })?;
-        let unreached = sources.in_process.first().map(|file| {
-            let (files, first) = (counted(sources.in_process.len(), "file"), file.display());
-            format!("no fault reaches the in-process test environment in {files}, first {first}; start a dev server there instead")
-        });
+
+        let mut warnings = Vec::new();
+        if let Some(first) = sources.in_process.first() {
+            let files = counted(sources.in_process.len(), "file");
+            let first = first.display();
+            warnings.push(format!("no fault reaches the in-process test environment in {files}, first {first}; start a dev server there instead"));
+        }
+
         Ok(Self {
             suite: Suite {
                 flags,
@@ -100,41 +120,40 @@ impl Runner {
                 profile: Profile::default(),
             },
             sources,
-            calm: None,
+            baseline_run: None,
             baseline: Baseline::default(),
             timeout: Duration::ZERO,
             reported: BTreeSet::new(),
             cases: Vec::new(),
-            warnings: unreached.into_iter().collect(),
+            warnings,
         })
     }
 
-    async fn run(&mut self) -> Result<bool, Stop> {
+    /// Runs the tests without faults, and then with the seeds or the listed faults. Returns whether all have passed.
+    async fn run(&mut self) -> Result<bool, TestError> {
         let flags = &self.suite.flags;
-        let listed = flags
-            .faults
-            .as_deref()
-            .map(flags::read_faults)
-            .transpose()?
-            .unwrap_or_default();
+        let listed = match &flags.faults {
+            Some(path) => flags::read_faults(path).map_err(|source| TestError::FaultsFile {
+                path: path.clone(),
+                source,
+            })?,
+            None => BTreeSet::new(),
+        };
         if flags.kinds().is_empty() {
-            return Err(Stop::Usage("--except leaves no fault".into()));
+            return Err(TestError::NoFaultKinds);
         }
+
         let is_rough = flags.kinds().contains(&Kind::Timeout)
             || listed.iter().any(|fault| fault.kind == Kind::Timeout);
-        if !self
-            .run_without_faults(
-                &listed,
-                if is_rough {
-                    ROUGH_SLACK
-                } else {
-                    Duration::ZERO
-                },
-            )
-            .await?
-        {
+        let more_time = if is_rough {
+            ROUGH_SLACK
+        } else {
+            Duration::ZERO
+        };
+        if !self.run_without_faults(&listed, more_time).await? {
             return Ok(false);
         }
+
         if listed.is_empty() {
             self.run_seeds().await
         } else {
@@ -142,7 +161,8 @@ impl Runner {
         }
     }
 
-    async fn run_seeds(&mut self) -> Result<bool, Stop> {
+    /// Runs the tests once for each seed, and prints a summary. Returns whether all have passed.
+    async fn run_seeds(&mut self) -> Result<bool, TestError> {
         let TestFlags {
             first_seed,
             seeds,
@@ -150,33 +170,44 @@ impl Runner {
             keep_going,
             ..
         } = self.suite.flags;
-        let (mut failed, mut struck, mut results, mut updates) = (0, 0, 0, 0);
+        let mut failed = 0;
+        let mut injected = 0;
+        let mut results = 0;
+        let mut updates = 0;
+
+        // Seeds run in batches of `--jobs`, since other runs must not go on while a failure is shrunk.
         let end = u64::from(first_seed) + u64::from(seeds);
-        // In batches: other runs must not go on while a failure is shrunk.
         for first in (first_seed.into()..end).step_by(jobs.into()) {
-            let runs = (first..end)
+            let batch = (first..end)
                 .take(jobs.into())
                 .map(|seed| Run::of(&self.suite, Faults::Seed(seed), self.timeout));
-            for (seed, run) in (first..).zip(futures_util::future::try_join_all(runs).await?) {
-                let compared = self.baseline.compared(&run.seen);
-                (struck, results, updates) = (
-                    struck + run.seen.faults.len(),
-                    results + compared.0,
-                    updates + compared.1,
-                );
-                failed += usize::from(
-                    !self
-                        .judge(&format!("seed {seed}"), Faults::Seed(seed), run)
-                        .await?,
-                );
+            let runs = futures_util::future::try_join_all(batch).await?;
+
+            for (seed, run) in (first..).zip(runs) {
+                let (run_results, run_updates) = self.baseline.compared(&run.seen);
+                injected += run.seen.faults.len();
+                results += run_results;
+                updates += run_updates;
+
+                let has_passed = self
+                    .judge(&format!("seed {seed}"), Faults::Seed(seed), run)
+                    .await?;
+                if !has_passed {
+                    failed += 1;
+                }
+                // A failure that did not repeat does not count as reported, so the search goes on.
                 if !self.reported.is_empty() && !keep_going {
                     return Ok(false);
                 }
             }
         }
-        self.warnings
-            .extend((results + updates == 0).then(|| NOTHING_COMPARED.into()));
-        let (seeds, faults) = (counted(seeds as usize, "seed"), counted(struck, "fault"));
+
+        if results + updates == 0 {
+            self.warnings.push(NOTHING_COMPARED.into());
+        }
+
+        let seeds = counted(seeds as usize, "seed");
+        let faults = counted(injected, "fault");
         let compared = format!(
             "compared the results of {} and {}",
             counted(results, "workflow"),
@@ -190,9 +221,12 @@ impl Runner {
         Ok(failed == 0)
     }
 
-    async fn run_listed(&mut self, listed: BTreeSet<Fault>) -> Result<bool, Stop> {
-        let (count, faults) = (listed.len(), Faults::List(listed));
+    /// Runs the tests with the faults of `--faults`. Returns whether they have passed.
+    async fn run_listed(&mut self, listed: BTreeSet<Fault>) -> Result<bool, TestError> {
+        let count = listed.len();
+        let faults = Faults::List(listed);
         let run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
+
         if run.seen.faults.len() < count {
             say(format_args!(
                 "only {} of {} struck: the tests or the code have changed",
@@ -200,11 +234,14 @@ impl Runner {
                 counted(count, "fault")
             ));
         }
+
         self.judge("listed faults", faults, run).await
     }
 
-    /// Reports a run with faults. Answers whether it has passed.
-    async fn judge(&mut self, name: &str, faults: Faults, mut run: Run) -> Result<bool, Stop> {
+    /// Prints the result of a run with faults, and reports its failures. Returns whether it has passed.
+    ///
+    /// The run is repeated first if it has failed for a reason that says nothing about the user's code.
+    async fn judge(&mut self, name: &str, faults: Faults, mut run: Run) -> Result<bool, TestError> {
         if run.has_crashed() && self.baseline.findings(&run.seen).is_empty() {
             self.warn_of_crash(name, &run);
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
@@ -212,75 +249,102 @@ impl Runner {
         while self.spare_mocks(&run) {
             run = Run::of(&self.suite, faults.clone(), self.timeout).await?;
         }
-        let (findings, faults) = (
-            self.baseline.findings(&run.seen),
-            counted(run.seen.faults.len(), "fault"),
-        );
-        let wrong = (!findings.is_empty())
-            .then(|| format!("{} went wrong", counted(findings.len(), "workflow")))
-            .or_else(|| run.failure());
+
+        let findings = self.baseline.findings(&run.seen);
+        let faults = counted(run.seen.faults.len(), "fault");
+        let failure = if findings.is_empty() {
+            run.failure()
+        } else {
+            Some(format!(
+                "{} went wrong",
+                counted(findings.len(), "workflow")
+            ))
+        };
         say(format_args!(
             "{name}: {faults}; {}",
-            wrong.as_deref().unwrap_or("passed")
+            failure.as_deref().unwrap_or("passed")
         ));
         self.cases.push(Case {
             name: name.into(),
             time: run.took,
-            failure: wrong.clone().map(|line| (line.clone(), line + &run.tail)),
+            failure: failure.clone().map(|line| (line.clone(), line + &run.tail)),
         });
-        if wrong.is_none() {
+
+        if failure.is_none() {
             return Ok(true);
         }
-        let most = if self.suite.flags.keep_going {
+
+        if findings.is_empty() {
+            self.report_once(name, &run, None).await?;
+        }
+        let findings_max = if self.suite.flags.keep_going {
             usize::MAX
         } else {
             1
         };
-        for finding in findings
-            .iter()
-            .map(Some)
-            .chain(findings.is_empty().then_some(None))
-            .take(most)
-        {
-            let workflow = finding.and_then(|finding| run.seen.workflows.get(&finding.workflow));
-            let workflow_type = workflow
-                .map(|it| it.workflow_type.clone())
-                .unwrap_or_default();
-            // Another seed may show the same bug with faults that repeat.
-            if self.reported.insert(workflow_type.clone())
-                && !self.report(name, &run, finding).await?
-            {
-                self.reported.remove(&workflow_type);
-            }
+        for finding in findings.iter().take(findings_max) {
+            self.report_once(name, &run, Some(finding)).await?;
         }
         Ok(false)
     }
 
-    /// A workflow cannot tell that an attempt was repeated, so repeating a mock tests only the mock. Answers whether
-    /// that happened to the failed test. Whoever names the faults gets them all.
+    /// Reports a failure, unless one of the same workflow type is already reported.
+    async fn report_once(
+        &mut self,
+        name: &str,
+        run: &Run,
+        finding: Option<&Finding>,
+    ) -> Result<(), TestError> {
+        let workflow = finding.and_then(|finding| run.seen.workflows.get(&finding.workflow));
+        let workflow_type = workflow
+            .map(|workflow| workflow.workflow_type.clone())
+            .unwrap_or_default();
+        if !self.reported.insert(workflow_type.clone()) {
+            return Ok(());
+        }
+
+        let has_repeated = self.report(name, run, finding).await?;
+        if !has_repeated {
+            // Another seed may show the same bug with faults that repeat it.
+            self.reported.remove(&workflow_type);
+        }
+        Ok(())
+    }
+
+    /// Exempts activities from being repeated if the failed test mocks them, and returns whether `run` had repeated any.
+    ///
+    /// A workflow cannot tell that an attempt was repeated, so repeating a mock tests only the mock. A user who chooses
+    /// the faults with `--only` or `--faults` gets them all.
     fn spare_mocks(&mut self, run: &Run) -> bool {
-        let is_default = self.suite.flags.only.is_empty() && self.suite.flags.faults.is_none();
-        let Some(FailedTest { name: test, .. }) = run.failed_test.as_ref().filter(|_| is_default)
-        else {
+        let has_chosen_faults =
+            !self.suite.flags.only.is_empty() || self.suite.flags.faults.is_some();
+        if has_chosen_faults {
+            return false;
+        }
+        let Some(FailedTest { name: test, .. }) = &run.failed_test else {
             return false;
         };
-        let repeats = run
+
+        let mut mocks = BTreeSet::new();
+        for (fault, site) in run
             .seen
             .workflows
             .values()
-            .flat_map(|it| &it.faults)
-            .filter(|(fault, _)| fault.kind.repeats());
-        let mut mocks: BTreeSet<&String> = repeats
-            .filter_map(|(_, site)| Some(&site.activity.as_ref()?.1))
-            .collect();
-        mocks.retain(|activity| self.sources.is_mocked(test, activity));
-        for mock in mocks
-            .iter()
-            .filter(|mock| self.suite.profile.mocks.insert((**mock).clone()))
+            .flat_map(|workflow| &workflow.faults)
         {
-            self.warnings.push(format!(
-                "`{mock}` is not checked for idempotency: {test} failed when it ran twice, and its file mocks it"
-            ));
+            if fault.kind.repeats()
+                && let Some((_, activity_type)) = &site.activity
+            {
+                mocks.insert(activity_type);
+            }
+        }
+        mocks.retain(|activity_type| self.sources.is_mocked(test, activity_type));
+
+        for &mock in &mocks {
+            let is_new = self.suite.profile.mocks.insert(mock.clone());
+            if is_new {
+                self.warnings.push(format!("`{mock}` is not checked for idempotency: {test} failed when it ran twice, and its file mocks it"));
+            }
         }
         !mocks.is_empty()
     }
@@ -292,23 +356,31 @@ impl Runner {
         ));
     }
 
-    /// Answers false if the same faults passed when they were tried again.
+    /// Shrinks the faults of a failure, and writes its report. Returns false if the same faults passed when they were
+    /// tried again.
     async fn report(
         &mut self,
         name: &str,
         run: &Run,
         finding: Option<&Finding>,
-    ) -> Result<bool, Stop> {
-        let (began, mut search) = (Instant::now(), Search::new(self, run, finding));
-        let (mut faults, mut repeated) = (run.seen.faults.clone(), (0, 0));
+    ) -> Result<bool, TestError> {
+        let began = Instant::now();
+        let mut search = Search::new(self, run, finding);
+        let mut faults = run.seen.faults.clone();
+        let mut repeats = Repeats::default();
+
+        // The faults of a file are reported as they are.
         let may_shrink = self.suite.flags.faults.is_none();
         let is_flaky = may_shrink && !search.shows_again(&faults).await?;
         if is_flaky {
-            repeated = (0, TRIES_BEFORE_SHRINKING);
+            repeats.tried = TRIES_BEFORE_SHRINKING;
         } else if may_shrink && !faults.is_empty() {
-            (faults, repeated) = search.most_reliable(faults).await?;
+            (faults, repeats) = search.most_reliable(faults).await?;
         }
-        let (last, is_cut_short) = (search.last.take(), search.is_cut_short && faults.len() > 1);
+
+        // The report shows the run with the shrunk faults, if there is one.
+        let is_cut_short = search.is_cut_short && faults.len() > 1;
+        let last = search.last.take();
         let (run, finding) = last
             .as_ref()
             .map_or((run, finding), |(run, finding)| (run, finding.as_ref()));
@@ -316,7 +388,7 @@ impl Runner {
             run,
             finding,
             faults: &faults,
-            repeated,
+            repeats,
             is_flaky,
             is_cut_short,
         };
@@ -324,12 +396,14 @@ impl Runner {
         Ok(!is_flaky)
     }
 
+    /// Writes a report into a directory named after the run, prints it, and adds it to the JUnit cases.
     fn add_report(
         &mut self,
         name: &str,
         report: &Report<'_>,
         time: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TestError> {
+        // One run may show failures of several workflow types.
         let suffix = if self.reported.len() > 1 {
             format!("-{}", self.reported.len())
         } else {
@@ -340,8 +414,10 @@ impl Runner {
             .flags
             .report_dir
             .join(name.replace(' ', "-") + &suffix);
-        let text = report.write(&self.suite.flags, self.calm.as_ref(), &directory)?;
+
+        let text = report.write(&self.suite.flags, self.baseline_run.as_ref(), &directory)?;
         say(format_args!("\n{text}"));
+
         let headline = report.headline();
         self.cases.push(Case {
             name: format!("{name}: {headline}"),

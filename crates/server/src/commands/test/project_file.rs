@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use mainstay_chaos::Kind;
 use serde::Deserialize;
 
+use super::error::ProjectFileError;
 use super::flags::TestFlags;
-use crate::Failure;
 use crate::serve::settings_file;
 
 pub const NAME: &str = "mainstay-test.toml";
 
+/// The file's tables. Each is named after a flag, and maps a value of that flag to the reason for it.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 struct Exceptions {
@@ -20,34 +21,37 @@ struct Exceptions {
     except: BTreeMap<Kind, String>,
 }
 
-/// Adds the nearest file at or above the working directory to the flags.
-pub fn apply(flags: &mut TestFlags) -> Result<(), Failure> {
-    let here =
-        std::env::current_dir().map_err(|error| format!("the working directory: {error}"))?;
-    let Some(file) = here
+/// Adds the exceptions of the nearest file at or above the working directory to the flags.
+pub fn apply(flags: &mut TestFlags) -> Result<(), ProjectFileError> {
+    let working_directory = std::env::current_dir().map_err(ProjectFileError::WorkingDirectory)?;
+    let mut candidates = working_directory
         .ancestors()
-        .map(|it| it.join(NAME))
-        .find(|file| file.exists())
-    else {
+        .map(|directory| directory.join(NAME));
+    let Some(path) = candidates.find(|path| path.exists()) else {
         return Ok(());
     };
-    let wrong = |line: usize, what: &str| format!("{}, line {line}: {what}", file.display());
-    let text =
-        settings_file::text(&settings_file::read(&file)?).map_err(|it| wrong(it.line, &it.what))?;
+
+    let text = settings_file::text(&settings_file::read(&path)?).map_err(|mistake| {
+        ProjectFileError::Encoding {
+            path: path.clone(),
+            line: mistake.line,
+            reason: mistake.what,
+        }
+    })?;
     let exceptions: Exceptions = toml::from_str(&text).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
         let line = 1 + text
             .bytes()
-            .take(error.span().map_or(0, |it| it.start))
+            .take(offset)
             .filter(|byte| *byte == b'\n')
             .count();
-        wrong(
+        ProjectFileError::Malformed {
+            path,
             line,
-            &format!(
-                "{}; a line must be like spare.send_email = \"the reason\"",
-                error.message()
-            ),
-        )
+            source: Box::new(error),
+        }
     })?;
+
     flags.spare.extend(exceptions.spare.into_keys());
     flags.may_fail.extend(exceptions.may_fail.into_keys());
     flags.may_differ.extend(exceptions.may_differ.into_keys());
@@ -55,7 +59,7 @@ pub fn apply(flags: &mut TestFlags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A line of the file.
+/// Formats a line of the file, for advice. The name is quoted unless it is a bare key of TOML.
 pub fn line(table: &str, name: &str, reason: &str) -> String {
     let is_bare = !name.is_empty()
         && name

@@ -1,6 +1,7 @@
 //! The report of a failure: what is wrong with which workflow, by which faults, and how to see it again.
 
 use std::fs;
+use std::io;
 use std::path::Path;
 
 use mainstay_api::temporal::history::v1::history_event::Attributes;
@@ -12,23 +13,23 @@ use mainstay_workflow_testing::verdict::Finding;
 use serde::{Deserialize, Serialize};
 
 use super::advice;
+use super::error::TestError;
 use super::flags::TestFlags;
 use super::run::Run;
-use crate::Failure;
 use crate::child::quoted;
 use crate::commands::supervised::first_line;
 use crate::output::{printable, printable_json};
 
-/// More faults are only in the file.
+/// A report prints at most this many faults. The file of faults has them all.
 const FAULTS_SHOWN: usize = 5;
-/// Not `.json`, which `replay --files` would take for a history.
+/// The name of the file with the [`Index`]. It is not `.json`, which `replay --files` would take for a history.
 pub const INDEX: &str = "report.index";
 
-/// What `mainstay view` reads.
+/// The table of contents of a report's directory, which `mainstay view` reads.
 #[derive(Default, Deserialize, Serialize)]
 pub struct Index {
     pub headline: String,
-    /// Labels and texts.
+    /// The diagnosis, as labels and texts.
     pub lines: Vec<(String, String)>,
     pub without_faults: Vec<HistoryFile>,
     pub with_faults: Vec<HistoryFile>,
@@ -38,9 +39,19 @@ pub struct Index {
 #[derive(Deserialize, Serialize)]
 pub struct HistoryFile {
     pub name: String,
-    /// Event ids and explanations.
+    /// The faults that struck the run, as event ids and explanations.
     pub faults: Vec<(i64, String)>,
 }
+
+/// How reliably a set of faults has reproduced a failure.
+#[derive(Clone, Copy, Default)]
+pub struct Repeats {
+    pub failed: u16,
+    pub tried: u16,
+}
+
+/// A line of a report: its label and its text.
+type Line = (&'static str, String);
 
 /// A failure, with the last run in which it showed.
 pub struct Report<'a> {
@@ -48,8 +59,7 @@ pub struct Report<'a> {
     /// None if only the command has failed.
     pub finding: Option<&'a Finding>,
     pub faults: &'a [Fault],
-    /// In how many of how many runs these faults failed again.
-    pub repeated: (u16, u16),
+    pub repeats: Repeats,
     /// Whether the seed's faults passed when they were tried again.
     pub is_flaky: bool,
     /// Whether the time for shrinking ran out.
@@ -57,19 +67,19 @@ pub struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    /// Of a run without faults.
+    /// Returns the report on a run without faults.
     pub fn of(run: &'a Run, finding: Option<&'a Finding>) -> Self {
         Self {
             run,
             finding,
             faults: &[],
-            repeated: (0, 0),
+            repeats: Repeats::default(),
             is_flaky: false,
             is_cut_short: false,
         }
     }
 
-    /// The workflow and the symptom.
+    /// Names the workflow and the symptom in one line.
     pub fn headline(&self) -> String {
         let symptom = self
             .finding
@@ -78,28 +88,32 @@ impl<'a> Report<'a> {
             .unwrap_or_default();
         let workflow = self
             .workflow()
-            .map(|(_, it)| format!("{} {}: ", it.workflow_type, it.workflow_id));
+            .map(|(_, workflow)| format!("{} {}: ", workflow.workflow_type, workflow.workflow_id));
         let flaky = if self.is_flaky {
             "did not repeat: "
         } else {
             ""
         };
+
         printable(&format!("{flaky}{}{symptom}", workflow.unwrap_or_default())).into_owned()
     }
 
-    /// Without a finding it is the workflow of the faults, if they have one and are to blame.
+    /// Returns the workflow that the report is about, with its key. Without a finding that is the one which all faults
+    /// struck, if there is such a workflow and the failure has repeated.
     fn workflow(&self) -> Option<(&(String, usize), &Workflow)> {
         let workflows = &self.run.seen.workflows;
         if let Some(finding) = self.finding {
             return workflows.get_key_value(&finding.workflow);
         }
+
         let name = &self.faults.first().filter(|_| !self.is_flaky)?.workflow;
         workflows
             .get_key_value(&(name.clone(), 0))
-            .filter(|_| self.faults.iter().all(|it| it.workflow == *name))
+            .filter(|_| self.faults.iter().all(|fault| fault.workflow == *name))
     }
 
-    fn diagnosis(&self, flags: &TestFlags) -> Vec<(&'static str, String)> {
+    /// Returns the lines that explain the failure: the failed test, the faults, and the likely cause.
+    fn diagnosis(&self, flags: &TestFlags) -> Vec<Line> {
         let mut lines = Vec::new();
         if let Some(test) = &self.run.failed_test {
             lines.push((
@@ -107,25 +121,29 @@ impl<'a> Report<'a> {
                 first_line(format!("{}: {}", test.name, test.assertion).trim_end_matches(": ")),
             ));
         }
+
         if self.is_flaky {
             let cause = "the same faults passed when they were tried again: it depends on timing, or the tests are flaky";
             lines.push(("cause", cause.into()));
             return lines;
         }
+
         let name = self.workflow().map_or("", |((name, _), _)| name);
         let mut faults: Vec<&Fault> = self.faults.iter().collect();
+        // The faults of the reported workflow and its relatives come first.
         faults.sort_by_key(|fault| family(&fault.workflow) != family(name));
         for fault in faults.iter().take(FAULTS_SHOWN) {
-            let of = if fault.workflow == name {
+            let place = if fault.workflow == name {
                 String::new()
             } else {
                 format!(", in {}", fault.workflow)
             };
-            lines.push(("fault", fault.explanation() + &of));
+            lines.push(("fault", fault.explanation() + &place));
         }
         if faults.len() > FAULTS_SHOWN {
             lines.push(("", format!("and {} more", faults.len() - FAULTS_SHOWN)));
         }
+
         if self.is_cut_short {
             let remedy = "run only the failing test, or raise --shrink-for";
             lines.push((
@@ -137,7 +155,7 @@ impl<'a> Report<'a> {
             ));
         } else if let Some(struck) = faults
             .first()
-            .and_then(|it| self.run.seen.workflows.get(&(it.workflow.clone(), 0)))
+            .and_then(|fault| self.run.seen.workflows.get(&(fault.workflow.clone(), 0)))
         {
             let needed: Vec<_> = struck
                 .faults
@@ -149,41 +167,51 @@ impl<'a> Report<'a> {
         lines
     }
 
-    /// Writes its files into a directory, and answers its text.
+    /// Writes the report's files into a directory, and returns its text. `baseline_run` is `None` if the report is about
+    /// a run without faults.
     pub fn write(
         &self,
         flags: &TestFlags,
-        calm: Option<&Run>,
+        baseline_run: Option<&Run>,
         directory: &Path,
-    ) -> Result<String, Failure> {
-        let unwritten = |error: std::io::Error| {
-            format!(
-                "the report cannot be written to {}: {error}",
-                directory.display()
-            )
-        };
-        fs::create_dir_all(directory).map_err(unwritten)?;
+    ) -> Result<String, TestError> {
+        self.write_files(flags, baseline_run, directory)
+            .map_err(|source| TestError::WriteReport {
+                path: directory.into(),
+                source,
+            })
+    }
+
+    fn write_files(
+        &self,
+        flags: &TestFlags,
+        baseline_run: Option<&Run>,
+        directory: &Path,
+    ) -> io::Result<String> {
+        fs::create_dir_all(directory)?;
         let mut lines = self.diagnosis(flags);
-        let shown = lines
-            .iter()
-            .map(|(label, text)| ((*label).into(), text.clone()))
-            .collect();
         let mut index = Index {
             headline: self.headline(),
-            lines: shown,
+            lines: lines
+                .iter()
+                .map(|(label, text)| ((*label).into(), text.clone()))
+                .collect(),
             ..Index::default()
         };
-        if let Some((key, workflow)) = self.workflow().filter(|(_, it)| !it.runs.is_empty()) {
-            let own = if calm.is_some() {
-                &mut index.with_faults
+
+        if let Some((key, workflow)) = self.workflow()
+            && !workflow.runs.is_empty()
+        {
+            let histories = write_histories(workflow, directory, "history")?;
+            if let Some(baseline_run) = baseline_run {
+                index.with_faults = histories;
+                if let Some(workflow) = baseline_run.seen.workflows.get(key) {
+                    index.without_faults = write_histories(workflow, directory, "without-faults")?;
+                }
             } else {
-                &mut index.without_faults
-            };
-            *own = write_histories(workflow, directory, "history").map_err(unwritten)?;
-            if let Some(workflow) = calm.and_then(|calm| calm.seen.workflows.get(key)) {
-                index.without_faults =
-                    write_histories(workflow, directory, "without-faults").map_err(unwritten)?;
+                index.without_faults = histories;
             }
+
             lines.push((
                 "view",
                 format!("mainstay view {}", quoted(&[directory.into()])),
@@ -193,90 +221,99 @@ impl<'a> Report<'a> {
                 directory.join("history.json").display().to_string(),
             ));
         }
-        fs::write(
-            directory.join(INDEX),
-            printable_json(&serde_json::to_string(&index).unwrap_or_default()).into_bytes(),
-        )
-        .map_err(unwritten)?;
-        fs::copy(self.run.output(), directory.join("output.txt")).map_err(unwritten)?;
-        lines.push(("output", directory.join("output.txt").display().to_string()));
+
+        let index_json = serde_json::to_string(&index).unwrap_or_default();
+        fs::write(directory.join(INDEX), printable_json(&index_json))?;
+
+        let output = directory.join("output.txt");
+        fs::copy(self.run.output(), &output)?;
+        lines.push(("output", output.display().to_string()));
+
         if !self.faults.is_empty() {
-            let file = directory.join("faults.txt");
-            fs::write(
-                &file,
-                self.faults
-                    .iter()
-                    .map(|fault| format!("{fault}\n"))
-                    .collect::<String>(),
-            )
-            .map_err(unwritten)?;
-            let (failed, tried) = self.repeated;
-            let how_often = if tried == 0 {
-                String::new()
-            } else {
-                format!("    # failed {failed} of {tried} times")
-            };
-            lines.push(("repeat", flags.repeat_line(&file) + &how_often));
+            lines.push(self.write_faults(flags, directory)?);
         }
+
         let lines: String = lines
             .iter()
             .map(|(label, text)| format!("  {label:9}{}\n", printable(text)))
             .collect();
         Ok(format!("  {}\n{lines}", index.headline))
     }
+
+    /// Writes the file of faults, and returns the line with the command that repeats them.
+    fn write_faults(&self, flags: &TestFlags, directory: &Path) -> io::Result<Line> {
+        let file = directory.join("faults.txt");
+        let text: String = self
+            .faults
+            .iter()
+            .map(|fault| format!("{fault}\n"))
+            .collect();
+        fs::write(&file, text)?;
+
+        let mut command = flags.repeat_line(&file);
+        let Repeats { failed, tried } = self.repeats;
+        if tried > 0 {
+            command += &format!("    # failed {failed} of {tried} times");
+        }
+        Ok(("repeat", command))
+    }
 }
 
+/// Writes each run of a workflow as JSON. The last one is `STEM.json`, and the earlier ones are numbered.
 fn write_histories(
     workflow: &Workflow,
     directory: &Path,
     stem: &str,
-) -> std::io::Result<Vec<HistoryFile>> {
-    let write = |(history, number): (&History, usize)| {
+) -> io::Result<Vec<HistoryFile>> {
+    let mut files = Vec::new();
+
+    for (history, number) in workflow.runs.iter().zip(1..) {
         let name = if number == workflow.runs.len() {
             format!("{stem}.json")
         } else {
             format!("{stem}-run-{number}.json")
         };
-        fs::write(
-            directory.join(&name),
-            json(history).map_err(std::io::Error::other)?,
-        )?;
-        let own = workflow
+        fs::write(directory.join(&name), json(history)?)?;
+
+        let faults = workflow
             .faults
             .iter()
-            .filter(|(_, site)| site.run_id == history.run_id());
-        Ok(HistoryFile {
-            name,
-            faults: own
-                .map(|(fault, site)| (event_at(history, site), fault.explanation()))
-                .collect(),
-        })
-    };
-    workflow.runs.iter().zip(1..).map(write).collect()
+            .filter(|(_, site)| site.run_id == history.run_id())
+            .map(|(fault, site)| (event_at(history, site), fault.explanation()))
+            .collect();
+        files.push(HistoryFile { name, faults });
+    }
+
+    Ok(files)
 }
 
+/// Returns the id of the event at which a fault is shown: the one that scheduled its activity, or else that of its
+/// workflow task.
 fn event_at(history: &History, site: &Site) -> i64 {
-    let scheduled =
-        history
-            .events()
-            .iter()
-            .find(|event| match (&event.attributes, &site.activity) {
-                (Some(Attributes::ActivityTaskScheduledEventAttributes(a)), Some((id, _))) => {
-                    a.activity_id == *id
-                }
-                _ => false,
-            });
-    scheduled.map_or(site.task.max(1), |event| event.event_id)
+    if let Some((activity_id, _)) = &site.activity {
+        for event in history.events() {
+            if let Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) =
+                &event.attributes
+                && scheduled.activity_id == *activity_id
+            {
+                return event.event_id;
+            }
+        }
+    }
+
+    site.task.max(1)
 }
 
-/// As the SDKs' replayers and `mainstay replay --files` read it.
-fn json(history: &History) -> Result<Vec<u8>, Failure> {
-    let descriptor = Events::new()?;
+/// Encodes a history as the SDKs' replayers and `mainstay replay --files` read it.
+fn json(history: &History) -> io::Result<Vec<u8>> {
+    let descriptor = Events::new().map_err(io::Error::other)?;
     let events = history
         .encoded()
         .iter()
         .map(|event| descriptor.json(event.clone()))
-        .collect::<Result<Vec<_>, _>>()?;
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(io::Error::other)?;
+
     Ok([
         &b"{\"events\":[\n"[..],
         &events.join(&b",\n"[..]),

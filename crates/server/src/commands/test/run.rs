@@ -11,18 +11,18 @@ use mainstay_chaos::{Faults, Mask, Profile};
 use mainstay_workflow_testing::failed_test::FailedTest;
 use mainstay_workflow_testing::journal::{self, Observation};
 
+use super::error::TestError;
 use super::flags::TestFlags;
 use super::sdk_cache::SdkCache;
-use crate::Failure;
 use crate::child::{self, Child};
 use crate::commands::supervised::first_line;
 use crate::output::printable;
 use crate::serve::test_server::{RUN_VARIABLE, TestServer, chaos};
 
-/// So much of the output's end is searched for a failed test.
+/// How much of the output's end is searched for a failed test.
 const SEARCHED_BYTES: u64 = 8 << 20;
 /// SIGABRT and SIGSEGV.
-const CRASHES: [i32; 2] = [6, 11];
+const CRASH_SIGNALS: [i32; 2] = [6, 11];
 
 /// What all runs share.
 pub struct Suite {
@@ -31,20 +31,23 @@ pub struct Suite {
     pub profile: Profile,
 }
 
-/// What has happened. Its directory is removed with it.
+/// A finished run of the test command. Its directory is removed when this is dropped.
 pub struct Run {
-    /// None if the command was stopped for its time.
+    /// `None` if the command was stopped at its timeout.
     pub status: Option<ExitStatus>,
     pub took: Duration,
+    /// The workflows and faults that its servers have recorded.
     pub seen: Observation,
+    /// The last lines of its output, to be appended to a message.
     pub tail: String,
     pub failed_test: Option<FailedTest>,
-    directory: Scratch,
+    directory: ScratchDirectory,
 }
 
-struct Scratch(PathBuf);
+/// Removes a run's directory when it is dropped, and the report directory too if that is then empty.
+struct ScratchDirectory(PathBuf);
 
-impl Drop for Scratch {
+impl Drop for ScratchDirectory {
     fn drop(&mut self) {
         let _left = fs::remove_dir_all(&self.0);
         // This fails if there is a report, or another run.
@@ -53,6 +56,7 @@ impl Drop for Scratch {
 }
 
 impl Run {
+    /// Runs the test command once against a new server that injects `faults`.
     pub async fn of(
         Suite {
             flags,
@@ -61,17 +65,21 @@ impl Run {
         }: &Suite,
         faults: Faults,
         timeout: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TestError> {
         static RUNS: AtomicU32 = AtomicU32::new(0);
-        let unusable =
-            |error: std::io::Error| format!("--report-dir {}: {error}", flags.report_dir.display());
+        let unusable = |source| TestError::ReportDirectory {
+            path: flags.report_dir.clone(),
+            source,
+        };
+
+        // The directory has the plan and the journal. Servers that the tests start themselves find it by a variable.
         let name = format!(
             "run-{}-{}",
             std::process::id(),
             RUNS.fetch_add(1, Ordering::Relaxed)
         );
         let directory =
-            Scratch(std::path::absolute(flags.report_dir.join(name)).map_err(unusable)?);
+            ScratchDirectory(std::path::absolute(flags.report_dir.join(name)).map_err(unusable)?);
         journal::create(&directory.0, &flags.plan(faults, profile.clone())).map_err(unusable)?;
         let output = File::options()
             .read(true)
@@ -79,6 +87,7 @@ impl Run {
             .create(true)
             .open(directory.0.join("output"))
             .map_err(unusable)?;
+
         let server = TestServer::start(
             flags.port.unwrap_or(0),
             &flags.server,
@@ -86,16 +95,23 @@ impl Run {
             chaos(None, Some(&directory.0), false)?,
         )
         .await?;
+
         let began = Instant::now();
         let mut command = child::command(&flags.command, server.address);
         cache.apply(&mut command);
         let mut child = Child::spawn(command.env(RUN_VARIABLE, &directory.0), output)?;
         let status = tokio::time::timeout(timeout, child.ended()).await.ok();
-        let (took, tail) = (began.elapsed(), child.tail());
-        let failed_test = status
-            .is_none_or(|it| !it.success())
-            .then(|| FailedTest::find(&child.output(SEARCHED_BYTES)))
-            .flatten();
+
+        let took = began.elapsed();
+        let tail = child.tail();
+        let has_succeeded = status.is_some_and(|status| status.success());
+        let failed_test = if has_succeeded {
+            None
+        } else {
+            FailedTest::find(&child.output(SEARCHED_BYTES))
+        };
+
+        // The journal is complete only when all processes and the server have ended.
         drop(child);
         server.stop().await;
         let seen = Observation::read(&directory.0, None).map_err(unusable)?;
@@ -109,22 +125,24 @@ impl Run {
         })
     }
 
-    /// What it would have seen if its servers had had a mask.
-    pub fn renamed(&self, mask: &Mask) -> Result<Observation, Failure> {
-        Observation::read(&self.directory.0, Some(mask))
-            .map_err(|error| format!("{}: {error}", self.directory.0.display()))
+    /// Reads the journal again, with the workflow names that the servers would have given with `mask`.
+    pub fn renamed(&self, mask: &Mask) -> Result<Observation, TestError> {
+        Observation::read(&self.directory.0, Some(mask)).map_err(|source| TestError::ReadJournal {
+            path: self.directory.0.clone(),
+            source,
+        })
     }
 
     /// Whether the command crashed without a failed test, as Python does now and then when its SDK's threads outlive it.
     pub fn has_crashed(&self) -> bool {
-        // A shell in between reports a signal as 128 and its number.
+        // A shell in between reports a signal as 128 plus its number.
         let signal = self
             .status
-            .and_then(|it| it.signal().or(it.code().map(|code| code - 128)));
-        self.failed_test.is_none() && signal.is_some_and(|signal| CRASHES.contains(&signal))
+            .and_then(|status| status.signal().or(status.code().map(|code| code - 128)));
+        self.failed_test.is_none() && signal.is_some_and(|signal| CRASH_SIGNALS.contains(&signal))
     }
 
-    /// How the command has failed, if it has.
+    /// Says how the command has failed, if it has.
     pub fn failure(&self) -> Option<String> {
         match self.status {
             Some(status) if status.success() => None,
@@ -139,7 +157,7 @@ impl Run {
         }
     }
 
-    /// The file with what the command printed.
+    /// Returns the file with what the command printed.
     pub fn output(&self) -> PathBuf {
         self.directory.0.join("output")
     }

@@ -15,30 +15,32 @@ use mainstay_runtime_tokio::TokioRuntime;
 use crate::child::quoted;
 use crate::serve::test_server::TestServerFlags;
 
+/// The name of the script that starts this binary. All other files are hard links to it.
 const LAUNCHER: &str = "mainstay";
-/// Followed by the version of the SDK.
-const OF_SDKS: [&str; 5] = [
+/// Names under which SDKs cache their server, if they are followed by the version of the SDK.
+const SDK_VERSION_PREFIXES: [&str; 5] = [
     "temporal-sdk-python-",
     "temporal-test-server-sdk-python-",
     "temporal-sdk-typescript-",
     "temporal-test-server-sdk-typescript-",
     "temporal-cli-go-sdk-",
 ];
-/// Followed by a version of the server.
-const OF_SERVERS: [&str; 3] = ["temporal-test-server-", "temporal-cli-", "temporal-"];
+/// The same, if they are followed by a version of the server.
+const SERVER_VERSION_PREFIXES: [&str; 3] = ["temporal-test-server-", "temporal-cli-", "temporal-"];
 /// Each SDK version up to these gets a link, since each package manager hides the installed one in another place.
 const MINOR_MAX: u32 = 79;
 const PATCH_MAX: u32 = 9;
 
-/// Dropping it removes the directory.
+/// A temporary directory in which every server that an SDK may look for is this binary. Dropping it removes it.
 pub struct SdkCache {
     directory: PathBuf,
     go_flags: String,
 }
 
 impl SdkCache {
+    /// Creates the directory. `versions` are the server versions that the tests ask for by name.
     pub fn create(versions: &BTreeSet<String>, flags: &TestServerFlags) -> io::Result<Self> {
-        // Short, since tests make Unix sockets in it.
+        // The path is short, since tests make Unix sockets in it.
         let directory = std::path::absolute(
             std::env::temp_dir().join(format!("mainstay-{:08x}", TokioRuntime::random() as u32)),
         )?;
@@ -47,23 +49,26 @@ impl SdkCache {
             directory,
             go_flags: go_flags(),
         };
+
         fs::write(cache.directory.join(LAUNCHER), launcher(flags)?)?;
         fs::set_permissions(
             cache.directory.join(LAUNCHER),
             Permissions::from_mode(0o700),
         )?;
-        for (minor, patch) in
-            (0..=MINOR_MAX).flat_map(|minor| (0..=PATCH_MAX).map(move |patch| (minor, patch)))
-        {
-            OF_SDKS
-                .iter()
-                .try_for_each(|prefix| cache.link(&format!("{prefix}1.{minor}.{patch}")))?;
+
+        for minor in 0..=MINOR_MAX {
+            for patch in 0..=PATCH_MAX {
+                for prefix in SDK_VERSION_PREFIXES {
+                    cache.link(&format!("{prefix}1.{minor}.{patch}"))?;
+                }
+            }
         }
         for version in versions.iter().map(String::as_str).chain(["latest"]) {
-            OF_SERVERS
-                .iter()
-                .try_for_each(|prefix| cache.link(&format!("{prefix}{version}")))?;
+            for prefix in SERVER_VERSION_PREFIXES {
+                cache.link(&format!("{prefix}{version}"))?;
+            }
         }
+
         Ok(cache)
     }
 
@@ -71,25 +76,23 @@ impl SdkCache {
         fs::hard_link(self.directory.join(LAUNCHER), self.directory.join(name))
     }
 
+    /// Makes a command use this directory, and keeps `go test` from using cached results.
     pub fn apply(&self, command: &mut Command) {
         command
             .env("TMPDIR", &self.directory)
             .env("GOFLAGS", &self.go_flags);
     }
 
-    /// Replaces the servers that an SDK has downloaded under a name without a link. Answers whether there was one.
+    /// Replaces the servers that an SDK has downloaded under a name without a link. Returns whether there was one.
     pub fn replace_downloads(&self) -> io::Result<bool> {
         let mut has_replaced = false;
         for entry in fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()? {
-            let (name, about) = (
-                entry.file_name().to_string_lossy().into_owned(),
-                entry.metadata()?,
-            );
-            if name.starts_with("temporal-")
-                && about.is_file()
-                && about.nlink() == 1
-                && about.mode() & 0o100 != 0
-            {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let metadata = entry.metadata()?;
+
+            // The launcher has many links, and a download has one.
+            let is_executable = metadata.is_file() && metadata.mode() & 0o100 != 0;
+            if name.starts_with("temporal-") && is_executable && metadata.nlink() == 1 {
                 fs::remove_file(entry.path())?;
                 self.link(&name)?;
                 has_replaced = true;
@@ -105,7 +108,8 @@ impl Drop for SdkCache {
     }
 }
 
-/// A script, since TypeScript's SDK replaces a file that is a day old, and since the servers need the flags.
+/// Returns the script that starts this binary. A link to the binary would not do: TypeScript's SDK replaces a file that
+/// is a day old, and the servers need the flags.
 fn launcher(flags: &TestServerFlags) -> io::Result<String> {
     let attributes = flags
         .search_attribute
@@ -116,6 +120,7 @@ fn launcher(flags: &TestServerFlags) -> io::Result<String> {
         .iter()
         .map(|value| format!("--dynamic-config-value={value}"));
     let flags: Vec<OsString> = attributes.chain(values).map(Into::into).collect();
+
     Ok(format!(
         "#!/bin/sh\nexec {} \"$@\" {}\n",
         quoted(&[std::env::current_exe()?.into()]),
@@ -123,14 +128,19 @@ fn launcher(flags: &TestServerFlags) -> io::Result<String> {
     ))
 }
 
-/// Without `-count`, `go test` repeats a cached result and runs nothing. The variable hides what `go env -w` has set.
+/// Returns `GOFLAGS` for the tests. Without `-count`, `go test` repeats a cached result and runs nothing.
+///
+/// Setting the variable hides what `go env -w` has stored, so those flags are copied into it.
 fn go_flags() -> String {
-    let asked = Command::new("go")
+    let go_env = Command::new("go")
         .args(["env", "GOFLAGS"])
         .env("GOTOOLCHAIN", "local")
         .output();
-    let stored =
-        || String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
+    let stored = || {
+        String::from_utf8_lossy(&go_env.map(|output| output.stdout).unwrap_or_default())
+            .into_owned()
+    };
+
     format!(
         "-count=1 {}",
         std::env::var("GOFLAGS").unwrap_or_else(|_| stored()).trim()

@@ -1,4 +1,4 @@
-//! `workflow fork ID --at EVENT`.
+//! `workflow fork ID --at EVENT`: copies a workflow, as it was at an earlier event, into another namespace or server.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use mainstay_histories::fork::{self, Error, ForkOutcome, Place, Request};
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
+use super::error::ForkError;
+use crate::child;
 use crate::client::{ClientFlags, Target};
 use crate::output::{printable, say, tell};
-use crate::{Failure, child};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags of `workflow fork`.
 #[derive(Debug, Args)]
@@ -58,9 +59,10 @@ pub struct ForkFlags {
     pub client: ClientFlags,
 }
 
-pub fn run(flags: &ForkFlags) -> Result<(), Failure> {
+/// Forks a workflow and, if the fork is in another namespace, its children. Prints where each goes on.
+pub fn run(flags: &ForkFlags) -> Result<(), ForkError> {
     let from = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
-    let (to, of_profile) = match (&flags.to, &flags.to_profile) {
+    let (to, profile_namespace) = match (&flags.to, &flags.to_profile) {
         (Some(address), _) => (Target::plain(address)?, None),
         (None, Some(name)) => Target::of_profile(&flags.client.connect, name)?,
         (None, None) => (from.clone(), None),
@@ -68,61 +70,72 @@ pub fn run(flags: &ForkFlags) -> Result<(), Failure> {
     let namespace = flags
         .to_namespace
         .clone()
-        .or(of_profile)
+        .or(profile_namespace)
         .unwrap_or_else(|| from.namespace().into());
+
     let forked = TokioRuntime::new(1).block_on(async {
         let source = Place {
-            server: Channel::new(from.connect(Some(ANSWER_WITHIN)).await?),
+            server: Channel::new(from.connect(Some(CALL_TIMEOUT)).await?),
             namespace: from.namespace().into(),
         };
         let target = Place {
-            server: Channel::new(to.connect(Some(ANSWER_WITHIN)).await?),
+            server: Channel::new(to.connect(Some(CALL_TIMEOUT)).await?),
             namespace: namespace.clone(),
         };
-        let request = request(flags, is_one_place(&source, &target).await)?;
+
+        let request = request(flags, is_same_namespace(&source, &target).await)?;
         fork::fork(&source, &target, &request)
             .await
-            .map_err(|error| printable(&explained(&error, &from, &to)).into_owned())
+            .map_err(|error| explain(error, &from, &to))
     })?;
-    if flags
+
+    let has_other_id = flags
         .new_id
         .as_ref()
-        .is_some_and(|id| *id != flags.workflow_id)
-    {
+        .is_some_and(|id| *id != flags.workflow_id);
+    if has_other_id {
         tell(
             "warning: under another id the fork does not replay if its code made ids of its own, or if payloads are encrypted for that",
         );
     }
-    forked
-        .iter()
-        .for_each(|one| report(flags, one, &to, &namespace));
+    for outcome in &forked {
+        report(flags, outcome, &to, &namespace);
+    }
     Ok(())
 }
 
-/// One server may have several addresses. If it does not say which it is, to be careful, it is taken for the other.
-async fn is_one_place(source: &Place, target: &Place) -> bool {
-    let id = async |place: &Place| {
-        place
+/// Whether both places are one namespace of one cluster. A cluster may have several addresses, so their ids are
+/// compared. If an id cannot be read, the careful answer is yes.
+async fn is_same_namespace(source: &Place, target: &Place) -> bool {
+    if source.namespace != target.namespace {
+        return false;
+    }
+
+    let cluster_id = async |place: &Place| {
+        let info = place
             .server
             .workflows()
             .get_cluster_info(GetClusterInfoRequest {})
-            .await
-            .map(|it| it.into_inner().cluster_id)
+            .await;
+        info.map(|info| info.into_inner().cluster_id)
     };
-    source.namespace == target.namespace
-        && !matches!((id(source).await, id(target).await), (Ok(one), Ok(other)) if one != other)
+    match (cluster_id(source).await, cluster_id(target).await) {
+        (Ok(source_id), Ok(target_id)) => source_id == target_id,
+        _ => true,
+    }
 }
 
-fn request(flags: &ForkFlags, is_one_place: bool) -> Result<Request, Failure> {
+/// Turns the flags into a request. A fork beside its source needs a new id and the operator's consent.
+fn request(flags: &ForkFlags, is_same_namespace: bool) -> Result<Request, ForkError> {
     let workflow_id = flags
         .new_id
         .clone()
         .unwrap_or_else(|| flags.workflow_id.clone());
-    if is_one_place && (!flags.repeat_effects || workflow_id == flags.workflow_id) {
-        return Err("in the workflow's own namespace its workers would run the fork's activities once more. Choose another place \
-                    with --to or --to-namespace, or add --as NEW_ID --repeat-effects"
-            .into());
+
+    if is_same_namespace && (!flags.repeat_effects || workflow_id == flags.workflow_id) {
+        return Err(ForkError::WouldRepeatEffects);
     }
+
     Ok(Request {
         execution: WorkflowExecution {
             workflow_id: flags.workflow_id.clone(),
@@ -132,32 +145,29 @@ fn request(flags: &ForkFlags, is_one_place: bool) -> Result<Request, Failure> {
         workflow_id,
         is_paused: !flags.run,
         reapplies_signals: flags.reapply,
-        forks_children: !is_one_place,
+        forks_children: !is_same_namespace,
         identity: format!("mainstay workflow fork, process {}", std::process::id()),
     })
 }
 
-fn explained(error: &Error, from: &Target, to: &Target) -> String {
+/// Explains a failed fork with what is known of the connection on which a call has failed.
+fn explain(error: Error, from: &Target, to: &Target) -> ForkError {
     match error {
-        Error::Source(status) => from.explain(status),
+        Error::Source(status) => ForkError::SourceRefused(from.call_error(&status)),
         Error::Target {
             workflow_id,
             status,
             forked,
-        } => {
-            let left = if forked.is_empty() {
-                String::new()
-            } else {
-                format!("; these children were forked: {}", forked.join(", "))
-            };
-            format!(
-                "{to} does not take workflow {workflow_id}: {}{left}",
-                to.explain(status)
-            )
-        }
+        } => ForkError::TargetRefused {
+            target: to.to_string(),
+            workflow_id,
+            forked_children: forked,
+            source: Box::new(to.call_error(&status)),
+        },
     }
 }
 
+/// Prints where one forked workflow goes on, and what the operator should know before it runs.
 fn report(flags: &ForkFlags, forked: &ForkOutcome, to: &Target, namespace: &str) {
     let ForkOutcome {
         execution: WorkflowExecution {
@@ -167,16 +177,18 @@ fn report(flags: &ForkFlags, forked: &ForkOutcome, to: &Target, namespace: &str)
         event,
         ..
     } = forked;
+
     let state = if flags.run { "" } else { ", paused" };
     say(printable(&format!(
         "{workflow_id} goes on at {to} in namespace {namespace} from event {event}, as run {run_id}{state}"
     )));
-    if let Some(reason) = forked
-        .reason
-        .filter(|_| flags.new_id.as_ref().unwrap_or(&flags.workflow_id) == workflow_id)
-    {
+
+    // `--at` applies only to the workflow that the operator has named, not to its children.
+    let is_named_workflow = flags.new_id.as_ref().unwrap_or(&flags.workflow_id) == workflow_id;
+    if is_named_workflow && let Some(reason) = forked.reason {
         say(format_args!("  not from event {}: {reason}", flags.at));
     }
+
     if !forked.activities.is_empty() {
         say(printable(&format!(
             "  activities that run again: {}",
@@ -189,31 +201,31 @@ fn report(flags: &ForkFlags, forked: &ForkOutcome, to: &Target, namespace: &str)
             forked.terminated_children.join(", ")
         )));
     }
+
     if !flags.run {
-        let place = match (&flags.to_profile, to.address()) {
-            (Some(name), _) => vec!["--profile".to_owned(), name.clone()],
-            (None, address) => address
-                .into_iter()
-                .flat_map(|(address, _)| ["--address".to_owned(), address])
-                .collect(),
-        };
-        let words = [
-            "temporal",
-            "workflow",
-            "unpause",
-            "-w",
-            workflow_id,
-            "-n",
-            namespace,
-        ]
-        .map(OsString::from);
-        let words: Vec<OsString> = words
-            .into_iter()
-            .chain(place.into_iter().map(OsString::from))
-            .collect();
-        say(printable(&format!(
-            "  to let it run: {}",
-            child::quoted(&words)
-        )));
+        let command = unpause_command(flags, to, namespace, workflow_id);
+        say(printable(&format!("  to let it run: {command}")));
     }
+}
+
+/// Returns the command line that unpauses a fork, quoted for a shell.
+fn unpause_command(flags: &ForkFlags, to: &Target, namespace: &str, workflow_id: &str) -> String {
+    let words = [
+        "temporal",
+        "workflow",
+        "unpause",
+        "-w",
+        workflow_id,
+        "-n",
+        namespace,
+    ];
+    let mut words = Vec::from(words.map(OsString::from));
+
+    if let Some(profile) = &flags.to_profile {
+        words.extend(["--profile".into(), profile.into()]);
+    } else if let Some((address, _)) = to.address() {
+        words.extend(["--address".into(), address.into()]);
+    }
+
+    child::quoted(&words)
 }

@@ -19,10 +19,10 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use prost::Message;
 
+use super::error::{ImportError, ImportFileError};
 use super::last_task;
-use crate::Failure;
 use crate::client::profile::Profile;
-use crate::client::{ClientFlags, Target};
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::output::{printable, say, tell};
 
 /// Flags of `workflow import`.
@@ -55,30 +55,47 @@ pub struct ImportFlags {
     pub client: ClientFlags,
 }
 
-pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
-    let of_file =
-        |wrong: String| printable(&format!("{}: {wrong}", flags.file.display())).into_owned();
-    let text = read(&flags.file).map_err(|error| of_file(error.to_string()))?;
-    let mut file = Events::new()?.read_history(&text).map_err(of_file)?;
+/// Why [`read`] has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it has more than {max} bytes, which is the limit for a history as JSON")]
+    TooLarge { max: u64 },
+}
+
+/// Reads and checks a history file, and has the server continue its workflow.
+pub fn run(flags: &ImportFlags) -> Result<(), ImportError> {
+    let in_file = |source| ImportError::File {
+        path: flags.file.clone(),
+        source,
+    };
+
+    let text = read(&flags.file).map_err(|error| in_file(error.into()))?;
+    let descriptors = Events::new().map_err(|reason| ImportError::Descriptors { reason })?;
+    let mut file = descriptors
+        .read_history(&text)
+        .map_err(|reason| in_file(ImportFileError::Malformed { reason }))?;
     warn_of_unknown(&file.unknown);
-    let workflow_id = complete_start(&mut file, flags.workflow_id.as_deref()).map_err(of_file)?;
+    let workflow_id = complete_start(&mut file, flags.workflow_id.as_deref()).map_err(in_file)?;
     let HistoryFile {
         mut events,
         namespace,
         ..
     } = file;
+
     // Without the flag there is no warning: the whole history of nearly every waiting workflow ends this way.
-    let (redone, count) = (
-        last_task::unconfirmed(&events).filter(|_| flags.redo_last_task),
-        events.len(),
-    );
+    let count = events.len();
+    let redone = last_task::unconfirmed(&events).filter(|_| flags.redo_last_task);
     if let Some(completed) = redone {
         events.truncate(completed - 1);
     }
+
     // The server checks too, but a history that is too large would not reach it.
     mainstay_engine::check_past(&workflow_id, &events)
-        .map_err(|refusal| of_file(refusal.to_string()))?;
+        .map_err(|refusal| in_file(refusal.into()))?;
     warn_of_operations(&events);
+
     let target = Target::new(
         &flags.client.connect,
         choose_namespace(flags, namespace)?.as_deref(),
@@ -95,19 +112,16 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
         accept_lost_children: flags.accept_lost_children,
         fork: None,
     };
-    let mut runtime = TokioRuntime::new(1);
-    let made = runtime.block_on(async {
-        let answer = target.admin().await?.import_workflow(request).await;
-        Ok::<_, Failure>(
-            answer
-                .map_err(|refusal| printable(&target.explain(&refusal)).into_owned())?
-                .into_inner(),
-        )
+    let response = TokioRuntime::new(1).block_on(async {
+        let response = target.admin().await?.import_workflow(request).await;
+        response.map_err(|status| ImportError::Refused(target.call_error(&status)))
     })?;
-    let (workflow_id, namespace) = (printable(&workflow_id), printable(&namespace));
+
     say(format_args!(
-        "workflow {workflow_id} goes on in namespace {namespace}, as run {}",
-        made.run_id
+        "workflow {} goes on in namespace {}, as run {}",
+        printable(&workflow_id),
+        printable(&namespace),
+        response.into_inner().run_id
     ));
     if let Some(completed) = redone {
         say(format_args!(
@@ -119,29 +133,28 @@ pub fn run(flags: &ImportFlags) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let (max, mut text) = (IMPORT_FILE_SIZE_MAX as u64, Vec::new());
-    let too_large = || {
-        io::Error::other(format!(
-            "it has more than {max} bytes, which is the limit for a history as JSON"
-        ))
-    };
+/// Reads a file, or the standard input for `-`, up to the size that a history may have as JSON.
+pub fn read(file: &Path) -> Result<Vec<u8>, ReadError> {
+    let max = IMPORT_FILE_SIZE_MAX as u64;
+
+    let mut text = Vec::new();
     if file == Path::new("-") {
         io::stdin().lock().take(max + 1).read_to_end(&mut text)?;
     } else if fs::metadata(file)?.len() > max {
-        return Err(too_large());
+        return Err(ReadError::TooLarge { max });
     } else {
-        // A pipe has no length.
+        // A named pipe reports no length, so the read is bounded too.
         fs::File::open(file)?.take(max + 1).read_to_end(&mut text)?;
     }
+
     if text.len() as u64 > max {
-        Err(too_large())
-    } else {
-        Ok(text)
+        return Err(ReadError::TooLarge { max });
     }
+    Ok(text)
 }
 
-/// Handlers send results to the cluster that called them, with a token that only it accepts.
+/// Warns of each Nexus operation that has started and not ended. Its handler sends the result to the cluster that
+/// called it, with a token that only that cluster accepts.
 fn warn_of_operations(events: &[prost::bytes::Bytes]) {
     let mut started = BTreeSet::new();
     for event in events
@@ -149,24 +162,25 @@ fn warn_of_operations(events: &[prost::bytes::Bytes]) {
         .filter_map(|event| HistoryEvent::decode(event.clone()).ok()?.attributes)
     {
         match event {
-            Attributes::NexusOperationStartedEventAttributes(a) => {
-                started.insert(a.scheduled_event_id)
+            Attributes::NexusOperationStartedEventAttributes(attributes) => {
+                started.insert(attributes.scheduled_event_id)
             }
-            Attributes::NexusOperationCompletedEventAttributes(a) => {
-                started.remove(&a.scheduled_event_id)
+            Attributes::NexusOperationCompletedEventAttributes(attributes) => {
+                started.remove(&attributes.scheduled_event_id)
             }
-            Attributes::NexusOperationFailedEventAttributes(a) => {
-                started.remove(&a.scheduled_event_id)
+            Attributes::NexusOperationFailedEventAttributes(attributes) => {
+                started.remove(&attributes.scheduled_event_id)
             }
-            Attributes::NexusOperationCanceledEventAttributes(a) => {
-                started.remove(&a.scheduled_event_id)
+            Attributes::NexusOperationCanceledEventAttributes(attributes) => {
+                started.remove(&attributes.scheduled_event_id)
             }
-            Attributes::NexusOperationTimedOutEventAttributes(a) => {
-                started.remove(&a.scheduled_event_id)
+            Attributes::NexusOperationTimedOutEventAttributes(attributes) => {
+                started.remove(&attributes.scheduled_event_id)
             }
             _ => false,
         };
     }
+
     for id in started {
         tell(format_args!(
             "warning: the Nexus operation of event {id} has started; its result arrives only if this cluster started it and it has not ended \
@@ -176,6 +190,7 @@ namespace, or cluster:admin"
     }
 }
 
+/// Warns of the fields and enum values in the file that were left out.
 fn warn_of_unknown(unknown: &UnknownNames) {
     if !unknown.names.is_empty() {
         let names = unknown
@@ -192,53 +207,66 @@ fn warn_of_unknown(unknown: &UnknownNames) {
 }
 
 /// Brings the first event of an older server's history up to date. Returns the workflow id.
-fn complete_start(file: &mut HistoryFile, given_id: Option<&str>) -> Result<String, String> {
-    const NO_START: &str = "this is no history that begins with a workflow's start";
-    let first = file.events.first_mut().ok_or(NO_START)?;
-    let mut event = HistoryEvent::decode(first.clone()).map_err(|_| NO_START)?;
+fn complete_start(
+    file: &mut HistoryFile,
+    given_id: Option<&str>,
+) -> Result<String, ImportFileError> {
+    let first = file.events.first_mut().ok_or(ImportFileError::NoStart)?;
+    let mut event = HistoryEvent::decode(first.clone()).map_err(|_| ImportFileError::NoStart)?;
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &mut event.attributes
     else {
-        return Err(NO_START.into());
+        return Err(ImportFileError::NoStart);
     };
+
     if started.workflow_id.is_empty() {
-        let id = given_id.ok_or("the history does not name its workflow: add --workflow-id")?;
+        let id = given_id.ok_or(ImportFileError::NoWorkflowId)?;
         id.clone_into(&mut started.workflow_id);
     }
+
     // Go's zero time, in the year 1, stood for no deadline.
     started
         .workflow_execution_expiration_time
         .take_if(|time| time.seconds < 0);
-    let is_within_cluster = |callback: &Callback| matches!(&callback.variant, Some(Variant::Nexus(to)) if to.url == SYSTEM_CALLBACK);
+
+    let is_within_cluster = |callback: &Callback| match &callback.variant {
+        Some(Variant::Nexus(nexus)) => nexus.url == SYSTEM_CALLBACK,
+        _ => false,
+    };
     if started.completion_callbacks.iter().any(is_within_cluster) {
         tell(
             "warning: a Nexus operation waits for this workflow; it hears of its end only if this cluster started that operation",
         );
     }
+
     // A given id that differs from the history's is refused with the rest of the checks.
     let workflow_id = given_id.unwrap_or(&started.workflow_id).to_owned();
     *first = event.encode_to_vec().into();
     Ok(workflow_id)
 }
 
-/// The flag, then the environment or a profile, then the file. Scripts that set `TEMPORAL_NAMESPACE` to import into
-/// another namespace keep working, with a warning, since the variable may also be left over in a shell.
+/// Chooses the namespace: that of the flag, or else of the environment or a profile, or else of the file.
+///
+/// Scripts that set `TEMPORAL_NAMESPACE` to import into another namespace get a warning, since the variable may also be
+/// left over in a shell.
 fn choose_namespace(
     flags: &ImportFlags,
-    of_file: Option<String>,
-) -> Result<Option<String>, Failure> {
-    let (None, Some(of_file)) = (&flags.namespace, of_file) else {
+    file_namespace: Option<String>,
+) -> Result<Option<String>, ClientError> {
+    let (None, Some(file_namespace)) = (&flags.namespace, file_namespace) else {
         return Ok(flags.namespace.clone());
     };
+
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let configured = Profile::load(&flags.client.connect, &environment.collect())?.namespace;
-    if configured.is_empty() || configured == of_file {
-        return Ok(Some(of_file));
+    if configured.is_empty() || configured == file_namespace {
+        return Ok(Some(file_namespace));
     }
+
     tell(format_args!(
         "warning: the history is from namespace {}, and TEMPORAL_NAMESPACE or the profile has it imported into {}; \
          --namespace chooses without this warning",
-        printable(&of_file),
+        printable(&file_namespace),
         printable(&configured)
     ));
     Ok(Some(configured))

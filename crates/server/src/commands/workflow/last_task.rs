@@ -6,8 +6,8 @@ use mainstay_api::temporal::history::v1::HistoryEvent;
 use mainstay_histories::{History, is_closing_command};
 use prost::Message;
 
-/// The id of the last WorkflowTaskCompleted event, if only events of its commands follow it. Any other event after them
-/// shows that they are complete.
+/// Returns the id of the last `WorkflowTaskCompleted` event, if only events of its commands follow it. Any other event
+/// after them, or a command that closes the run, shows that they are complete.
 pub fn unconfirmed(events: &[impl AsRef<[u8]>]) -> Option<usize> {
     let may_have_more = |kind| History::is_of_command(kind) && !is_closing_command(kind);
 
@@ -15,9 +15,10 @@ pub fn unconfirmed(events: &[impl AsRef<[u8]>]) -> Option<usize> {
         .iter()
         .rev()
         .map_while(|event| HistoryEvent::decode(event.as_ref()).ok());
-    let (after, event) = decoded
+    let (commands_after, event) = decoded
         .enumerate()
         .find(|(_, event)| !may_have_more(event.event_type()))?;
+
     // The checks of the import refuse a history whose ids are not its positions.
-    (event.event_type() == EventType::WorkflowTaskCompleted).then(|| events.len() - after)
+    (event.event_type() == EventType::WorkflowTaskCompleted).then(|| events.len() - commands_after)
 }

@@ -1,6 +1,6 @@
-//! `mainstay workflow …`: what operators do to single workflows of a running server that `temporal workflow` has no
-//! word for.
+//! `mainstay workflow …`: operations on single workflows of a running server that `temporal workflow` does not have.
 
+mod error;
 mod fork;
 pub(super) mod import;
 mod last_task;
@@ -9,7 +9,7 @@ mod resume;
 
 use clap::Subcommand;
 
-use crate::Failure;
+pub use error::WorkflowError;
 
 #[derive(Debug, Subcommand)]
 pub enum WorkflowCommand {
@@ -26,12 +26,13 @@ pub enum WorkflowCommand {
     Resume(resume::ResumeFlags),
 }
 
-/// Does what one of the commands says.
-pub fn run(command: &WorkflowCommand) -> Result<(), Failure> {
+/// Runs a `workflow` command.
+pub fn run(command: &WorkflowCommand) -> Result<(), WorkflowError> {
     match command {
-        WorkflowCommand::Fork(flags) => fork::run(flags),
-        WorkflowCommand::Import(flags) => import::run(flags),
-        WorkflowCommand::Repair(flags) => repair::run(flags),
-        WorkflowCommand::Resume(flags) => resume::run(flags),
+        WorkflowCommand::Fork(flags) => fork::run(flags)?,
+        WorkflowCommand::Import(flags) => import::run(flags)?,
+        WorkflowCommand::Repair(flags) => repair::run(flags)?,
+        WorkflowCommand::Resume(flags) => resume::run(flags)?,
     }
+    Ok(())
 }

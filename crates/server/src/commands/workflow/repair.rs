@@ -10,9 +10,9 @@ use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 use tonic::Code;
 
-use crate::Failure;
+use super::error::RepairError;
 use crate::client::{ClientFlags, Target};
-use crate::commands::data::agrees;
+use crate::commands::confirmation::confirm;
 use crate::commands::data::repair_file::{self, Risk};
 use crate::output::{printable, say};
 
@@ -40,6 +40,7 @@ pub struct RepairFlags {
 }
 
 impl RepairFlags {
+    /// Whether the operator has consented to repairs with this risk.
     fn accepts(&self, risk: Risk) -> bool {
         match risk {
             Risk::None => true,
@@ -49,7 +50,8 @@ impl RepairFlags {
     }
 }
 
-pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
+/// Shows the repairs of a file, has them confirmed, and sends them to the server.
+pub fn run(flags: &RepairFlags) -> Result<(), RepairError> {
     let target = Target::new(&flags.client.connect, None)?;
 
     if show_plan(flags)? == 0 {
@@ -60,8 +62,8 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
         say("nothing was changed (--dry-run)");
         return Ok(());
     }
-    if !flags.yes && !agrees()? {
-        return Err("nothing was changed".into());
+    if !flags.yes {
+        confirm()?;
     }
 
     TokioRuntime::new(1).block_on(repair(flags, &target))
@@ -69,11 +71,11 @@ pub fn run(flags: &RepairFlags) -> Result<(), Failure> {
 
 /// Prints what will become of each line, and returns the number of repairs. So a malformed line is
 /// noticed before anything is changed.
-fn show_plan(flags: &RepairFlags) -> Result<usize, Failure> {
+fn show_plan(flags: &RepairFlags) -> Result<usize, RepairError> {
     let mut planned = 0;
 
-    for finding in repair_file::read(&flags.file).map_err(|error| error.to_string())? {
-        let finding = finding.map_err(|error| error.to_string())?;
+    for finding in repair_file::read(&flags.file)? {
+        let finding = finding?;
         let verdict = match &finding.repair {
             None => "too late to repair".to_owned(),
             Some(repair) if flags.accepts(repair.risk) => {
@@ -90,13 +92,14 @@ fn show_plan(flags: &RepairFlags) -> Result<usize, Failure> {
     Ok(planned)
 }
 
-async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), Failure> {
+/// Sends the accepted repairs one by one. A workflow that is not found does not stop the others.
+async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), RepairError> {
     let mut admin = target.admin().await?;
     let mut repaired = 0;
-    let mut gone = 0;
+    let mut not_found = 0;
 
-    for finding in repair_file::read(&flags.file).map_err(|error| error.to_string())? {
-        let finding = finding.map_err(|error| error.to_string())?;
+    for finding in repair_file::read(&flags.file)? {
+        let finding = finding?;
         let Some(repair) = finding
             .repair
             .as_ref()
@@ -112,24 +115,20 @@ async fn repair(flags: &RepairFlags, target: &Target) -> Result<(), Failure> {
             Ok(_) => repaired += 1,
             // Retention may have erased a run since the check, which does not concern the others.
             Err(refusal) if refusal.code() == Code::NotFound => {
-                gone += 1;
+                not_found += 1;
                 let text = format!("{}: {}", finding.describe(), target.explain(&refusal));
                 say(format_args!("not repaired: {}", printable(&text)));
             }
             Err(refusal) => {
-                return Err(format!(
-                    "{}. {repaired} were repaired before that; it is safe to run this command again",
-                    target.explain(&refusal)
-                ));
+                let source = target.call_error(&refusal);
+                return Err(RepairError::Interrupted { repaired, source });
             }
         }
     }
 
     say(format_args!("{repaired} repaired"));
-    if gone > 0 {
-        return Err(format!(
-            "{gone} were not found: is this the server whose data was checked? If so, run `mainstay data check` again"
-        ));
+    if not_found > 0 {
+        return Err(RepairError::NotFound { count: not_found });
     }
     Ok(())
 }

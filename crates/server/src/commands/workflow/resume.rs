@@ -7,8 +7,8 @@ use mainstay_api::admin::ResumeWorkflowRequest;
 use mainstay_runtime::AsyncRuntime;
 use mainstay_runtime_tokio::TokioRuntime;
 
-use crate::Failure;
-use crate::client::{ClientFlags, Target};
+use super::error::ResumeError;
+use crate::client::{ClientError, ClientFlags, Target};
 use crate::commands::cluster::status;
 use crate::output::say;
 
@@ -28,17 +28,18 @@ pub struct ResumeFlags {
     pub client: ClientFlags,
 }
 
-pub fn run(flags: &ResumeFlags) -> Result<(), Failure> {
+/// Resumes the workflow that the flags name, or all.
+pub fn run(flags: &ResumeFlags) -> Result<(), ResumeError> {
     let target = Target::new(&flags.client.connect, flags.namespace.as_deref())?;
     TokioRuntime::new(1).block_on(async {
         match &flags.workflow_id {
-            Some(workflow_id) => resume(&target, target.namespace(), workflow_id).await,
+            Some(workflow_id) => Ok(resume(&target, target.namespace(), workflow_id).await?),
             None => resume_all(&target).await,
         }
     })
 }
 
-async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(), Failure> {
+async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(), ClientError> {
     let request = ResumeWorkflowRequest {
         namespace: namespace.to_owned(),
         workflow_id: workflow_id.to_owned(),
@@ -48,44 +49,46 @@ async fn resume(target: &Target, namespace: &str, workflow_id: &str) -> Result<(
         .await?
         .resume_workflow(request)
         .await
-        .map_err(|refusal| target.explain(&refusal))?;
+        .map_err(|refusal| target.call_error(&refusal))?;
+
     say(format_args!(
         "workflow {workflow_id:?} in namespace {namespace:?} is resumed"
     ));
     Ok(())
 }
 
-/// A status names only the first workflows of each shard, so it is asked until it names no new ones. Each is tried
-/// once.
-async fn resume_all(target: &Target) -> Result<(), Failure> {
-    let (mut tried, mut refusals) = (BTreeSet::new(), Vec::new());
+/// Tries once to resume each workflow that is set aside. The cluster's status names only the first few of each shard,
+/// so it is read again until it names no new one.
+async fn resume_all(target: &Target) -> Result<(), ResumeError> {
+    let mut tried = BTreeSet::new();
+    let mut errors = Vec::new();
+
     loop {
-        let (status, before) = (status::of(target).await?, tried.len());
-        for workflow in status
-            .nodes
-            .iter()
-            .flat_map(|node| &node.groups)
-            .flat_map(|group| &group.set_aside)
-        {
-            if tried.insert((workflow.namespace.clone(), workflow.workflow_id.clone())) {
-                refusals.extend(
-                    resume(target, &workflow.namespace, &workflow.workflow_id)
-                        .await
-                        .err(),
-                );
+        let status = status::of(target).await?;
+        let tried_before = tried.len();
+
+        let groups = status.nodes.iter().flat_map(|node| &node.groups);
+        for workflow in groups.flat_map(|group| &group.set_aside) {
+            let is_new = tried.insert((workflow.namespace.clone(), workflow.workflow_id.clone()));
+            if is_new
+                && let Err(error) = resume(target, &workflow.namespace, &workflow.workflow_id).await
+            {
+                errors.push(error);
             }
         }
-        if tried.len() == before {
+
+        if tried.len() == tried_before {
             break;
         }
     }
+
     if tried.is_empty() {
         say("no workflow is set aside");
     }
-    refusals.first().map_or(Ok(()), |first| {
-        Err(format!(
-            "{} were not resumed; the first: {first}",
-            refusals.len()
-        ))
-    })
+
+    let count = errors.len();
+    match errors.into_iter().next() {
+        Some(first) => Err(ResumeError::Incomplete { count, first }),
+        None => Ok(()),
+    }
 }

@@ -1,0 +1,107 @@
+//! The errors of `mainstay test`. A test that fails is no error, but the command's verdict.
+
+use std::io;
+use std::path::PathBuf;
+use std::str::Utf8Error;
+
+use super::flags::FAULTS_FILE_MAX;
+use crate::child::SpawnError;
+use crate::commands::supervised::{NoVerdict, counted};
+use crate::serve::ServeError;
+use crate::serve::settings_file::SettingsFileError;
+
+/// Why `test` has no verdict.
+#[derive(Debug, thiserror::Error)]
+pub enum TestError {
+    #[error(transparent)]
+    ProjectFile(#[from] ProjectFileError),
+    #[error("--faults {path}: {source}")]
+    FaultsFile {
+        path: PathBuf,
+        source: FaultsFileError,
+    },
+    #[error("--except leaves no fault")]
+    NoFaultKinds,
+
+    #[error(transparent)]
+    Server(#[from] ServeError),
+    #[error(transparent)]
+    Spawn(#[from] SpawnError),
+    #[error("the temporary directory {path}: {source}")]
+    SdkCache { path: PathBuf, source: io::Error },
+    #[error("a downloaded server cannot be replaced: {0}")]
+    ReplaceDownload(#[source] io::Error),
+    /// A run's own directory in the report directory cannot be made or read.
+    #[error("--report-dir {path}: {source}")]
+    ReportDirectory { path: PathBuf, source: io::Error },
+    #[error("{path}: {source}")]
+    ReadJournal { path: PathBuf, source: io::Error },
+    #[error("the report cannot be written to {path}: {source}")]
+    WriteReport { path: PathBuf, source: io::Error },
+    #[error("--junit {path}: {source}")]
+    WriteJunit { path: PathBuf, source: io::Error },
+
+    /// A run without faults was stopped after `seconds`. `tail` is the end of its output.
+    #[error(
+        "without faults, the command did not end within {seconds} s, and started {}{tail}",
+        counted(*.workflows, "workflow")
+    )]
+    BaselineTimedOut {
+        seconds: u64,
+        workflows: usize,
+        tail: String,
+    },
+    #[error(
+        "the command passed, but no workflow reached a server of this run. Its tests must connect to \
+         TEMPORAL_ADDRESS, or start their server through the SDK, without a path or directory of their own; the in-process \
+         test environments of Go and Java never do"
+    )]
+    NoWorkflow,
+}
+
+impl NoVerdict for TestError {
+    fn is_timeout(&self) -> bool {
+        matches!(self, Self::BaselineTimedOut { .. })
+    }
+}
+
+/// Why `mainstay-test.toml` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ProjectFileError {
+    #[error("the working directory: {0}")]
+    WorkingDirectory(#[source] io::Error),
+    #[error(transparent)]
+    Read(#[from] SettingsFileError),
+    #[error("{path}, line {line}: {reason}")]
+    Encoding {
+        path: PathBuf,
+        line: usize,
+        reason: String,
+    },
+    #[error("{path}, line {line}: {}; a line must be like spare.send_email = \"the reason\"", .source.message())]
+    Malformed {
+        path: PathBuf,
+        line: usize,
+        source: Box<toml::de::Error>,
+    },
+}
+
+/// Why the file of `--faults` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum FaultsFileError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error("it is not a file of at most {FAULTS_FILE_MAX} bytes")]
+    NotASmallFile,
+    #[error("invalid UTF-16")]
+    InvalidUtf16,
+    #[error("it is not UTF-8")]
+    InvalidUtf8(#[from] Utf8Error),
+    #[error("line {line}: {source}")]
+    InvalidFault {
+        line: usize,
+        source: mainstay_chaos::ParseError,
+    },
+    #[error("it has no fault")]
+    Empty,
+}
