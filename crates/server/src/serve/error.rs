@@ -70,10 +70,13 @@ pub enum ServeError {
     #[error("stopped before the node was part of its cluster")]
     StoppedWhileJoining,
     #[error("the node does not start: {source}; more about its data: mainstay data check {data}")]
-    NodeNotStarted { data: PathBuf, source: StartError },
+    NodeNotStarted {
+        data: PathBuf,
+        source: Box<StartError>,
+    },
 
     #[error("the server does not start: {0}")]
-    TestServerNotStarted(#[source] StartError),
+    TestServerNotStarted(#[source] Box<StartError>),
     #[error("{variable} must be a whole number")]
     InvalidChaosSeed { variable: &'static str },
     /// The journal of a run of `mainstay test` cannot be opened.

@@ -67,7 +67,7 @@ pub async fn start(
     let node = mainstay_node_tokio::start_in(config, stores, clustering).await;
     let node = node.map_err(|source| ServeError::NodeNotStarted {
         data: data.path().to_owned(),
-        source,
+        source: Box::new(source),
     })?;
 
     TokioRuntime::spawn_supervised("cluster problems", log_problems(node.clone()));

@@ -175,7 +175,7 @@ async fn open_node(
             let node = mainstay_node_tokio::start(config, stores).await;
             node.map_err(|source| ServeError::NodeNotStarted {
                 data: data.path().to_owned(),
-                source,
+                source: Box::new(source),
             })?
         }
         Some(cluster) => {

@@ -136,7 +136,7 @@ impl TestServer {
         };
         let node = mainstay_node_tokio::start(config, stores)
             .await
-            .map_err(ServeError::TestServerNotStarted)?;
+            .map_err(|error| ServeError::TestServerNotStarted(Box::new(error)))?;
 
         let services: [Arc<dyn Interceptor>; 2] = [
             Arc::new(TestService(TestClock::start(&node, locks))),
