@@ -18,6 +18,7 @@ mod commands;
 mod config;
 mod data_dir;
 mod durations;
+mod error;
 mod examples;
 mod first_words;
 mod global_flags;
@@ -29,7 +30,6 @@ mod shell;
 mod surface;
 mod telemetry;
 mod times;
-mod transition;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -41,14 +41,12 @@ use commands::{
     auth, backup, bench, certs, cluster, data, doctor, health, namespace, query, workflow,
 };
 use config::{CommandLineError, ConfigError, Sources};
+use error::CommandError;
 use output::tell;
 use processes::Variables;
 use serve::flags::ServerCommand;
 use serve::settings::Settings;
 use telemetry::{LogFlags, LogLevel};
-
-/// What stops a command, as the sentence to print: what is wrong, and how to fix it.
-type Failure = String;
 
 /// The exit code for an error that a line on stderr explains. Some commands, such as `query`, have further codes.
 const FAILED: u8 = 1;
@@ -119,71 +117,44 @@ fn parse(typed: Vec<OsString>, variables: Variables) -> Result<(Cli, Sources), C
     Ok((cli, sources))
 }
 
-fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), Failure> {
+/// Runs a command that ends with success or with a [`CommandError`]. `typed` is the whole command line.
+fn run(cli: Cli, sources: Sources, typed: &[OsString]) -> Result<(), CommandError> {
     match cli.command {
         Command::Server {
             command: ServerCommand::StartTest(flags),
-        } => serve::test_server::run(&cli.global, &flags).map_err(|error| error.to_string()),
+        } => serve::test_server::run(&cli.global, &flags)?,
         Command::Server { command } => {
             let settings = Settings::of(&cli.global, command)
-                .map_err(|wrong| sources.located(ConfigError::from(wrong)))?;
+                .map_err(|error| sources.located(ConfigError::from(error)))?;
             settings.reload.settings_from(sources);
-            serve::run(settings).map_err(|error| error.to_string())
+            serve::run(settings)?;
         }
-        Command::Cluster { command } => {
-            cluster::run(&cli.global, command).map_err(|error| error.to_string())
-        }
-        Command::Backup { command } => {
-            backup::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Standby { command } => {
-            commands::standby::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Archival { command } => {
-            commands::archival::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Auth { command } => {
-            auth::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Ui { command } => {
-            auth::link::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Certs { command } => {
-            certs::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Config { command } => {
-            config::run(&Cli::command(), &command, typed).map_err(|error| error.to_string())
-        }
-        Command::Health(flags) => health::run(&flags).map_err(|error| error.to_string()),
-        Command::Namespace { command } => {
-            namespace::run(&command).map_err(|error| error.to_string())
-        }
-        Command::Migrate(flags) => {
-            commands::migrate::run(&cli.global, &flags).map_err(|error| error.to_string())
-        }
-        Command::Nexus { command } => {
-            commands::nexus::run(&command).map_err(|error| error.to_string())
-        }
-        Command::TaskQueue { command } => {
-            commands::task_queue::run(&cli.global, &command).map_err(|error| error.to_string())
-        }
-        Command::Workflow { command } => workflow::run(&command).map_err(|error| error.to_string()),
-        Command::Bench(arguments) => bench::run(arguments).map_err(|error| error.to_string()),
-        Command::Completion(flags) => {
-            shell::completion(Cli::command(), &flags);
-            Ok(())
-        }
-        Command::View(flags) => commands::view::run(&flags).map_err(|error| error.to_string()),
-        Command::Man(flags) => {
-            shell::man(examples::documented_cli(), &flags).map_err(|error| error.to_string())
-        }
+        Command::Cluster { command } => cluster::run(&cli.global, command)?,
+        Command::Backup { command } => backup::run(&cli.global, &command)?,
+        Command::Standby { command } => commands::standby::run(&cli.global, &command)?,
+        Command::Archival { command } => commands::archival::run(&cli.global, &command)?,
+        Command::Auth { command } => auth::run(&cli.global, &command)?,
+        Command::Ui { command } => auth::link::run(&cli.global, &command)?,
+        Command::Certs { command } => certs::run(&cli.global, &command)?,
+        Command::Config { command } => config::run(&Cli::command(), &command, typed)?,
+        Command::Health(flags) => health::run(&flags)?,
+        Command::Namespace { command } => namespace::run(&command)?,
+        Command::Migrate(flags) => commands::migrate::run(&cli.global, &flags)?,
+        Command::Nexus { command } => commands::nexus::run(&command)?,
+        Command::TaskQueue { command } => commands::task_queue::run(&cli.global, &command)?,
+        Command::Workflow { command } => workflow::run(&command)?,
+        Command::Bench(arguments) => bench::run(arguments)?,
+        Command::Completion(flags) => shell::completion(Cli::command(), &flags),
+        Command::View(flags) => commands::view::run(&flags)?,
+        Command::Man(flags) => shell::man(examples::documented_cli(), &flags)?,
         // `main` runs these itself.
         Command::Query(_)
         | Command::Test(_)
         | Command::Replay(_)
         | Command::Doctor(_)
-        | Command::Data { .. } => Ok(()),
+        | Command::Data { .. } => {}
     }
+    Ok(())
 }
 
 /// Validates a command line as [`main`] does, without running the command. It is for tests and fuzzers. Host names are
@@ -203,7 +174,7 @@ pub fn check<T: Into<OsString> + Clone>(
         } => Ok(()),
         Command::Server { command } => Settings::of(&cli.global, command)
             .map(drop)
-            .map_err(|wrong| sources.located(ConfigError::from(wrong)).to_string()),
+            .map_err(|error| sources.located(ConfigError::from(error)).to_string()),
         _ => Ok(()),
     }
 }

@@ -123,7 +123,6 @@ impl Target {
     }
 
     /// The error to report for a call that failed with `status`.
-    #[allow(dead_code, reason = "TEMPORARY: until the commands use it")]
     pub fn call_error(&self, status: &Status) -> ClientError {
         self.classify(status).into()
     }

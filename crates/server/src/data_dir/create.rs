@@ -163,12 +163,10 @@ mod tests {
         beginning: ClusterShape,
         fill: impl FnOnce(u64, &Path, &Path) -> Result<(), String>,
     ) -> Result<(), String> {
-        super::make(
-            path,
-            beginning,
-            |_| false,
-            |node, log, state| fill(node, log, state).map_err(FillError::Failed),
-        )
+        let fill = |node, log: &Path, state: &Path| {
+            fill(node, log, state).map_err(|reason| FillError::Failed(Cause::from(reason)))
+        };
+        super::make(path, beginning, |_| false, fill).map_err(|error| error.to_string())
     }
 
     fn beginning(name: &str) -> ClusterShape {
