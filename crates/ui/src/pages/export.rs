@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use mainstay_api::temporal::common::v1::Payload;
 use mainstay_api::temporal::workflow::v1::WorkflowExecutionInfo;
 use mainstay_api::temporal::workflowservice::v1::{
@@ -25,7 +26,7 @@ use crate::problem::Problem;
 use crate::{Ui, payload, user};
 
 const PAGE_SIZE: i32 = 1_000;
-/// A file ends after this many rows.
+/// The download of a list with more rows than this is aborted.
 const ROWS_MAX: usize = 1_000_000;
 const CSV_HEADER: &str = "status,workflow_id,run_id,type,task_queue,start_time,close_time,history_length,search_attributes\r\n";
 
@@ -44,7 +45,7 @@ enum Format {
     Json,
 }
 
-/// Streams all rows that match the filter, up to [`ROWS_MAX`].
+/// Streams all rows that match the filter. The download fails if there are more than [`ROWS_MAX`].
 pub async fn export(
     State(ui): State<Arc<Ui>>,
     Path(namespace): Path<String>,
@@ -63,12 +64,20 @@ pub async fn export(
         ..Default::default()
     };
 
+    let fetch_page = move |next_page_token| {
+        let ui = ui.clone();
+        let request = ListWorkflowExecutionsRequest {
+            next_page_token,
+            ..request.clone()
+        };
+        async move { with_timeout(ui.api.workflows().list_workflow_executions(request)).await }
+    };
+
     // The first page is read before anything is sent, so that an invalid filter gets an error page.
-    let first_page =
-        with_timeout(ui.api.workflows().list_workflow_executions(request.clone())).await?;
+    let first_page = fetch_page(Bytes::new()).await?;
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(user::inherit(send_pages(
-        ui, request, first_page, format, sender,
+        first_page, fetch_page, format, ROWS_MAX, sender,
     )));
 
     let body = Body::from_stream(ReceiverStream::new(receiver));
@@ -84,13 +93,18 @@ pub async fn export(
 }
 
 /// Sends the file in one chunk for each page. It stops early if the browser disconnects.
-async fn send_pages(
-    ui: Arc<Ui>,
-    request: ListWorkflowExecutionsRequest,
+///
+/// If `fetch_page` fails, or the list has more than `rows_max` rows, it sends an error. That aborts the download, so
+/// that the user does not take the file for complete.
+async fn send_pages<F>(
     first_page: ListWorkflowExecutionsResponse,
+    fetch_page: impl Fn(Bytes) -> F,
     format: Format,
+    rows_max: usize,
     sender: mpsc::Sender<io::Result<String>>,
-) {
+) where
+    F: Future<Output = Result<ListWorkflowExecutionsResponse, Problem>>,
+{
     let (prefix, suffix) = match format {
         Format::Csv => (CSV_HEADER, ""),
         Format::Json => ("[", "]\n"),
@@ -100,6 +114,12 @@ async fn send_pages(
     let mut chunk = prefix.to_owned();
 
     loop {
+        if row_count + page.executions.len() > rows_max {
+            let reason = format!("an export has at most {rows_max} rows; narrow the query");
+            let _ = sender.send(Err(io::Error::other(reason))).await;
+            return;
+        }
+
         for row in &page.executions {
             chunk += &line(row, format, row_count == 0);
             row_count += 1;
@@ -107,17 +127,12 @@ async fn send_pages(
         if sender.send(Ok(std::mem::take(&mut chunk))).await.is_err() {
             return;
         }
-        if page.next_page_token.is_empty() || row_count >= ROWS_MAX {
+        if page.next_page_token.is_empty() {
             break;
         }
 
-        let request = ListWorkflowExecutionsRequest {
-            next_page_token: page.next_page_token,
-            ..request.clone()
-        };
-        match with_timeout(ui.api.workflows().list_workflow_executions(request)).await {
+        match fetch_page(page.next_page_token).await {
             Ok(next) => page = next,
-            // The error aborts the download, so that the user does not take the file for complete.
             Err(problem) => {
                 let _ = sender.send(Err(io::Error::other(problem.message))).await;
                 return;
@@ -203,6 +218,42 @@ fn cell(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Exports a list with pages of these sizes, and a limit of four rows. Returns the file, or what aborted it.
+    async fn export_pages(sizes: &[usize]) -> io::Result<String> {
+        let page = |number: u8| {
+            let is_last = usize::from(number) + 1 == sizes.len();
+            ListWorkflowExecutionsResponse {
+                executions: vec![WorkflowExecutionInfo::default(); sizes[usize::from(number)]],
+                next_page_token: if is_last {
+                    Bytes::new()
+                } else {
+                    vec![number + 1].into()
+                },
+            }
+        };
+        let fetch_page = |token: Bytes| std::future::ready(Ok(page(token[0])));
+        let (sender, mut receiver) = mpsc::channel(sizes.len() + 1);
+        send_pages(page(0), fetch_page, Format::Json, 4, sender).await;
+
+        let mut file = String::new();
+        while let Some(chunk) = receiver.recv().await {
+            file += &chunk?;
+        }
+        Ok(file)
+    }
+
+    #[tokio::test]
+    async fn a_list_beyond_the_limit_aborts_the_download() {
+        for sizes in [&[2, 2][..], &[2, 2, 0]] {
+            let file = export_pages(sizes).await.expect("is within the limit");
+            let rows: Vec<serde_json::Value> = serde_json::from_str(&file).expect("is complete");
+            assert_eq!(rows.len(), 4);
+        }
+
+        let error = export_pages(&[2, 2, 1]).await.expect_err("is aborted");
+        assert!(error.to_string().contains("at most 4 rows"), "{error}");
+    }
 
     #[test]
     fn cells_are_quoted_and_no_formulas() {
