@@ -278,8 +278,12 @@ pub async fn page(
         (columns.dialog(&links, &custom, &[("query", &params.query), ("sort", &params.sort)]))
     };
 
-    let events =
-        links.page("events") + &parameters(&[("query", &params.query), ("token", &params.token)]);
+    let events = links.page("events")
+        + &parameters(&[
+            ("query", &params.query),
+            ("sort", &params.sort),
+            ("token", &params.token),
+        ]);
     let events = error
         .is_none()
         .then(|| live::stream_url(&events, fingerprint(&rows.rows)));
@@ -344,27 +348,14 @@ pub async fn events(
     Query(params): Query<PageQuery>,
     Query(seen): Query<live::StreamQuery>,
 ) -> Response {
-    let token: Bytes = URL_SAFE_NO_PAD
-        .decode(&params.token)
-        .unwrap_or_default()
-        .into();
     live::changes(&seen, move || {
         let ui = ui.clone();
-        let token = token.clone();
         let namespace = namespace.clone();
-        let query = params.query.clone();
+        let params = params.clone();
 
         async move {
-            let request = ListWorkflowExecutionsRequest {
-                namespace,
-                page_size: PAGE_SIZE,
-                next_page_token: token,
-                query,
-            };
-            let page = with_timeout(ui.api.workflows().list_workflow_executions(request))
-                .await
-                .ok()?;
-            fingerprint(&page.executions)
+            let page = list(&ui, &namespace, &params, PAGE_SIZE).await.ok()?;
+            fingerprint(&page.rows)
         }
     })
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
+use futures_util::StreamExt;
 use mainstay_api::RawHistory;
 use mainstay_api::temporal::common::v1::{
     ActivityType, Memo, Payload, Payloads, WorkflowExecution, WorkflowType,
@@ -87,7 +88,8 @@ impl Fake {
                 "syntax error at position 34 near '{HOSTILE}'"
             )));
         }
-        let executions = (0..100).map(info).collect();
+        let first = if query.contains("ORDER BY") { 100 } else { 0 };
+        let executions = (first..first + 100).map(info).collect();
         Ok(tonic::Response::new(ListWorkflowExecutionsResponse {
             executions,
             next_page_token: Bytes::from_static(b"more"),
@@ -463,4 +465,31 @@ async fn names_of_columns_are_escaped_and_limited() {
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
         assert!(page.contains(limit), "{limit}");
     }
+}
+
+/// Whether the event stream at this address reports a change within a second.
+async fn reports_change(address: &str) -> bool {
+    let request = Request::get(address)
+        .header(header::HOST, "localhost")
+        .body(Body::empty())
+        .unwrap();
+    let Ok(response) = router(Arc::new(Fake), Config::default())
+        .call(request)
+        .await;
+    assert_eq!(response.status(), StatusCode::OK);
+
+    let mut events = response.into_body().into_data_stream();
+    tokio::time::timeout(Duration::from_secs(1), events.next())
+        .await
+        .is_ok()
+}
+
+#[tokio::test]
+async fn the_stream_of_a_sorted_list_watches_the_rows_that_are_shown() {
+    let (_, page) = get(&format!("{LIST}?sort=-id")).await;
+    let (_, rest) = page.split_once("data-events=\"").unwrap();
+    let address = rest.split('"').next().unwrap().replace("&amp;", "&");
+
+    assert!(!reports_change(&address).await, "{address}");
+    assert!(reports_change(&address.replace("sort=-id", "sort=")).await);
 }
