@@ -101,13 +101,12 @@ impl Next {
             .map_err(|error| Status::internal(format!("the answer to {method}: {error}")))
     }
 
-    /// A copy whose calls each get a `grpc-timeout` header with this timeout. It comes after any that the intercepted call
-    /// had, and the frontend reads the first.
+    /// A copy whose calls each have this timeout instead of that of the intercepted call.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         let mut head = Parts::clone(&self.head);
         if let Ok(value) = format!("{}m", timeout.as_millis()).parse::<HeaderValue>() {
-            head.headers.append(TIMEOUT, value);
+            head.headers.insert(TIMEOUT, value);
         }
 
         Self {
@@ -200,4 +199,24 @@ pub(crate) async fn intercept(
     answer
         .and_then(|message| Frame::of_encoded(&message).into_bytes())
         .map_or_else(response, success)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_replaces_that_of_the_intercepted_call() {
+        let request = Request::builder().header(TIMEOUT, "1S").body(());
+        let next = Next {
+            interceptors: Vec::new(),
+            head: Arc::new(request.expect("is valid").into_parts().0),
+            server: Arc::new(|_| std::future::pending().boxed()),
+        };
+
+        let longest = Duration::from_secs(20);
+        assert_eq!(next.poll_timeout(longest), Duration::from_millis(500));
+        let patient = next.with_timeout(Duration::from_secs(60));
+        assert_eq!(patient.poll_timeout(longest), longest);
+    }
 }
