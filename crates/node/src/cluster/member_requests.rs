@@ -123,7 +123,7 @@ fn decide(
         MemberChange::Add => add(member, &live),
         MemberChange::Promote => promote(member, replicas, &live),
         MemberChange::Remove => remove(member, &live, request.force_quorum_loss),
-        MemberChange::Replace => replace(member, &members, &request.by),
+        MemberChange::Replace => replace(member, &members, &live, request),
         MemberChange::Drain => drain(member, &live),
         MemberChange::Resume => Ok(Decision {
             wish: Some(MemberRecord {
@@ -239,13 +239,17 @@ fn promote(
     Ok(decision)
 }
 
-/// Marks a member as leaving. Unless `force` is set, enough live members must remain to survive a failure.
-fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<Decision, String> {
-    let remaining: Vec<&str> = live
-        .iter()
+/// The names of the live members other than `member`.
+fn remaining_without<'a>(member: &MemberRecord, live: &[&'a MemberRecord]) -> Vec<&'a str> {
+    live.iter()
         .filter(|other| other.node_id != member.node_id)
         .map(|other| other.name.as_str())
-        .collect();
+        .collect()
+}
+
+/// Marks a member as leaving. Unless `force` is set, enough live members must remain to survive a failure.
+fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<Decision, String> {
+    let remaining = remaining_without(member, live);
 
     if remaining.is_empty() {
         return Err(format!(
@@ -281,9 +285,18 @@ fn remove(member: &MemberRecord, live: &[&MemberRecord], force: bool) -> Result<
     })
 }
 
-/// Marks a member as leaving, provided that the member named `by` is ready to take its place.
-fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result<Decision, String> {
+/// Marks a member as leaving, provided that the member named `by` is ready to take its place. As for a removal,
+/// enough live members must remain to survive a failure, unless the request is forced.
+fn replace(
+    member: &MemberRecord,
+    members: &[&MemberRecord],
+    live: &[&MemberRecord],
+    request: &ChangeMemberRequest,
+) -> Result<Decision, String> {
     let name = &member.name;
+    let by = request.by.as_str();
+    let remaining = remaining_without(member, live);
+    let leaves_too_few = remaining.len() < FAULT_TOLERANT_NODES && !request.force_quorum_loss;
     let successor = members
         .iter()
         .find(|other| other.name == by && other.node_id != member.node_id);
@@ -298,6 +311,12 @@ fn replace(member: &MemberRecord, members: &[&MemberRecord], by: &str) -> Result
         Some(successor) if !successor.alive || successor.leaving || successor.drained => Err(
             format!("{by} is down, drained or being removed, and cannot take the place of {name}"),
         ),
+        Some(_) if leaves_too_few => Err(format!(
+            "replacing {name} by {by} would leave fewer than {FAULT_TOLERANT_NODES} nodes that serve ({}), and the cluster would stop \
+             when one of them fails. Start a new node first, and name it in --by. To remove {name} anyway: \
+             mainstay cluster remove {name} --force-quorum-loss --cluster ID",
+            remaining.join(", ")
+        )),
         Some(_) => Ok(Decision {
             wish: Some(MemberRecord {
                 leaving: true,
@@ -411,6 +430,23 @@ mod tests {
         assert!(reason("e").contains("cannot take the place"));
         assert!(reason("f").contains("mainstay cluster add f"));
         assert!(reason("a").contains("empty directory"));
+    }
+
+    #[test]
+    fn no_replacement_below_three_without_force() {
+        for is_alive in [true, false] {
+            let three = cluster(&[("a", true), ("b", true), ("c", is_alive)]);
+            let refused =
+                ask(&three, MemberChange::Replace, "c", "a", false).expect_err("is refused");
+            assert!(
+                refused.contains("fewer than 3 nodes that serve (a, b)"),
+                "{refused}"
+            );
+            assert!(wish(ask(&three, MemberChange::Replace, "c", "a", true)).leaving);
+
+            let four = cluster(&[("a", true), ("b", true), ("c", is_alive), ("d", true)]);
+            assert!(wish(ask(&four, MemberChange::Replace, "c", "d", false)).leaving);
+        }
     }
 
     #[test]
