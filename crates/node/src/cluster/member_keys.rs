@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use mainstay_api::record::{AccessRecord, ClusterRecord, MemberRecord, NodeKey};
 use mainstay_base::features;
+use mainstay_engine::Error;
 use mainstay_runtime::Runtime;
 
 use crate::metadata::access;
@@ -73,20 +74,25 @@ fn record_in(settings: &mut AccessRecord, cluster: &ClusterRecord, seen: &[NodeK
     }
 }
 
-/// Revokes the keys of a member that is being removed. A failure is logged, and not retried.
+/// Revokes the keys of a member that is being removed. A failure is logged. The caller must retry it before it marks
+/// the member as removed, because [`record`] then drops the member's keys.
+///
+/// At a feature level without access settings nothing can be revoked. That is logged too, but is no failure.
 pub(crate) async fn revoke<R: Runtime>(
     node: &Node<R>,
     cluster: &ClusterRecord,
     member: &MemberRecord,
-) {
+) -> Result<(), Error> {
     let seen = seen_keys(node, cluster);
+    let can_revoke = node.level().now() >= features::OPERATION_PUT_ACCESS;
     let revoked =
         access::change_settings(node, |settings| revoke_in(settings, cluster, &seen, member)).await;
 
-    if let Err(error) = revoked {
+    if let Err(error) = &revoked {
         let name = &member.name;
         tracing::warn!(component = "members", name, %error, "the certificate of a removed node could not be revoked");
     }
+    if can_revoke { revoked } else { Ok(()) }
 }
 
 /// Records the `seen` keys, then adds all keys of `member` to the refused ones. A key that another node uses too is

@@ -421,8 +421,9 @@ async fn forget_replaced<R: Runtime>(node: &Node<R>, cluster: &ClusterRecord) {
         }
 
         // A member that only lost its disk keeps its keys, since its successor may use the same certificate.
-        if member.leaving {
-            member_keys::revoke(node, cluster, member).await;
+        if member.leaving && member_keys::revoke(node, cluster, member).await.is_err() {
+            // The member stays in the record, so the next round tries again.
+            continue;
         }
 
         sometimes!(member.leaving, "membership: member removed on request");

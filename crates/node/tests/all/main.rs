@@ -19,6 +19,7 @@ mod forming;
 mod history_pages;
 mod moves;
 mod overload;
+mod removal;
 mod repetitions;
 mod replicas;
 mod splits;
