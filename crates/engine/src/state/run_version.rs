@@ -323,7 +323,6 @@ pub(crate) fn begin_transition(run: &mut Run, to: Option<Version>, target: Optio
 /// During a transition the effective version and behaviour do not depend on the override, so it
 /// takes effect only when the transition has ended.
 pub(crate) fn set_override(run: &mut Run, new_override: Option<&VersioningOverride>) -> bool {
-    let before = run.record.versioning.clone().unwrap_or_default();
     let routing_before = of_tasks(&run.record);
     let state = run.record.versioning.get_or_insert_default();
 
@@ -343,9 +342,6 @@ pub(crate) fn set_override(run: &mut Run, new_override: Option<&VersioningOverri
         }
     }
 
-    if behavior(state) != behavior(&before) || version(state) != version(&before) {
-        state.transition = None;
-    }
     if *state == RunVersioning::default() {
         run.record.versioning = None;
     }
