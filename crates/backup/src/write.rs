@@ -68,7 +68,9 @@ impl Writer {
         let claim = claim(&directory.join(NEW_MANIFEST)).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Problem::InUse(directory.to_path_buf()),
             _ => {
-                let _removed = fs::remove_dir(directory);
+                if is_new {
+                    let _removed = fs::remove_dir(directory);
+                }
                 Problem::at(directory)(error)
             }
         })?;

@@ -179,6 +179,20 @@ fn a_backup_that_ended_early_leaves_nothing() {
 }
 
 #[test]
+fn a_backup_that_cannot_begin_leaves_the_directory_that_it_was_given() {
+    // No file can be created where the path would get too long. Unlike permissions, that also stops root.
+    let parent = tempfile::tempdir().expect("a directory");
+    let mut copy = parent.path().to_path_buf();
+    while fs::create_dir(copy.join("a-level-deeper")).is_ok() {
+        copy.push("a-level-deeper");
+    }
+
+    Writer::examine(&copy).expect("is empty");
+    assert!(Writer::new(&copy, &point(), None).is_err());
+    assert!(copy.is_dir());
+}
+
+#[test]
 fn two_backups_do_not_mix() {
     let parent = tempfile::tempdir().expect("a directory");
     let copy = parent.path().join("copy");
