@@ -147,12 +147,23 @@ fn is_abandoned(path: &Path) -> bool {
         .is_ok_and(|claim| claim.try_lock().is_ok())
 }
 
-/// Removes the files of a backup that was never finished.
+/// Whether a name is that of a group's file, such as `group-7`.
+fn is_group_file(name: &str) -> bool {
+    name.strip_prefix("group-")
+        .is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// Removes the files of a backup that was never finished, and leaves any other files in its directory.
 fn remove_incomplete(path: &Path) -> Result<(), Problem> {
-    for group in 0.. {
-        match fs::remove_file(path.join(format!("group-{group}"))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
-            removed => removed.map_err(Problem::at(path))?,
+    // The numbers of the groups need not begin at 0, since an earlier removal may have been interrupted.
+    for entry in fs::read_dir(path).map_err(Problem::at(path))? {
+        let entry = entry.map_err(Problem::at(path))?;
+        if entry.file_name().to_str().is_some_and(is_group_file) {
+            let file = entry.path();
+            match fs::remove_file(&file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(Problem::at(&file))?,
+            }
         }
     }
 

@@ -336,6 +336,23 @@ fn the_newest_whole_backups_are_kept() {
 }
 
 #[test]
+fn an_interrupted_removal_of_an_incomplete_backup_is_finished() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let copy = folder.path().join(series::name(0));
+    fs::create_dir(&copy).expect("makes");
+    for name in ["manifest.toml.new", "group-1", "group-12", "group-notes"] {
+        fs::write(copy.join(name), "x").expect("writes");
+    }
+
+    series::keep_newest(folder.path(), "old", 2).expect("removes");
+    let left: Vec<_> = fs::read_dir(&copy)
+        .expect("lists")
+        .map(|entry| entry.expect("is there").file_name())
+        .collect();
+    assert_eq!(left, ["group-notes"]);
+}
+
+#[test]
 fn a_backup_of_a_later_release_is_refused() {
     let parent = tempfile::tempdir().expect("a directory");
     let copy = parent.path().join("copy");
