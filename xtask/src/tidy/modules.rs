@@ -42,7 +42,7 @@ pub const CRATES: &[Crate] = &[
     },
     Crate {
         name: "server",
-        order: "surface cli_reference → examples → cli → commands → config shell → serve
+        order: "surface cli_reference → examples → cli error → commands → config shell → serve
             → child client data_dir first_words output processes times → durations → global_flags → telemetry",
         more: &[],
         circles: &[],

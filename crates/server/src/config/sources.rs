@@ -1,6 +1,7 @@
 //! The sources of a running server's settings, kept so that the file can be reloaded. A reload applies the settings
 //! that can change while the server runs, and logs which others need a restart.
 
+use std::error::Error;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -115,7 +116,11 @@ impl SettingsSource for Sources {
         tracing::info!(component = "settings", "{}", all.replace('"', "'"));
     }
 
-    fn again(&mut self, asked: bool, take_over: &dyn Fn(&Settings)) -> Result<bool, ConfigError> {
+    fn again(
+        &mut self,
+        is_requested: bool,
+        take_over: &dyn Fn(&Settings),
+    ) -> Result<bool, Box<dyn Error>> {
         let Some(path) = &self.completed.file else {
             return Ok(false);
         };
@@ -126,7 +131,7 @@ impl SettingsSource for Sources {
 
         let content = file::read(path);
         let has_changed = content != self.last_read;
-        if !has_changed && !asked {
+        if !has_changed && !is_requested {
             return Ok(false);
         }
         self.last_read = content.clone();

@@ -1,6 +1,7 @@
 //! Hot reload of the configuration file, the dynamic configuration file, and what other modules register here: access
 //! rules and certificates. All are checked every 10 seconds and on SIGHUP.
 
+use std::error::Error;
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,7 +17,6 @@ use super::dynamic_config::{DynamicConfigError, Tuning, ValueError};
 use super::hangup::Hangups;
 use super::settings::Settings;
 use super::settings_file::{self, SettingsFileError};
-use crate::config::ConfigError;
 use crate::telemetry;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ pub trait SettingsSource: Send {
         &mut self,
         is_requested: bool,
         take_over: &dyn Fn(&Settings),
-    ) -> Result<bool, ConfigError>;
+    ) -> Result<bool, Box<dyn Error>>;
 }
 
 /// The registry of all that is reloaded, and the live values that follow from it. Clones share both.
