@@ -22,6 +22,8 @@ const WHOLE_LOGS: Purges = Purges {
     keep: 1 << 30,
     hold: 0,
 };
+/// Its small alternative would purge the logs all the same.
+const KEPT_LOG_BYTES: &str = "log: bytes that are always kept";
 
 pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
     // A single node writes the same logs as a cluster, at a third of the cost. Only a deposed leader needs others.
@@ -42,6 +44,10 @@ pub(in crate::scenario) fn draw_shape(prng: &mut Prng, seed: u64) -> Shape {
         ..Shape::default()
     }
     .on(prng, nodes);
+
+    shape
+        .chosen_knobs
+        .insert(KEPT_LOG_BYTES.into(), PRODUCTION_VALUE);
 
     // A log may end amid the deletion of moved rows only if that takes several entries.
     shape.chosen_knobs.extend([
