@@ -65,6 +65,9 @@ const DURABLE_TIMEOUT: Knob<Duration> = Knob::near(
     Duration::from_millis(2500),
 );
 
+/// An index that no log reaches.
+const BEYOND_ANY_LOG: u64 = u64::MAX / 2;
+
 const _: () = assert!(
     SYNC_MAX.production().as_millis() < DURABLE_TIMEOUT.production().as_millis(),
     "nobody with a slow disk could take over"
@@ -464,6 +467,23 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
         let is_heartbeat = append.entries.is_empty();
 
+        // openraft cuts the log off at a `prev` that does not match. Raft does not need that, and this leader may yet turn out to
+        // have diverged. So openraft only takes up its vote, and reports a conflict that leaves the log alone.
+        if let Some(prev) = prev.filter(|prev| self.must_not_truncate_at(vote, *prev)) {
+            sometimes!("replication: conflict reported without truncating the log");
+            let probe = Append {
+                vote,
+                prev: Some(LogId {
+                    index: BEYOND_ANY_LOG,
+                    ..prev
+                }),
+                entries: Vec::new(),
+                commit: None,
+            };
+            let answer = self.raft.append_entries(probe.into()).await;
+            return self.reply_to_append(answer.map_err(to_refusal)?, vote, None);
+        }
+
         // Entries are refused if the disk is nearly full.
         if !is_heartbeat && let Err(full) = self.disk_reserve.take(bytes) {
             // A conflict is still reported. A new leader finds the end of this log by conflicts, and only then sends the snapshot
@@ -519,6 +539,24 @@ impl<R: Runtime, M: Machine> PeerCalls<R, M> {
 
         let answer = answer.await.map_err(to_refusal)?;
         self.reply_to_append(answer, vote, last)
+    }
+
+    /// Whether an append that follows `prev` could cut entries off the log here, while its leader has yet to show that it has the
+    /// last commit. Those entries may be acknowledged though this replica does not know it, as after a restart.
+    ///
+    /// Now and then such a `prev` does match. The conflict then only makes the leader go on from an earlier entry.
+    fn must_not_truncate_at(&self, vote: Vote, prev: LogId) -> bool {
+        // An entry matches if its leader has also written the last one here, and there is nothing to cut beyond that one.
+        let last = self.log.tail().last();
+        let may_truncate =
+            last.is_some_and(|last| prev.leader_id != last.leader_id && prev.index <= last.index);
+
+        // Only an entry of a later leader than the last commit's can be of another side of a fork and still pass `check_leader`.
+        may_truncate
+            && self.known_commit().is_some_and(|committed| {
+                prev.leader_id > committed.leader_id
+                    && !self.confirmed.has(vote.leader_id, committed)
+            })
     }
 
     /// Whether openraft may accept an append that follows `prev`, from the leader with this vote.

@@ -162,6 +162,18 @@ fn the_majority_of_a_fork_goes_on_beside_large_messages() {
     passes(Scenario::Divergence, 271);
 }
 
+/// The whole majority of this seed restarts before it has stored its last commit, and the other side's leader probes that entry.
+#[test]
+fn the_majority_of_a_fork_keeps_the_end_of_its_log() {
+    passes(Scenario::Divergence, 119);
+}
+
+/// A new leader of this seed gets a late append of the other side's deposed leader before its own first commit.
+#[test]
+fn the_majority_of_a_fork_takes_no_commit_from_a_deposed_leader() {
+    passes(Scenario::Divergence, 144);
+}
+
 #[test]
 fn due_times_guards_caches_decisions_and_limits_hold() {
     for scenario in [

@@ -59,9 +59,9 @@ pub async fn play_restart_beside_later_leader() {
             last = cluster.commit(&majority).await;
         }
 
-        // A replica defends only the entries that it knows to be committed, and stores that with later ones.
-        let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
+        // A replica defends its side only if it has stored that one of its entries is committed.
         old_copy::commit_durably(cluster, &majority).await;
+        let acknowledged_after = &cluster.record.acknowledged() - &acknowledged_before;
         muted.heal();
 
         // A leader would lead again after its restart, and ask no more. Without the copy its successor lacks a vote.
